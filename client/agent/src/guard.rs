@@ -1,6 +1,6 @@
 //! Stops this machine's writing if it loses locks that storage depends on.
 //!
-//! The watchdog runs while there are such locks, and is fed only while the session lives. So it also resets a machine
+//! The watchdog runs while there are such locks, and is fed only while the session has its lease. So it also resets a machine
 //! whose agent is dead or hangs.
 
 use std::net::IpAddr;

@@ -25,6 +25,10 @@ use crate::waiters::{HeldLock, PAUSE_MIN, Waiters};
 /// How often a stream looks for a renewal of the lease.
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
 
+/// How long a lock stays after the lease if the session resumes. It exceeds the margin that the cluster would leave the
+/// client to stop its work.
+const STOPPING_MAX: Duration = Duration::from_secs(1);
+
 /// Any address asks for the event.
 const ADDRESSES: Addresses = Addresses {
     status_block: 0,
@@ -124,11 +128,19 @@ impl Service {
         tokio::spawn(async move {
             let _permit = permit;
             let ended = hold.run().await;
-            if hold.opened.handle != 0 {
-                let _ = hold.call(Call::of(Kind::Close), None).await;
-            }
-            if let Err(status) = ended {
-                let _ = hold.replies.send(Err(status)).await;
+            let replies = hold.replies.clone();
+            let is_lost = ended.as_ref().is_err_and(|status| status.message() == LOST);
+            let telling = async {
+                if let Err(status) = ended {
+                    let _ = replies.send(Err(status)).await;
+                }
+            };
+            if is_lost {
+                // Closing waits for the end of a pause, and the client must not.
+                tokio::join!(telling, hold.close_after(STOPPING_MAX));
+            } else {
+                hold.close_after(Duration::ZERO).await;
+                telling.await;
             }
         });
         Ok(ReceiverStream::new(stream))
@@ -173,8 +185,22 @@ struct Hold {
     question: Option<Question>,
 }
 
+const LOST: &str = "the agent has lost its session, and the lock with it";
+
 fn lost() -> Status {
-    Status::aborted("the agent has lost its session, and the lock with it")
+    Status::aborted(LOST)
+}
+
+/// Waits until the lease ends. The session may outlast that, but a client acts on its lock and has to stop.
+async fn lease_end(session: &Client) {
+    while let Some(left) = session
+        .lease()
+        .ok()
+        .map(|lease| lease.left())
+        .filter(|left| !left.is_zero())
+    {
+        sleep(left).await;
+    }
 }
 
 /// Turns an error number into a status, with the desk's words if it has any.
@@ -253,13 +279,36 @@ impl Hold {
         }
     }
 
+    async fn close_after(&mut self, wait: Duration) {
+        if self.state.granted && !wait.is_zero() {
+            sleep(wait).await;
+        }
+        if self.opened.handle != 0 {
+            let _ = self.call(Call::of(Kind::Close), None).await;
+        }
+    }
+
     async fn run(&mut self) -> Result<(), Status> {
         let Some(first) = self.requests.next().await.transpose()? else {
             return Err(Status::invalid_argument(
                 "the first message must name a lock",
             ));
         };
-        let (session, mut events) = self.open(&first).await?;
+        let (session, events) = self.open(&first).await?;
+        tokio::select! {
+            biased;
+            () = lease_end(&session) => Err(lost()),
+            ended = self.keep(&first, &session, events) => ended,
+        }
+    }
+
+    /// Takes the lock, and keeps it until the client ends the stream.
+    async fn keep(
+        &mut self,
+        first: &HoldRequest,
+        session: &Client,
+        mut events: mpsc::UnboundedReceiver<Event>,
+    ) -> Result<(), Status> {
         self.value.clone_from(&first.value);
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
@@ -267,14 +316,14 @@ impl Hold {
             self.ask_after(Duration::ZERO);
         } else {
             // Only a failed try tells that the request is going to wait.
-            self.request(&first, RequestFlags::NOQUEUE).await?;
+            self.request(first, RequestFlags::NOQUEUE).await?;
         }
         let mut renewals = interval(RENEWAL_PERIOD);
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_known = self.state.granted;
         loop {
             if is_known {
-                self.tell(&session)?;
+                self.tell(session)?;
             }
             tokio::select! {
                 biased;
@@ -286,7 +335,7 @@ impl Hold {
                 event = events.recv() => {
                     let event = event.ok_or_else(lost)?;
                     if event.status == Errno::AGAIN.raw_os_error() && !self.state.granted && std::mem::take(&mut waits) {
-                        self.request(&first, RequestFlags::TIMEOUT).await?;
+                        self.request(first, RequestFlags::TIMEOUT).await?;
                     } else {
                         self.hear(event)?;
                     }

@@ -5,6 +5,7 @@
 //! | `desk/` | the pure machine: lockspaces, handles and locks, with the rules of the kernel's device |
 //! | `records.rs`, `journal.rs` | the machine's state, and the file from which the next agent continues |
 //! | `serve.rs` | the loop around the machine |
+//! | `session.rs` | joining, continuing, pausing and leaving |
 //! | `sockets.rs` | calls and pipes of libdlm's programs |
 //! | `hold.rs` | the stream for one lock, and its gRPC service |
 //! | `hold_lines.rs` | the same stream as lines of JSON |
@@ -24,6 +25,7 @@ mod journal;
 mod options;
 mod records;
 mod serve;
+mod session;
 mod sockets;
 mod tree;
 mod waiters;

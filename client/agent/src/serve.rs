@@ -4,20 +4,19 @@ use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use dlm_core::cluster::Attest;
 use dlm_core::{Owner, Tick};
-use dlm_locks::internal::{Beginning, Line, Report, draw};
-use dlm_locks::{Client, ConnectError, ConnectOptions};
+use dlm_locks::internal::{Line, draw};
+use dlm_locks::{Client, ConnectOptions};
 use dlm_socket::{Call, Event, Kind, Reply, SOCKET};
-use glock_core::session::SavedSession;
 use glockwork_net::log::warn;
+use glockwork_net::systemd::notify;
 use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::io::Errno;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::callers::{self, Quota};
 use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT};
@@ -27,11 +26,12 @@ use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
 use crate::journal::Journal;
 use crate::options::{AgentError, Options, at};
 use crate::records::{Change, EventFor, ReplyTo};
+use crate::session::{self, Joining, News, Session, join, resume};
 use crate::sockets::{self, Arrival, Connection, Sockets};
 use crate::tree::Tree;
+use crate::watchdog::PAUSE_MAX;
 
 const TICK: Duration = Duration::from_millis(250);
-const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long the loop runs before it lets the session's tasks run, however many calls wait.
 const TURNS_MAX: Duration = Duration::from_millis(2);
@@ -48,6 +48,7 @@ const REPORTS_AT_ONCE_MAX: usize = 1024;
 struct Waiting {
     waits_for_completion: bool,
     opens: bool,
+    describes: bool,
     by: By,
 }
 
@@ -56,9 +57,6 @@ enum By {
     Hold(HoldCaller),
 }
 
-/// Ends with the session, or with why an earlier agent's session cannot be continued.
-type Joining = Pin<Box<dyn Future<Output = Result<Result<Line, String>, ConnectError>>>>;
-
 struct Agent {
     options: Options,
     desk: Desk,
@@ -66,13 +64,14 @@ struct Agent {
     sockets: Sockets,
     guard: Guard,
     tree: Tree,
-    line: Option<Line>,
+    session: Option<Session>,
     joining: Option<Joining>,
     waiting: HashMap<u64, Waiting>,
     /// Replies to calls that began with an earlier agent, until they are repeated.
     unclaimed: HashMap<u64, (Reply, Tick)>,
     holds: HashMap<u64, mpsc::UnboundedSender<Event>>,
     has_warned: bool,
+    was_paused: bool,
 }
 
 fn now() -> Tick {
@@ -111,11 +110,12 @@ pub async fn serve(
             .desk
             .wake_at()
             .map(|at| Duration::from_micros(at.since(now())));
+        let is_paused = agent.is_paused();
         tokio::select! {
             _ = &mut stop => break,
             arrivals = agent.sockets.next() => agent.arrived(arrivals.map_err(at(&directory))?),
-            Some(call) = hold_calls.recv() => agent.called_by_hold(call),
-            news = session_news(&mut agent.line, &mut agent.joining) => agent.heard(news?),
+            Some(call) = hold_calls.recv(), if !is_paused => agent.called_by_hold(call),
+            news = session::news(&mut agent.session, &mut agent.joining) => agent.heard(news?),
             _ = ticks.tick() => agent.tick()?,
             () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => agent.desk.step(now(), Input::Clock),
         }
@@ -138,85 +138,6 @@ fn claim(directory: &Path) -> Result<File, AgentError> {
             directory: directory.to_owned(),
         }),
         locked => locked.map(|()| lock).map_err(at(&state)),
-    }
-}
-
-enum News {
-    Joined(Line),
-    Report(Report),
-    Lost(String),
-}
-
-async fn session_news(
-    line: &mut Option<Line>,
-    joining: &mut Option<Joining>,
-) -> Result<News, AgentError> {
-    match (line, joining) {
-        (Some(line), _) => {
-            let report = line.reports.recv().await;
-            // After the process was stopped, a queued grant may be older than the lease.
-            Ok(match (report, line.client.lease()) {
-                (Some(report), Ok(_)) => News::Report(report),
-                (_, lease) => News::Lost(lease.err().map(|lost| lost.why).unwrap_or_default()),
-            })
-        }
-        (None, Some(joining)) => {
-            let joined = joining.await.map_err(AgentError::Connect)?;
-            Ok(joined.map_or_else(News::Lost, News::Joined))
-        }
-        (None, None) => std::future::pending().await,
-    }
-}
-
-fn has_lease(line: Option<&Line>) -> bool {
-    line.is_some_and(|line| line.client.lease().is_ok())
-}
-
-/// Continues a session. No server can have kept it for longer than a lease without hearing from it.
-async fn resume(
-    options: ConnectOptions,
-    saved: SavedSession,
-) -> Result<Result<Line, String>, ConnectError> {
-    let lease = Duration::from_micros(saved.identity.lease_us);
-    let trying = async {
-        loop {
-            let beginning = Beginning::Resume(Box::new(saved.clone()));
-            match Line::connect(options.clone(), beginning).await {
-                Ok(line) => return Ok(Ok(line)),
-                Err(ConnectError::Refused { .. }) => {
-                    return Ok(Err("no agent ran for longer than its lease".to_owned()));
-                }
-                Err(error @ ConnectError::Name(_)) => return Err(error),
-                Err(_) => sleep(JOIN_PAUSE).await,
-            }
-        }
-    };
-    let silent = "no lock server has answered within its lease".to_owned();
-    timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
-}
-
-/// Joins, however long the servers take. A first start fails on an error that waiting cannot cure.
-async fn join(
-    options: ConnectOptions,
-    mut attests: Option<Attest>,
-    is_first: bool,
-) -> Result<Result<Line, String>, ConnectError> {
-    let mut has_warned = false;
-    loop {
-        let error = match Line::connect(options.clone(), Beginning::Join(attests)).await {
-            Ok(line) => return Ok(Ok(line)),
-            Err(error @ (ConnectError::Name(_) | ConnectError::Tls { .. })) if is_first => {
-                return Err(error);
-            }
-            Err(error) => error,
-        };
-        if matches!(error, ConnectError::Refused { .. }) {
-            attests = None;
-        }
-        if !std::mem::replace(&mut has_warned, true) {
-            warn(&format!("{error}; the agent keeps trying"));
-        }
-        sleep(JOIN_PAUSE).await;
     }
 }
 
@@ -247,11 +168,12 @@ impl Agent {
             journal,
             guard,
             options,
-            line: None,
+            session: None,
             joining: None,
             waiting: HashMap::new(),
             holds: HashMap::new(),
             has_warned: false,
+            was_paused: false,
         };
         let with_pipes = agent.desk.handles().values().filter(|it| !it.is_hold);
         for (owner, account) in Vec::from_iter(with_pipes.map(|it| (it.owner, it.account))) {
@@ -273,10 +195,10 @@ impl Agent {
             );
         }
         agent.rewrite_journal()?;
-        let connecting = agent.connect_options();
+        let (options, is_first) = (agent.connect_options(), agent.desk.spaces().is_empty());
         agent.joining = Some(match agent.desk.saved_session() {
-            Some(saved) => Box::pin(resume(connecting, saved)),
-            None => Box::pin(join(connecting, None, agent.desk.spaces().is_empty())),
+            Some(saved) => session::begin(options.clone(), resume(options, saved)),
+            None => session::begin(options.clone(), join(options, None, is_first)),
         });
         Ok(agent)
     }
@@ -288,9 +210,18 @@ impl Agent {
         }
     }
 
+    fn line(&self) -> Option<&Line> {
+        self.session.as_ref().map(|session| &session.line)
+    }
+
+    fn is_paused(&self) -> bool {
+        self.session.as_ref().is_some_and(|it| !it.has_lease())
+    }
+
     fn heard(&mut self, news: News) {
         match news {
-            News::Joined(line) => {
+            News::Joined(joined) => {
+                let line = &joined.line;
                 let (session, name) = (line.client.id().0, &self.options.name);
                 let verb = if self.desk.session().is_some() {
                     "continues"
@@ -301,12 +232,14 @@ impl Agent {
                 for handle in self.desk.handles().values() {
                     line.name(handle.owner(), Some(&handle.program));
                 }
-                (self.line, self.joining) = (Some(line), None);
+                (self.session, self.joining) = (Some(*joined), None);
             }
             News::Report(report) => {
                 let now = now();
                 self.desk.step(now, Input::Session(report));
-                let Some(line) = &mut self.line else { return };
+                let Some(Session { line, .. }) = &mut self.session else {
+                    return;
+                };
                 let queued = std::iter::from_fn(|| line.reports.try_recv().ok());
                 for report in queued.take(REPORTS_AT_ONCE_MAX) {
                     self.desk.step(now, Input::Session(report));
@@ -314,9 +247,10 @@ impl Agent {
             }
             News::Lost(why) => {
                 warn(&format!("the session is lost: {why}"));
-                self.line = None;
+                (self.session, self.was_paused) = (None, false);
+                notify("STATUS=");
                 let joining = join(self.connect_options(), self.desk.harmless_session(), false);
-                self.joining = Some(Box::pin(joining));
+                self.joining = Some(session::begin(self.connect_options(), joining));
                 self.desk.step(now(), Input::SessionLost);
             }
         }
@@ -376,6 +310,7 @@ impl Agent {
         let waiting = Waiting {
             waits_for_completion: call.waits,
             opens: matches!(call.kind(), Kind::Create | Kind::Open),
+            describes: call.kind() == Kind::Describe,
             by,
         };
         match self.unclaimed.remove(&call.id) {
@@ -419,6 +354,10 @@ impl Agent {
     }
 
     fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply, why: &str) {
+        if waiting.describes && self.is_paused() {
+            // Its session may be dead.
+            reply.handle = 0;
+        }
         let has_opened = waiting.opens && reply.errno == 0;
         let goes_on =
             waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
@@ -440,7 +379,7 @@ impl Agent {
                 if let Some(events) = caller.events.filter(|_| has_opened) {
                     self.holds.insert(reply.handle, events);
                 }
-                let session = self.line.as_ref().map(|line| line.client.clone());
+                let session = self.line().map(|line| line.client.clone());
                 let why = match session.as_ref().and_then(Client::denial) {
                     Some(denial) if why.ends_with(NO_RIGHT) => format!("{why}: {denial}"),
                     _ => why.to_owned(),
@@ -501,13 +440,13 @@ impl Agent {
     fn act(&mut self, action: Action) {
         match action {
             Action::Submit(ticket, request) => {
-                if let Some(line) = &self.line {
+                if let Some(line) = self.line() {
                     line.submit(ticket.0, request);
                 }
             }
             Action::Handle(owner) => {
                 let program = self.desk.handles().get(&owner).map(|it| &*it.program);
-                if let Some(line) = &self.line {
+                if let Some(line) = self.line() {
                     line.name(owner, program);
                 }
                 if program.is_none() {
@@ -517,7 +456,7 @@ impl Agent {
             }
             Action::Log(line) => warn(&line),
             Action::LogDenial => {
-                if let Some(denial) = self.line.as_ref().and_then(|line| line.client.denial()) {
+                if let Some(denial) = self.line().and_then(|line| line.client.denial()) {
                     warn(&denial.to_string());
                 }
             }
@@ -550,16 +489,38 @@ impl Agent {
                 warn(UNGUARDED);
             }
             if self.guard.is_unarmed() {
-                self.guard.feed(&|| has_lease(self.line.as_ref()))?;
+                self.feed()?;
             }
         }
         Ok(())
     }
 
+    fn feed(&mut self) -> Result<(), AgentError> {
+        let session = self.session.as_ref();
+        self.guard.feed(&|| session.is_some_and(Session::has_lease))
+    }
+
+    fn announce_pause(&mut self) {
+        let is_paused = self.is_paused();
+        if std::mem::replace(&mut self.was_paused, is_paused) == is_paused {
+            return;
+        }
+        if is_paused {
+            let said = format!(
+                "paused: no lock server has renewed the lease; the session ends unless one does within {PAUSE_MAX:?}"
+            );
+            notify(&format!("STATUS={said}"));
+            warn(&said);
+        } else {
+            notify("STATUS=");
+            warn("resumed: the lease is renewed, and libdlm's programs have kept their locks");
+        }
+    }
+
     fn tend_watchdog(&mut self) -> Result<(), AgentError> {
         match (self.desk.guards_storage(), self.desk.is_alarmed()) {
             (false, false) => self.guard.rest(),
-            (true, false) => self.guard.feed(&|| has_lease(self.line.as_ref())),
+            (true, false) => self.feed(),
             _ => Ok(()),
         }
     }
@@ -568,6 +529,7 @@ impl Agent {
         let now = now();
         self.desk.step(now, Input::Clock);
         self.sockets.tend();
+        self.announce_pause();
         self.tend_watchdog()
     }
 
@@ -589,15 +551,15 @@ impl Agent {
 
     /// Ends the session if no program has a lock. Otherwise leaves it to the next agent.
     async fn stop(mut self) -> Result<(), AgentError> {
-        let line = self.line.take_if(|_| self.desk.is_unused());
-        if line.is_some() {
+        let unused = self.session.take_if(|_| self.desk.is_unused());
+        if unused.is_some() {
             self.desk.step(now(), Input::SessionLost);
         }
         self.finish_turn()?;
         self.rewrite_journal()?;
         self.tend_watchdog()?;
-        if let Some(line) = line {
-            line.client.close().await;
+        if let Some(session) = unused {
+            session.leave(&self.connect_options()).await;
         }
         if self.desk.session().is_some() {
             warn(

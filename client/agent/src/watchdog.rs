@@ -14,6 +14,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use glockwork_net::log::warn;
 use rustix::fs::{OFlags, SeekFrom, major, minor, seek};
@@ -23,6 +24,10 @@ use crate::options::{AgentError, at};
 
 /// The timeout that the agent gives its watchdog.
 const WATCHDOG_SECONDS: u32 = 20;
+
+/// How long the session waits for a renewal after its lease. The watchdog is not fed meanwhile, and the rest of its
+/// timeout is for the stop command.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(WATCHDOG_SECONDS as u64 - 5);
 
 /// If this is the last byte before `close`, the kernel stops the watchdog. Any write feeds it.
 const STOP: &[u8] = b"V";

@@ -29,10 +29,11 @@ impl Line {
     /// [`ConnectError::Refused`] if the session to continue is dead, and as [`Client::connect`].
     pub async fn connect(
         options: ConnectOptions,
+        terms: Terms,
         beginning: Beginning,
     ) -> Result<Self, ConnectError> {
         let (sender, reports) = mpsc::unbounded_channel();
-        let client = Client::begin(options, Terms::default(), beginning, Some(sender)).await?;
+        let client = Client::begin(options, terms, beginning, Some(sender)).await?;
         // A name for owner 0 tells the lock graph that each lock is its owner's, and not a cached one.
         let tasks = BTreeMap::from([(Owner(0), Name::lossy("agent"))]);
         *client.session.shared.tasks() = tasks;

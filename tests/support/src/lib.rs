@@ -4,6 +4,7 @@ pub mod child;
 pub mod effort;
 pub mod emulator;
 pub mod gfs2_utils;
+pub mod machine;
 pub mod needs;
 pub mod net;
 pub mod programs;

@@ -5,6 +5,7 @@ mod guest;
 mod holds;
 mod loss;
 mod lvm;
+mod pause;
 mod programs;
 mod recordings;
 mod stage;

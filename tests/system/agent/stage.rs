@@ -86,6 +86,7 @@ impl Stage {
         let mut command = Command::new(program("dlm"));
         command.env("GLOCKWORK_ENDPOINTS", self.servers.endpoints());
         command.env("GLOCKWORK_LINK", self.link);
+        command.env("GLOCKWORK_SESSIONS", self.path("sessions"));
         command.args(arguments.split(' '));
         command
     }

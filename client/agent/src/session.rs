@@ -1,0 +1,162 @@
+//! The agent's session: joining, continuing, pausing and leaving.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use dlm_admin::vouching::{self, Record, Writer};
+use dlm_locks::internal::{Attest, Beginning, Line, Report, Terms};
+use dlm_locks::{ConnectError, ConnectOptions};
+use glock_core::session::SavedSession;
+use glockwork_net::log::warn;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::options::AgentError;
+use crate::watchdog::PAUSE_MAX;
+
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// How often a paused agent looks for a renewal.
+const PAUSED_POLL: Duration = Duration::from_millis(20);
+
+/// How long a stopping agent makes sure that its goodbye has arrived.
+const GOODBYE_MAX: Duration = Duration::from_secs(1);
+
+const TERMS: Terms = Terms {
+    pause_max: PAUSE_MAX,
+    lease: None,
+};
+
+pub(crate) struct Session {
+    pub(crate) line: Line,
+    record: Option<Record>,
+    /// A report that waits for the lease.
+    held: Option<Report>,
+}
+
+pub(crate) enum News {
+    Joined(Box<Session>),
+    Report(Report),
+    Lost(String),
+}
+
+/// Ends with the session, or with why an earlier agent's session cannot be continued.
+pub(crate) type Joining = Pin<Box<dyn Future<Output = Result<News, ConnectError>>>>;
+
+impl Session {
+    pub(crate) fn has_lease(&self) -> bool {
+        let lease = self.line.client.lease();
+        lease.is_ok_and(|lease| !lease.left().is_zero())
+    }
+
+    /// Waits for a report while the lease runs: without it, a queued grant may belong to another machine by now.
+    async fn news(&mut self) -> News {
+        let mut is_open = true;
+        loop {
+            match self.line.client.lease() {
+                Err(lost) => return News::Lost(lost.why),
+                Ok(_) if !is_open => return News::Lost(String::new()),
+                Ok(lease) if lease.left().is_zero() => sleep(PAUSED_POLL).await,
+                Ok(_) => {
+                    if let Some(report) = self.held.take() {
+                        return News::Report(report);
+                    }
+                    self.held = self.line.reports.recv().await;
+                    is_open = self.held.is_some();
+                }
+            }
+        }
+    }
+
+    /// Ends a session on which no program relies, and which the journal no longer has.
+    pub(crate) async fn leave(self, options: &ConnectOptions) {
+        self.record.iter().for_each(Record::end);
+        if vouching::leave(self.line.client, options, GOODBYE_MAX).await {
+            self.record.iter().for_each(Record::remove);
+        }
+    }
+}
+
+pub(crate) async fn news(
+    session: &mut Option<Session>,
+    joining: &mut Option<Joining>,
+) -> Result<News, AgentError> {
+    match (session, joining) {
+        (Some(session), _) => Ok(session.news().await),
+        (None, Some(joining)) => joining.await.map_err(AgentError::Connect),
+        (None, None) => std::future::pending().await,
+    }
+}
+
+/// Waits for the session, vouches for those of earlier boots, and records it before it opens a lockspace.
+pub(crate) fn begin(
+    options: ConnectOptions,
+    connecting: impl Future<Output = Result<Result<Line, String>, ConnectError>> + 'static,
+) -> Joining {
+    Box::pin(async move {
+        let line = match connecting.await? {
+            Ok(line) => line,
+            Err(why) => return Ok(News::Lost(why)),
+        };
+        for former in vouching::for_former(&options).await {
+            warn(&format!(
+                "the agent has vouched for this machine's former session {}",
+                former.0
+            ));
+        }
+        let client = line.client.clone();
+        let keeping = spawn_blocking(move || Record::keep(&client, &options.name, Writer::Machine));
+        let record = keeping.await.ok();
+        let record = record.and_then(|kept| kept.inspect_err(|why| warn(why)).ok());
+        let held = None;
+        Ok(News::Joined(Box::new(Session { line, record, held })))
+    })
+}
+
+/// Continues a session. No server can have kept it for longer than a lease without hearing from it.
+pub(crate) async fn resume(
+    options: ConnectOptions,
+    saved: SavedSession,
+) -> Result<Result<Line, String>, ConnectError> {
+    let lease = Duration::from_micros(saved.identity.lease_us);
+    let trying = async {
+        loop {
+            let beginning = Beginning::Resume(Box::new(saved.clone()));
+            match Line::connect(options.clone(), TERMS, beginning).await {
+                Ok(line) => return Ok(Ok(line)),
+                Err(ConnectError::Refused { .. }) => {
+                    return Ok(Err("no agent ran for longer than its lease".to_owned()));
+                }
+                Err(error @ ConnectError::Name(_)) => return Err(error),
+                Err(_) => sleep(JOIN_PAUSE).await,
+            }
+        }
+    };
+    let silent = "no lock server has answered within its lease".to_owned();
+    timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
+}
+
+/// Joins, however long the servers take. A first start fails on an error that waiting cannot cure.
+pub(crate) async fn join(
+    options: ConnectOptions,
+    mut attests: Option<Attest>,
+    is_first: bool,
+) -> Result<Result<Line, String>, ConnectError> {
+    let mut has_warned = false;
+    loop {
+        let error = match Line::connect(options.clone(), TERMS, Beginning::Join(attests)).await {
+            Ok(line) => return Ok(Ok(line)),
+            Err(error @ (ConnectError::Name(_) | ConnectError::Tls { .. })) if is_first => {
+                return Err(error);
+            }
+            Err(error) => error,
+        };
+        if matches!(error, ConnectError::Refused { .. }) {
+            attests = None;
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            warn(&format!("{error}; the agent keeps trying"));
+        }
+        sleep(JOIN_PAUSE).await;
+    }
+}

@@ -1,0 +1,100 @@
+//! An agent whose servers are away for longer than a lease, or whose machine boots.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
+use dlm_socket::{Call, Handle, Kind};
+use glockwork_testing::machine::{disguise, may_disguise};
+use glockwork_testing::programs::program;
+use rustix::io::Errno;
+use tests::process::until;
+use tokio::process::Command;
+
+use super::stage::{SHORT_LEASE_MS, Stage, output, run, try_lock};
+
+#[tokio::test]
+async fn libdlm_keeps_its_locks_through_an_outage_and_hold_is_told_at_the_leases_end() {
+    let mut stage = Stage::new(3, SHORT_LEASE_MS).await;
+    let watchdog = stage.path("watchdog");
+    fs::write(&watchdog, "").unwrap();
+    let agent = stage
+        .agent("one", &["--watchdog", watchdog.to_str().unwrap()])
+        .await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    try_lock(&handle, "volume").unwrap();
+    let mut hold = UnixStream::connect(agent.directory.join("hold")).unwrap();
+    writeln!(
+        hold,
+        r#"{{"lockspace":"","name":[104],"mode":6,"ticket":[],"task":0}}"#
+    )
+    .unwrap();
+    let mut lines = BufReader::new(&hold).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains(r#""granted":true"#)));
+
+    for server in 1..=3 {
+        stage.servers.kill(server).await;
+    }
+    assert!(lines.any(|line| line.contains(r#""end":"lost""#)));
+    agent.until_it_says("paused: ", 1).await;
+    let fed = fs::read_to_string(&watchdog).unwrap();
+    let mut status = stage.dlm("agent status");
+    status.env("GLOCKWORK_AGENT", &agent.directory);
+    assert!(!output(&mut status).await.status.success());
+    assert_eq!(fs::read_to_string(&watchdog).unwrap(), fed);
+
+    for server in 1..=3 {
+        stage.servers.restart(server);
+    }
+    agent.until_it_says("resumed: ", 1).await;
+    run(&mut status).await;
+    until("the watchdog is fed", async || {
+        fs::read_to_string(&watchdog).unwrap().len() > fed.len()
+    })
+    .await;
+    assert_eq!(try_lock(&handle, "volume"), Err(Errno::AGAIN));
+    run(&mut stage.dlm("lock --lockspace default h -- true")).await;
+    assert!(!agent.process.said().contains("lost"));
+}
+
+#[tokio::test]
+async fn only_a_later_boot_of_the_same_machine_vouches_for_an_agent() {
+    if !may_disguise() {
+        return;
+    }
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let boot = async |hardware, boot, run: &str| {
+        let mut command = Command::new("unshare");
+        disguise(command.as_std_mut(), hardware, boot).arg(program("dlm"));
+        command.args([
+            "agent",
+            "--name",
+            "one",
+            "--endpoints",
+            &stage.servers.endpoints(),
+        ]);
+        command.env("GLOCKWORK_AGENT", stage.path(run));
+        let agent = stage.start(run, command.env("GLOCKWORK_SESSIONS", stage.path("disk")));
+        until("it has joined", async || {
+            agent.said().contains("has session")
+        })
+        .await;
+        agent
+    };
+    let mut first = boot(1, 1, "first").await;
+    let creating = Call {
+        name: "disk".into(),
+        ..Call::of(Kind::Create)
+    };
+    let handle = Handle::open(&stage.path("first"), creating).unwrap();
+    try_lock(&handle, "volume").unwrap();
+    first.kill().await;
+    stage.until_dead("one").await;
+    // The kernel of the same boot may still write.
+    for (hardware, nth, run) in [(1, 1, "same"), (2, 2, "clone")] {
+        assert!(boot(hardware, nth, run).await.terminate().await.success());
+        stage.until_dlm_says("status", "0 live, 1 dead").await;
+    }
+    let _booted = boot(1, 3, "booted").await;
+    stage.until_dlm_says("status", "1 live, 0 dead").await;
+}
