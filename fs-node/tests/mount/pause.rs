@@ -262,16 +262,19 @@ fn an_unmount_in_a_pause_ends_and_says_what_it_could_not_save() {
 #[test]
 fn a_paused_node_withdraws_if_a_command_has_taken_its_silent_volume() {
     let Some(stage) = stage() else { return };
-    let Some((here, there)) = stage.device().zip(stage.device()) else {
-        return;
-    };
-    let one = stage.mount_from("one", &here.path, &["--rejoin"]);
+    let one = stage.mount("one", &["--rejoin"]);
     stage.sh(&one.dir, "echo old >file; sync file");
     stage.crash_server(0, || {
         await_pause(&stage, &one);
-        let alone = stage.mount_from("alone", &there.path, &["--alone", "--no-cluster-check"]);
+        // This machine knows that the volume is in use. Another sees only its bytes.
+        let afar = stage.path("afar");
+        fs::copy(&stage.volume, &afar).unwrap();
+        let alone = stage.mount_from("alone", &afar, &["--alone", "--no-cluster-check"]);
         fs::write(alone.path("file"), "new").unwrap();
-        run(stage.fs_node(&["umount"]).arg(&alone.dir));
+        alone.unmount();
+        let volume = File::options().write(true).open(&stage.volume).unwrap();
+        volume.write_all_at(&fs::read(&afar).unwrap(), 0).unwrap();
+        volume.sync_all().unwrap();
     });
     let error = fs::read(one.path("file")).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(libc::EIO));

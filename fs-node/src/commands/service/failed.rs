@@ -11,6 +11,7 @@ use anyhow::ensure;
 use dlm_admin::inspect;
 use dlm_admin::nodes::announce_mount;
 use dlm_admin::terminal::Stderr;
+use dlm_locks::internal::was_evicted;
 use dlm_locks::{Client, ConnectOptions};
 use fs_node::Node;
 use fs_node::node::Sharing;
@@ -89,6 +90,13 @@ impl Failed<'_> {
     /// Returns once the node may be replaced, if ever.
     async fn await_rejoin(&self) {
         let mut shown = None;
+        if self.mounted.mount.may_rejoin() {
+            self.show(shown.insert("it has joined again".to_owned()));
+            // An eviction can reach a node that is cut off as a plain expiry. Servers that cannot tell keep it out.
+            if was_evicted(self.node.client()).await != Some(false) {
+                return self.stay_out().await;
+            }
+        }
         while self.mounted.mount.may_rejoin() {
             let mount = self.mounted.mount.clone();
             let awaited = spawn_blocking(move || mount.awaited()).await.ok().flatten();

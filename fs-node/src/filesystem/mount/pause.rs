@@ -164,7 +164,7 @@ impl Daemon {
             (0, _) => None,
             (count, _) => Some(format!("{count} write-backs of mapped pages")),
         };
-        let parts = Vec::from_iter(None::<String>.into_iter().chain(stores));
+        let parts = Vec::from_iter(self.node.unsaved().into_iter().chain(stores));
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 
