@@ -1,7 +1,7 @@
 //! A mount whose lease runs out waits for the cluster's word.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -16,6 +16,9 @@ use glockwork_testing::wait::until;
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{Mounted, Plan, Stage, appender, is_mounted, run};
+
+/// Copies a line. Other programs ask for the attributes first, and would wait even if the page were cached.
+const READ_LINE: &str = "sh -c 'read -r line; printf %s \"$line\"'";
 
 /// Returns a stage whose server keeps its sessions through a crash.
 pub(crate) fn stage() -> Option<Stage> {
@@ -101,9 +104,8 @@ fn keep_storing(path: &Path, is_done: &AtomicBool) -> u64 {
 fn programs_wait_through_an_outage_and_see_no_error() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&[]);
-    for name in ["mapped", "read"] {
-        fs::write(one.path(name), [0; PAGE_BYTES]).unwrap();
-    }
+    fs::write(one.path("mapped"), [0; PAGE_BYTES]).unwrap();
+    fs::write(one.path("read"), "cached\nand more").unwrap();
     let cached = File::open(one.path("read")).unwrap();
     cached.read_exact_at(&mut [0], 0).unwrap();
     cached.lock().unwrap();
@@ -128,14 +130,17 @@ fn programs_wait_through_an_outage_and_see_no_error() {
             let before = (fs::read(&stage.volume).unwrap(), appended.load(SeqCst));
             reader = Some(start_waiting(
                 &stage,
-                "head -c 1",
+                READ_LINE,
                 cached.try_clone().unwrap(),
             ));
             thread::sleep(Duration::from_secs(2));
             let after = (fs::read(&stage.volume).unwrap(), appended.load(SeqCst));
             assert!(before == after, "a paused node has written");
         });
-        assert_eq!(reader.unwrap().wait_with_output().unwrap().stdout, [0]);
+        assert_eq!(
+            reader.unwrap().wait_with_output().unwrap().stdout,
+            b"cached"
+        );
         let before = appended.load(SeqCst);
         until("they go on", || appended.load(SeqCst) > before + 10);
         is_done.store(true, SeqCst);
@@ -191,14 +196,14 @@ fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() 
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&[]);
     let mut storer = start_storer(&stage, &one, "file");
-    let file = File::open(one.path("file")).unwrap();
+    let mut file = File::open(one.path("file")).unwrap();
+    file.seek(SeekFrom::Start(63 * PAGE_BYTES as u64)).unwrap();
     run(&mut stage.dlm(&["fault", "partition", "1,one"]));
     let changed = File::options().write(true).open(other.path("file"));
     changed.unwrap().write_all(&[3; 64 * PAGE_BYTES]).unwrap();
-    let reader = start_waiting(&stage, "dd bs=4096 skip=63 count=1", file);
+    let reader = start_waiting(&stage, READ_LINE, file);
     run(&mut stage.dlm(&["fault", "heal"]));
-    let read = reader.wait_with_output().unwrap();
-    assert!(!read.status.success() && read.stdout.is_empty());
+    assert_eq!(reader.wait_with_output().unwrap().stdout, []);
     assert_eq!(storer.wait().unwrap().signal(), Some(libc::SIGBUS));
     await_log(&one, "declared the session dead", 1);
     assert!(fs::read(other.path("file")).unwrap() == [3; 64 * PAGE_BYTES]);

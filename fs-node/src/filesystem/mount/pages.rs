@@ -78,7 +78,18 @@ impl Daemon {
             drop(state);
             return job.end();
         }
-        if kind == Kind::WriteBack && state.is_revoked && self.is_shared {
+        // A write that waits for the loan has made its pages valid, and a pause's sweep saves stores into those.
+        let has_filled = |job: &Job| match job {
+            Job::Write(write, _) if write.cached => {
+                write.offset < bytes.end && bytes.start < write.offset + write.data.len() as u64
+            }
+            _ => false,
+        };
+        if kind == Kind::WriteBack
+            && state.is_revoked
+            && self.is_shared
+            && !(self.pause.length().is_some() && state.jobs.values().any(has_filled))
+        {
             drop(state);
             tracing::error!(
                 inode = number,
