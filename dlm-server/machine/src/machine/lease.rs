@@ -7,6 +7,9 @@
 use dlm_core::cluster::Timing;
 use dlm_core::{Incarnation, Tick};
 
+/// A shorter time without the lease is an election or a busy moment, which clients hardly notice.
+const OUTAGE_US_MIN: u64 = 1_000_000;
+
 #[derive(Debug)]
 pub(super) struct Lease {
     timing: Timing,
@@ -15,6 +18,8 @@ pub(super) struct Lease {
     /// The lease does not hold before this time, even if it is renewed.
     pub(super) from: Tick,
     pub(super) renew_at: Tick,
+    /// When the lease began, or came back after an outage.
+    pub(super) steady_since: Tick,
     /// The state at the last call of [`Lease::ran_out`].
     held: bool,
 }
@@ -26,6 +31,7 @@ impl Lease {
             until: None,
             from: Tick(0),
             renew_at: Tick(0),
+            steady_since: Tick(0),
             held: false,
         }
     }
@@ -76,6 +82,12 @@ impl Lease {
     /// Extends the lease from the time at which the renewal was `sent`. Ignores other incarnations.
     pub(super) fn renewed(&mut self, ours: Option<Incarnation>, of: Incarnation, sent: Tick) {
         if ours == Some(of) {
+            if self
+                .until
+                .is_none_or(|until| sent.since(until) >= OUTAGE_US_MIN)
+            {
+                self.steady_since = sent;
+            }
             let until = self.timing.server_stops(sent);
             self.until = Some(self.until.map_or(until, |known| known.max(until)));
         }

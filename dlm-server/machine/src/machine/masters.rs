@@ -430,19 +430,42 @@ impl ServerMachine {
         }
     }
 
+    /// Returns how long a session may take to claim. It may be away for its whole lease, and then needs a keepalive to
+    /// learn of the recovery.
+    fn reassert_us_max(&self) -> u64 {
+        let timing = &self.config.timing;
+        let lease_us = self.state.longest_lease_us(timing);
+        timing.reassert_us_max.max(lease_us + lease_us / 4)
+    }
+
+    /// Lets the recovering masters check their deadlines. **After an outage the sessions get all their time again**,
+    /// because they could not reach this server either.
+    pub(super) fn evict_late_claimers(&mut self, out: &mut Vec<Output>) {
+        let recovering = self.masters.beginning(PhaseName::Recovering);
+        if recovering.is_empty()
+            || !self.lease.holds(self.now)
+            || self.now.since(self.lease.steady_since) < self.reassert_us_max()
+        {
+            return;
+        }
+        for key in recovering {
+            // A session whose claims are queued here is not late.
+            if self.is_idle(key) {
+                self.step_master(key, SlotInput::Clock, out);
+            }
+        }
+    }
+
     /// Creates the master of a slot from the current state.
     pub(super) fn begin(&mut self, slot: SlotId, out: &mut Vec<Output>) {
         let at = *self.state.slot(slot);
         let index = self.state.applied();
         let made = self.begin.take().filter(|state| state.applied() == index);
         let state = made.unwrap_or_else(|| Arc::new(self.state.clone()));
-        let timing = &self.config.timing;
-        // A session may pause for its whole lease, and then needs a keepalive to learn of the recovery.
-        let lease_us = state.longest_lease_us(timing);
         let config = Config {
             limits: self.config.limits,
             seed: self.config.seed,
-            reassert_us_max: timing.reassert_us_max.max(lease_us + lease_us / 4),
+            reassert_us_max: self.reassert_us_max(),
             waiting_per_session_max: HELD_BACK_MAX,
         };
 

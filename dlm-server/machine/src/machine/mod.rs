@@ -74,7 +74,7 @@ use std::sync::Arc;
 
 use dlm_core::call::CallId;
 use dlm_core::cluster::{ClusterState, LeaseSettings, ReplayOrder};
-use dlm_core::recovery::{MasterOutputs, PhaseName, SlotInput, SlotMaster};
+use dlm_core::recovery::{MasterOutputs, SlotMaster};
 use dlm_core::{Incarnation, LogIndex, ServerId, SessionId, Tick};
 
 use crate::history::LockHistory;
@@ -341,14 +341,7 @@ impl ServerMachine {
         self.give_up_relayed(false, out);
         self.streams.spread_map(out);
         self.want_images_again(out);
-        if self.lease.holds(self.now) {
-            for key in self.masters.beginning(PhaseName::Recovering) {
-                // A session whose claims are queued here is not late.
-                if self.is_idle(key) {
-                    self.step_master(key, SlotInput::Clock, out);
-                }
-            }
-        }
+        self.evict_late_claimers(out);
         self.catch_up(out);
     }
 

@@ -8,6 +8,7 @@ mod failover;
 mod leases;
 mod membership;
 mod operator;
+mod outages;
 mod sessions;
 mod settings;
 mod world;
