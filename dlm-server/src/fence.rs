@@ -12,7 +12,9 @@
 
 mod agents;
 mod cause;
+mod majority;
 mod options;
+pub(crate) mod servers;
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -80,6 +80,10 @@ fn serve(loaded: &Loaded) -> ExitCode {
     for note in &loaded.notes {
         warn!("{note}");
     }
+    match layout(settings) {
+        Ok(lines) => lines.iter().for_each(|line| info!("the machine {line}")),
+        Err(warning) => warn!("{warning}"),
+    }
     if env::var_os("RUST_BACKTRACE").is_none() {
         panic::set_hook(Box::new(|panic| {
             error!("{}", panic.to_string().replace('\n', " "))
@@ -92,6 +96,14 @@ fn serve(loaded: &Loaded) -> ExitCode {
             Stderr::line(format_args!("dlm-server: {error}"));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Says which machines of the `[[fence]]` tables run servers, or returns a warning.
+fn layout(settings: &Settings) -> Result<Vec<String>, &'static str> {
+    match &settings.fence {
+        Some(fence) => Fencer::of(fence).layout(settings.server, &settings.peers),
+        None => Ok(Vec::new()),
     }
 }
 
@@ -194,6 +206,13 @@ async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
                 }
             }
         }
+    }
+    match layout(settings) {
+        _ if name.is_some() => {}
+        Ok(lines) => lines
+            .iter()
+            .for_each(|line| _ = print(&format!("{line}\n"))),
+        Err(warning) => eprintln!("dlm-server: {warning}"),
     }
     code.unwrap_or_else(|| {
         let of = name.map(|name| format!(" for {name:?}")).unwrap_or_default();

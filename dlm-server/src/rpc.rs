@@ -5,6 +5,7 @@ mod agreement;
 mod cluster;
 mod context;
 mod fault_injection;
+mod fencing;
 mod lease;
 mod link;
 mod looking;

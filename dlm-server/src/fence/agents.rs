@@ -4,21 +4,25 @@
 //! knows machines, not sessions. So it runs only for a session that may write to storage, which is one with a `fenced`
 //! or `replayed` lockspace open.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dlm_core::SessionId;
-use dlm_core::cluster::{ClusterState, FenceOutcome};
+use dlm_core::cluster::{ClusterState, Endpoint, FenceOutcome};
+use dlm_core::{ServerId, SessionId};
+use glockwork_net::address::certified_host;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use wildmatch::WildMatch;
 
 use super::cause::cause;
+use super::majority::{Majority, Verdict, Voter};
 use super::options::{Checked, Metadata};
+use super::servers::{Servers, is_same_host, own_host};
 use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
 
 /// The program of the [`FenceCommand`] that stands for a table. A new field in the settings would break programs that
@@ -34,6 +38,8 @@ pub struct Machine {
     pub(crate) name: String,
     /// Patterns for the names of its sessions, beside its own name.
     pub(crate) sessions: Vec<String>,
+    /// The lock server that it runs, or 0 for none. Without this, the names decide.
+    pub(crate) server: Option<u64>,
     pub(crate) agent: PathBuf,
     /// `reboot` or `off`.
     pub(crate) action: String,
@@ -115,6 +121,8 @@ impl Machine {
 pub struct Fencer {
     /// Each machine, with the start of its last successful fence.
     machines: Vec<(Machine, Mutex<Option<Instant>>)>,
+    /// Held for the whole of a fence that may hit a server. Waiters get it in order.
+    turn: Mutex<Majority>,
     /// For all sessions that no agent fences.
     command: Option<FenceCommand>,
     time_limit: Duration,
@@ -165,6 +173,7 @@ impl Fencer {
                 .into_iter()
                 .map(|one| (one, Mutex::default()))
                 .collect(),
+            turn: Mutex::default(),
             command: Self::setting(&[], command, time_limit),
             time_limit,
         }
@@ -203,15 +212,58 @@ impl Fencer {
         }
     }
 
+    /// Finds the machine of a server that is known under these host names.
+    fn machine_with(&self, server: ServerId, hosts: &[String]) -> Option<usize> {
+        let is_named = |one: &Machine| {
+            one.server.is_none() && hosts.iter().any(|host| is_same_host(&one.name, host))
+        };
+        let told = self.machines().position(|one| one.server == Some(server.0));
+        told.or_else(|| self.machines().position(is_named))
+    }
+
+    /// Returns a line for each machine that runs a server, as far as the settings of the server `us` show.
+    ///
+    /// # Errors
+    /// A warning, if the tables leave open where any server runs.
+    pub fn layout(
+        &self,
+        us: ServerId,
+        peers: &BTreeMap<ServerId, Endpoint>,
+    ) -> Result<Vec<String>, &'static str> {
+        let mut servers = BTreeMap::from([(us, vec![own_host()])]);
+        for (&server, at) in peers {
+            let host = certified_host(at.as_str());
+            servers.entry(server).or_default().push(host.into());
+        }
+        let lines = servers.iter().filter_map(|(&server, hosts)| {
+            let (machine, _) = &self.machines[self.machine_with(server, hosts)?];
+            let name = dlm_core::visible(&machine.name);
+            Some(format!("{name} runs server {}", server.0))
+        });
+        let lines: Vec<String> = lines.collect();
+        if lines.is_empty() && self.machines().any(|one| one.server.is_none()) {
+            return Err(
+                "no [[fence]] table is known to be a lock server's machine, so a server could switch itself off; \
+                 give each table `server = ID`, or `server = 0` if its machine runs none",
+            );
+        }
+        Ok(lines)
+    }
+
     /// Fences a session, and waits until that has ended.
-    pub(crate) async fn run(&self, dead: &DeadSession, may_write: bool) -> FenceOutcome {
+    pub(crate) async fn run(
+        &self,
+        dead: &DeadSession,
+        may_write: bool,
+        servers: &dyn Servers,
+    ) -> FenceOutcome {
         let machine = match may_write {
             true => self.machine_of(dead.name.as_str()),
             false => Ok(None),
         };
         outcome(match (machine, &self.command) {
             (Err(why), _) => Err(why),
-            (Ok(Some(at)), _) => self.switch_off(at, dead).await,
+            (Ok(Some(at)), _) => self.switch_off(at, dead, servers).await,
             (Ok(None), Some(command)) => command.try_run(dead).await,
             (Ok(None), None) => {
                 sleep(Duration::from_micros(dead.age.lease_left_us)).await;
@@ -221,22 +273,83 @@ impl Fencer {
     }
 
     /// Runs a machine's agent once for all sessions that died with it. A second reboot could hit their successors.
-    async fn switch_off(&self, at: usize, dead: &DeadSession) -> Result<(), String> {
+    async fn switch_off(
+        &self,
+        at: usize,
+        dead: &DeadSession,
+        servers: &dyn Servers,
+    ) -> Result<(), String> {
         let (asked, age) = (Instant::now(), Duration::from_micros(dead.age.at_least_us));
         let (machine, fenced) = &self.machines[at];
         let mut fenced = fenced.lock().await;
         if fenced.is_some_and(|began| asked <= began + age) {
             return Ok(());
         }
+        let mut turn = self.take_turn(at, dead.session, servers).await?;
         let (_, checked) = machine.check(self.time_limit).await?;
+        // During the waits, the machine may have vouched for the session, or another server may have taken the lead.
+        servers.leader_for(dead.session).await?;
         let began = Instant::now();
         tracing::info!(session = dead.session.0, "{}: {machine:?}", machine.action);
         let ended = machine
             .ask(&machine.action, &checked.options, self.time_limit)
-            .await?;
+            .await;
+        if let Some((majority, before)) = &mut turn
+            && before.iter().all(|one| one.machine != Some(at))
+            && let Ok(after) = self.voters(servers).await
+        {
+            let (now, reboots) = (Instant::now().into_std(), machine.action == "reboot");
+            majority.fenced(now, (at, reboots), self.time_limit, (before, &after));
+        }
+        let ended = ended?;
         ended.succeeded_or(machine.cause(&ended))?;
         *fenced = Some(began);
         Ok(())
+    }
+
+    /// Waits until no other fence can hit a server, and fails if this one must not run here and now. Returns the turn
+    /// and the voters if it has to run alone.
+    async fn take_turn(
+        &self,
+        at: usize,
+        session: SessionId,
+        servers: &dyn Servers,
+    ) -> Result<Option<(MutexGuard<'_, Majority>, Vec<Voter>)>, String> {
+        if self.machines[at].0.server == Some(0) {
+            return Ok(None);
+        }
+        let mut majority = self.turn.lock().await;
+        let us = servers.leader_for(session).await?;
+        let voters = self.voters(servers).await?;
+        let now = Instant::now().into_std();
+        match majority.judge(now, (session, at), us, &voters) {
+            Verdict::Go => Ok(None),
+            Verdict::GoAlone => Ok(Some((majority, voters))),
+            Verdict::Wait(why) => {
+                tracing::warn!(session = session.0, "the fence waits: {why}");
+                Err(why)
+            }
+            Verdict::HandOver(to) => {
+                let why = format!(
+                    "the machine runs the leader, which hands over to server {}",
+                    to.0
+                );
+                tracing::info!(session = session.0, "{why}");
+                if servers.hand_over(to).await {
+                    majority.handed_over(now, session);
+                }
+                Err(why)
+            }
+        }
+    }
+
+    async fn voters(&self, servers: &dyn Servers) -> Result<Vec<Voter>, String> {
+        let voters = servers.voters().await?.into_iter().map(|one| Voter {
+            server: one.server,
+            runs: one.runs,
+            machine: self.machine_with(one.server, &one.hosts),
+        });
+        Ok(voters.collect())
     }
 
     /// Asks a machine's agent whether the machine is on, which harms nothing.
@@ -303,7 +416,32 @@ mod tests {
 
     use super::*;
     use crate::fence::TIME_LIMIT;
+    use crate::fence::servers::Sighting;
     use crate::machine::SessionAge;
+
+    /// A lone server on a machine without a table.
+    #[derive(Debug)]
+    struct Alone;
+
+    #[tonic::async_trait]
+    impl Servers for Alone {
+        async fn leader_for(&self, _: SessionId) -> Result<ServerId, String> {
+            Ok(ServerId(1))
+        }
+
+        async fn voters(&self) -> Result<Vec<Sighting>, String> {
+            let (server, runs, hosts) = (ServerId(1), true, vec!["elsewhere".into()]);
+            Ok(vec![Sighting {
+                server,
+                runs,
+                hosts,
+            }])
+        }
+
+        async fn hand_over(&self, _: ServerId) -> bool {
+            false
+        }
+    }
 
     const HOUR_US: u64 = 3_600_000_000;
 
@@ -322,6 +460,7 @@ mod tests {
         let machines = ["one", "two"].map(|name| Machine {
             name: name.into(),
             sessions: vec![format!("{name}-*"), "both".into()],
+            server: None,
             agent: agent.clone(),
             action: "off".into(),
             options: vec![
@@ -350,7 +489,7 @@ mod tests {
             },
             cluster: 1,
         };
-        match fencer.run(&dead, may_write).await {
+        match fencer.run(&dead, may_write, &Alone).await {
             FenceOutcome::Done(_) => None,
             FenceOutcome::Failed(reason) => Some(reason.as_str().into()),
         }
@@ -372,6 +511,23 @@ mod tests {
         assert_eq!((both, input(&dir)), ((None, None), once.clone()));
         assert_eq!(fence(&fencer, "two", 0, true).await, None);
         assert_eq!(input(&dir), once.repeat(2), "a successor needs its own");
+    }
+
+    #[test]
+    fn a_table_is_matched_by_its_key_or_else_by_a_peers_name() {
+        let (mut fencer, _dir) = fencer("", None);
+        let peers = |at| BTreeMap::from([(ServerId(2), Endpoint::lossy(at))]);
+        let layout = |fencer: &Fencer, at| fencer.layout(ServerId(1), &peers(at));
+        assert!(layout(&fencer, "127.0.0.1:7170").is_err());
+        assert_eq!(
+            layout(&fencer, "two.example:7170").unwrap(),
+            ["two runs server 2"]
+        );
+        fencer.machines[0].0.server = Some(2);
+        assert_eq!(
+            layout(&fencer, "two.example:7170").unwrap(),
+            ["one runs server 2"]
+        );
     }
 
     #[tokio::test]

@@ -15,13 +15,15 @@ use tracing::{info, warn};
 use super::context::ServiceContext;
 use crate::access::{Access, Pattern, Rule};
 use crate::error::LookError;
+use crate::fence::Machine;
+use crate::fence::servers::own_host;
 use crate::inspect::{Look, cluster_status};
 
 /// How often a server checks whether another has started. Only then does it ask for their settings.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl ServiceContext {
-    /// Gathers the cluster's status, and adds the settings that the machine does not know to this server's report.
+    /// Gathers the cluster's status, and adds what the machine does not know to this server's report.
     pub(super) async fn status(
         self: &Arc<Self>,
         request: wire::ClusterStatusRequest,
@@ -30,6 +32,7 @@ impl ServiceContext {
         for report in &mut reply.reports {
             if report.server == self.server.0 {
                 report.settings = self.shared_settings();
+                report.host = own_host();
             }
         }
         Ok(reply)
@@ -46,7 +49,7 @@ impl ServiceContext {
         };
         let settings = [
             ("fence-command", command.map_or("not set", |_| "set").into()),
-            ("[[fence]]", summary(machines.map(|one| one.name().into()))),
+            ("[[fence]]", summary(machines.map(machine))),
             ("[[access]]", summary(rules.iter().map(rule))),
             ("`servers`", patterns(servers)),
         ];
@@ -90,6 +93,11 @@ impl ServiceContext {
             }
         }
     }
+}
+
+fn machine(machine: &Machine) -> String {
+    let server = machine.server.map(|server| format!(" {server}"));
+    machine.name().to_owned() + &server.unwrap_or_default()
 }
 
 fn rule(rule: &Rule) -> String {

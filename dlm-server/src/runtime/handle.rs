@@ -60,6 +60,7 @@ pub(super) enum Command {
         session: SessionId,
         outcome: FenceOutcome,
     },
+    HandOver(ServerId),
     Look(Look),
     Order {
         order: Order,
@@ -323,6 +324,12 @@ impl Handle {
         messages: Vec<PeerMessage>,
     ) -> Result<(), Stopping> {
         self.peer(FromPeer::Messages { from, messages }).await
+    }
+
+    /// Offers the lead to another voter.
+    pub(crate) async fn hand_over(&self, to: ServerId) {
+        // A loop that has ended does not lead.
+        let _ = self.tell(Command::HandOver(to)).await;
     }
 
     pub(super) async fn stop(&self) {

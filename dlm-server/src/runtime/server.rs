@@ -477,7 +477,10 @@ impl Life {
             peers: Peers::new(dial, settings.peers.clone()),
             metrics: context.metrics.clone(),
             spans: std::mem::take(spans),
-            fence: context.fencer.clone(),
+            fence: context
+                .fencer
+                .clone()
+                .zip(Some(Arc::new(Arc::clone(context)) as _)),
             serves_from,
             cluster: identity.cluster.0,
             handle,

@@ -40,6 +40,7 @@ use super::sessions::{Flush, SessionOutbox, Sessions};
 use super::spans::Spans;
 use super::standing::Standing;
 use crate::error::EngineError;
+use crate::fence::servers::Servers;
 use crate::fence::{DeadSession, Fencer};
 use crate::limits::STREAMS_MAX;
 use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
@@ -60,6 +61,8 @@ const AT_ONCE: usize = 32;
 /// The loop yields after this much work.
 const TURN_US: u64 = 1_000;
 
+type Fencing = (Arc<Fencer>, Arc<dyn Servers>);
+
 pub(super) struct ServerLoop {
     machine: ServerMachine,
     disk: Disk,
@@ -76,7 +79,7 @@ pub(super) struct ServerLoop {
     orders: BTreeMap<OrderId, oneshot::Sender<Ordered>>,
     order: u64,
     swept: Tick,
-    fence: Option<Arc<Fencer>>,
+    fence: Option<Fencing>,
     /// When the leases of a former run's clients are over. A fence command may count on that.
     serves_from: Tick,
     /// The cluster's number, for fence commands.
@@ -114,7 +117,7 @@ pub(super) struct Begin {
     pub(super) peers: Peers,
     pub(super) metrics: Metrics,
     pub(super) spans: Spans,
-    pub(super) fence: Option<Arc<Fencer>>,
+    pub(super) fence: Option<Fencing>,
     pub(super) serves_from: Tick,
     pub(super) cluster: u128,
     pub(super) handle: Handle,
@@ -334,6 +337,11 @@ impl ServerLoop {
             } => self.sessions.ask_glocks(session, after, answer),
             Command::Fenced { session, outcome } => {
                 self.step(Input::FenceEnded { session, outcome });
+            }
+            Command::HandOver(to) => {
+                let now = clock::now();
+                self.machine.hand_over(now, to, &mut self.out);
+                self.stepped(now);
             }
             Command::Look(look) => look(&self.machine, clock::now()),
             Command::Order { order, answer } => {
@@ -572,13 +580,13 @@ const fn flush(message: &FromServer, lazy_reply: bool) -> Flush {
 // The spawned future is large and is built on the stack. Keep it out of the hot path's stack frame.
 #[inline(never)]
 fn fence(
-    fencer: &Option<Arc<Fencer>>,
+    fencer: &Option<Fencing>,
     handle: &Handle,
     (dead, may_write): (DeadSession, bool),
     from: Tick,
 ) {
     let (session, node) = (dead.session, dead.name.as_str());
-    let Some(fencer) = fencer.clone() else {
+    let Some((fencer, servers)) = fencer.clone() else {
         warn!(target: LOG_TARGET, session = session.0, node, "there is no fence command to run");
         return;
     };
@@ -592,7 +600,8 @@ fn fence(
     tokio::spawn(async move {
         sleep(Duration::from_micros(from.since(clock::now()))).await;
         // The leader retries only after an outcome, so a panic must give one too.
-        let attempt = tokio::spawn(async move { fencer.run(&dead, may_write).await }).await;
+        let attempt =
+            tokio::spawn(async move { fencer.run(&dead, may_write, &*servers).await }).await;
         let outcome =
             attempt.unwrap_or_else(|error| FenceOutcome::Failed(Reason::lossy(&error.to_string())));
         // If the loop has ended, another leader runs the command.

@@ -106,13 +106,15 @@ impl fmt::Display for Effective {
 }
 
 fn machine_parts(machine: &Machine) -> Vec<(&'static str, Value)> {
-    vec![
+    let mut parts = vec![
         ("machine", machine.name.clone().into()),
         ("agent", machine.agent.display().to_string().into()),
         ("action", machine.action.clone().into()),
         ("sessions", machine.sessions.clone().into()),
         ("options", "(hidden)".into()),
-    ]
+    ];
+    parts.extend(machine.server.map(|server| ("server", server.into())));
+    parts
 }
 
 fn parts(rule: &Rule) -> Vec<(&'static str, Value)> {

@@ -32,7 +32,9 @@ const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
 const FENCE: &str = "fence";
 pub(crate) const SESSION_LEASE_MS_MAX: &str = "session-lease-ms-max";
-const MACHINE: [&str; 5] = ["machine", "agent", "options", "action", "sessions"];
+const MACHINE: [&str; 6] = [
+    "machine", "agent", "options", "action", "sessions", "server",
+];
 const RULE: [&str; 7] = [
     "name",
     "lockspaces",
@@ -173,6 +175,15 @@ impl Reader<'_> {
                 machine.name
             ));
         }
+        let mut known = self.found.machines.iter();
+        if let Some(server @ 1..) = machine.server
+            && let Some(other) = known.find(|other| other.server == machine.server)
+        {
+            return Err(format!(
+                "{:?} runs server {server} already; correct one `server`",
+                other.name
+            ));
+        }
         self.found.machines.push(machine);
         Ok(())
     }
@@ -207,6 +218,11 @@ fn machine_part(machine: &mut Machine, name: &str, value: &DeValue<'_>) -> Resul
         "machine" => machine.name = text()?,
         "agent" => machine.agent = value::agent(&text()?)?,
         "sessions" => machine.sessions = strings(name, Kind::List, value)?,
+        "server" => {
+            let number = strings(name, Kind::Number, value)?[0].parse();
+            machine.server =
+                Some(number.map_err(|_| "`server` must be a server's id, or 0 for none")?);
+        }
         "action" => {
             machine.action = text()?.to_ascii_lowercase();
             if !["reboot", "off"].contains(&&*machine.action) {

@@ -4,6 +4,7 @@ mod crowd;
 mod large;
 mod looking;
 mod settings;
+mod switches;
 
 use std::time::Duration;
 

@@ -482,7 +482,7 @@ impl<R: Copy> Coordinator<R> {
             if need > FenceNeed::Lease && self.fences {
                 let after = *self.fence_after.entry(session).or_insert(now);
                 if after <= now && !self.fencing.contains(&session) {
-                    due.push((after, session));
+                    due.push((after, died_at(state, session), session));
                 }
                 continue;
             }
@@ -504,10 +504,11 @@ impl<R: Copy> Coordinator<R> {
         for (session, by) in done.into_iter().take(DEATHS_PER_TICK_MAX) {
             self.propose_fenced(now, session, by, duties);
         }
-        // The longest wait first, so that fences that keep failing hold up no other.
+        // The longest wait first, so that fences that keep failing hold up no other. Then in the order of death, so
+        // that a new leader begins with the fence that may have switched off its predecessor.
         due.sort_unstable();
         let room = FENCES_PER_TICK_MAX.min(FENCES_MAX - self.fencing.len());
-        for (_, session) in due.into_iter().take(room) {
+        for (.., session) in due.into_iter().take(room) {
             self.fencing.insert(session);
             duties.push(Duty::Fence(
                 session,
@@ -583,6 +584,13 @@ impl<R: Copy> Coordinator<R> {
             self.propose(now, Purpose::Slot(slot), moves, duties);
         }
         any
+    }
+}
+
+fn died_at(state: &ClusterState, session: SessionId) -> Option<LogIndex> {
+    match state.sessions().get(&session)?.phase {
+        SessionPhase::Dead { at, .. } | SessionPhase::Fenced { at, .. } => Some(at),
+        SessionPhase::Live => None,
     }
 }
 

@@ -220,6 +220,12 @@ impl ServerMachine {
         self.wanted_lease_us = 0;
     }
 
+    /// Offers the lead to another voter, if this server has it. Only a change of [`leader`](Self::leader) shows success.
+    pub fn hand_over(&mut self, now: Tick, to: ServerId, out: &mut Vec<Output>) {
+        self.events.push_back(Event::TransferLeader { to });
+        self.step_all(now, [], out);
+    }
+
     /// Takes a batch of inputs in order; see [`Replica::step_all`].
     pub fn step_all(
         &mut self,

@@ -1,0 +1,229 @@
+//! Decides whether the leader may switch a machine off. **No server switches off its own machine, and no fence costs
+//! the majority that has to record it.**
+//!
+//! | the machine runs | then |
+//! |---|---|
+//! | no voter | it is fenced beside any other |
+//! | a voter, and the other running voters are no majority | the fence waits |
+//! | the leader | another voter takes the lead, and fences it |
+//! | another voter | it is fenced alone |
+//! | perhaps a voter, because one has no known machine | it is fenced alone, once those are back that a fence took down |
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use dlm_core::{ServerId, SessionId};
+
+/// How long a server that went down with a reboot is waited for, if nobody knows its machine. It may have died by
+/// chance.
+const BOOT_MAX: Duration = Duration::from_secs(600);
+
+/// How long a server that has handed over for a session does not do so again. Each election restarts all leases, so
+/// the lead must not go round while agents fail.
+const HAND_OVER_AGAIN: Duration = Duration::from_secs(180);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Voter {
+    pub(super) server: ServerId,
+    /// Whether it has just answered.
+    pub(super) runs: bool,
+    /// The position of its machine's table.
+    pub(super) machine: Option<usize>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Go,
+    /// No other fence that may hit a server must be under way.
+    GoAlone,
+    HandOver(ServerId),
+    /// The reason, for the operator.
+    Wait(String),
+}
+
+/// What this server remembers of its earlier fences.
+#[derive(Debug, Default)]
+pub(super) struct Majority {
+    /// Servers without a known machine that were down after the fence of a machine, and until when that matters.
+    missed: BTreeMap<ServerId, (usize, Option<Instant>)>,
+    handed_over: BTreeMap<SessionId, Instant>,
+}
+
+impl Majority {
+    /// Judges the fence of a machine by the leader `us`. The voters are in order.
+    pub(super) fn judge(
+        &self,
+        now: Instant,
+        (session, machine): (SessionId, usize),
+        us: ServerId,
+        voters: &[Voter],
+    ) -> Verdict {
+        let needed = voters.len() / 2 + 1;
+        let is_there = |one: &&Voter| one.machine == Some(machine);
+        let rest = voters.iter().filter(|one| one.runs && !is_there(one));
+        let rest: Vec<ServerId> = rest.map(|one| one.server).collect();
+        let Some(there) = voters.iter().find(is_there) else {
+            if voters.len() == 1 || voters.iter().all(|one| one.machine.is_some()) {
+                return Verdict::Go;
+            }
+            let is_at_risk =
+                rest.len() <= needed && voters.iter().any(|one| one.runs && one.machine.is_none());
+            return match self.awaited(now, machine, voters).filter(|_| is_at_risk) {
+                Some(ServerId(down)) => Verdict::Wait(format!(
+                    "server {down} is down since the last fence, and this machine may run another; start server \
+                     {down}, or set `server` in the [[fence]] tables"
+                )),
+                None => Verdict::GoAlone,
+            };
+        };
+        if rest.len() < needed {
+            let remedy = match voters.iter().find(|one| !one.runs && !is_there(one)) {
+                Some(down) => format!("start server {}", down.server.0),
+                None => "switch it off by hand, or add servers".into(),
+            };
+            let there = there.server.0;
+            return Verdict::Wait(format!(
+                "the machine runs server {there}, without which no majority would remain; {remedy}"
+            ));
+        }
+        if rest.contains(&us) {
+            return Verdict::GoAlone;
+        }
+        let last = self.handed_over.get(&session);
+        if last.is_some_and(|&at| now < at + HAND_OVER_AGAIN) {
+            return Verdict::Wait(
+                "the machine runs the leader, which hands over again within 3 minutes".into(),
+            );
+        }
+        // In turn, so that a third server gets the lead if two have to be fenced.
+        Verdict::HandOver(*rest.iter().find(|&&one| one > us).unwrap_or(&rest[0]))
+    }
+
+    /// Finds a server that is still down after the fence of another machine.
+    fn awaited(&self, now: Instant, machine: usize, voters: &[Voter]) -> Option<ServerId> {
+        let down = voters.iter().filter(|one| !one.runs);
+        down.map(|one| one.server).find(|server| {
+            let missed = self.missed.get(server);
+            missed.is_some_and(|&(with, until)| {
+                with != machine && until.is_none_or(|until| now < until)
+            })
+        })
+    }
+
+    /// Notes the servers that are down after an agent has run. One that was down before may be on that machine too, so
+    /// it gets `patience` to come back.
+    pub(super) fn fenced(
+        &mut self,
+        now: Instant,
+        (machine, reboots): (usize, bool),
+        patience: Duration,
+        (before, after): (&[Voter], &[Voter]),
+    ) {
+        for down in after
+            .iter()
+            .filter(|one| !one.runs && one.machine.is_none())
+        {
+            if before
+                .iter()
+                .any(|one| one.server == down.server && one.runs)
+            {
+                let until = reboots.then(|| now + BOOT_MAX);
+                self.missed.insert(down.server, (machine, until));
+            } else if reboots {
+                let fresh = (machine, Some(now + patience));
+                let known = self.missed.entry(down.server).or_insert(fresh);
+                if known.1.is_some_and(|until| until <= now) && known.0 == machine {
+                    *known = fresh;
+                }
+            }
+        }
+        let is_back = |server: &ServerId| after.iter().any(|one| one.server == *server && one.runs);
+        self.missed.retain(|server, _| !is_back(server));
+    }
+
+    pub(super) fn handed_over(&mut self, now: Instant, session: SessionId) {
+        self.handed_over.retain(|_, at| now < *at + HAND_OVER_AGAIN);
+        self.handed_over.insert(session, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SESSION: SessionId = SessionId(7);
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Reads voters from 1 on: `r` runs and `d` is down, each on the machine of its number. Capitals have no known one.
+    fn voters(text: &str) -> Vec<Voter> {
+        let voter = |(kind, number): (char, usize)| Voter {
+            server: ServerId(number as u64),
+            runs: kind.eq_ignore_ascii_case(&'r'),
+            machine: kind.is_lowercase().then_some(number),
+        };
+        text.chars().zip(1..).map(voter).collect()
+    }
+
+    fn judge(majority: &Majority, now: Instant, machine: usize, text: &str) -> Verdict {
+        majority.judge(now, (SESSION, machine), ServerId(1), &voters(text))
+    }
+
+    fn waits(verdict: &Verdict, words: &str) -> bool {
+        matches!(verdict, Verdict::Wait(why) if why.contains(words) && why.len() <= 200)
+    }
+
+    #[test]
+    fn no_fence_hits_the_leader_or_the_majority() {
+        let judge = |machine, text| judge(&Majority::default(), Instant::now(), machine, text);
+        for (machine, text, verdict) in [
+            (9, "rrd", Verdict::Go),
+            (9, "R", Verdict::Go),
+            (9, "rrR", Verdict::GoAlone),
+            (3, "RRD", Verdict::GoAlone),
+            (2, "rrr", Verdict::GoAlone),
+            (3, "rrd", Verdict::GoAlone),
+            (2, "rrrrd", Verdict::GoAlone),
+            (1, "rrr", Verdict::HandOver(ServerId(2))),
+            (1, "rdrrr", Verdict::HandOver(ServerId(3))),
+        ] {
+            assert_eq!(judge(machine, text), verdict, "{machine} of {text}");
+        }
+        for (machine, text, words) in [
+            (1, "r", "by hand"),
+            (2, "rr", "by hand"),
+            (1, "rrd", "start server 3"),
+            (2, "rrd", "start server 3"),
+        ] {
+            assert!(waits(&judge(machine, text), words), "{machine} of {text}");
+        }
+    }
+
+    #[test]
+    fn the_lead_does_not_go_round_while_agents_fail() {
+        let (mut majority, now) = (Majority::default(), Instant::now());
+        majority.handed_over(now, SESSION);
+        assert!(waits(&judge(&majority, now, 1, "rrr"), "leader"));
+        let later = judge(&majority, now + HAND_OVER_AGAIN, 1, "rrr");
+        assert_eq!(later, Verdict::HandOver(ServerId(2)));
+    }
+
+    #[test]
+    fn a_server_that_is_down_after_a_fence_holds_up_the_next_if_its_machine_is_unknown() {
+        let now = Instant::now();
+        for (before, reboots, minutes) in [("RRR", true, 10), ("RDR", true, 1), ("RRR", false, 999)]
+        {
+            let mut majority = Majority::default();
+            let seen = (&voters(before)[..], &voters("RDR")[..]);
+            majority.fenced(now, (2, reboots), MINUTE, seen);
+            let end = now + minutes * MINUTE;
+            assert!(waits(
+                &judge(&majority, end - MINUTE, 3, "RDR"),
+                "start server 2"
+            ));
+            assert_eq!(judge(&majority, end, 3, "RDR") == Verdict::GoAlone, reboots);
+            for (machine, text) in [(2, "RDR"), (3, "RRR"), (3, "RRD"), (3, "RDRRR")] {
+                assert_eq!(judge(&majority, now, machine, text), Verdict::GoAlone);
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! What a fence needs from the lock servers: who runs where, and another leader.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use dlm_core::{ServerId, SessionId};
+
+/// A voting server, as the leader has just seen it.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting {
+    pub(crate) server: ServerId,
+    pub(crate) runs: bool,
+    /// The host in its address, and its machine's own name if it has told that.
+    pub(crate) hosts: Vec<String>,
+}
+
+#[tonic::async_trait]
+pub(crate) trait Servers: fmt::Debug + Send + Sync {
+    /// Returns this server's id. Fails unless it leads and the session still waits for its fence.
+    async fn leader_for(&self, session: SessionId) -> Result<ServerId, String>;
+
+    /// Asks all voters whether they run, and returns them in order.
+    async fn voters(&self) -> Result<Vec<Sighting>, String>;
+
+    /// Offers the lead to another voter, and returns whether this server has lost it.
+    async fn hand_over(&self, to: ServerId) -> bool;
+}
+
+/// Returns this machine's name.
+pub(crate) fn own_host() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().into_owned()
+}
+
+/// Returns whether two names are equal, apart from a domain that only one of them has.
+pub(super) fn is_same_host(one: &str, other: &str) -> bool {
+    let is_short = |short: &str, long: &str| {
+        let label = long.split('.').next().unwrap_or_default();
+        long.parse::<IpAddr>().is_err() && label.eq_ignore_ascii_case(short)
+    };
+    one.eq_ignore_ascii_case(other) || is_short(one, other) || is_short(other, one)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_known_with_or_without_its_domain() {
+        assert!(is_same_host("H1", "h1.example") && is_same_host("h1.example", "h1"));
+        assert!(!is_same_host("h1.east", "h1.west") && !is_same_host("h1", "h10"));
+        assert!(!is_same_host("10", "10.0.0.1"));
+    }
+}

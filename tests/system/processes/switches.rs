@@ -1,0 +1,114 @@
+//! Hosts that each run a lock server and a node, behind power switches that this test operates.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use dlm_client::{Client, ClusterOptions, ConnectOptions};
+use tempfile::TempDir;
+use tests::process::{Servers, alone, until};
+
+use super::LIMIT;
+
+/// Writes which server's process wants a plug off, and waits until the test has done that.
+const AGENT: &str = r#"#!/bin/sh
+input=$(cat); cd "$(dirname "$0")"
+case $input in action=reboot*) ;; *) exit 0 ;; esac
+plug=${input##*=}
+echo "$PPID" >"new$plug"; mv "new$plug" "wanted$plug"
+while [ -e "wanted$plug" ]; do sleep 0.05; done
+"#;
+
+struct Hosts {
+    servers: Servers,
+    switch: TempDir,
+}
+
+impl Hosts {
+    /// Starts the servers, and lets the nodes of all hosts die together.
+    async fn with_dead_nodes() -> Self {
+        let switch = tempfile::tempdir().unwrap();
+        let (agent, config) = (switch.path().join("agent"), switch.path().join("config"));
+        fs::write(&agent, AGENT).unwrap();
+        fs::set_permissions(&agent, PermissionsExt::from_mode(0o755)).unwrap();
+        let agent = agent.display();
+        let table = |n| {
+            format!(
+                "[[fence]]\nmachine = 'h{n}'\nserver = {n}\nagent = '{agent}'\noptions.plug = {n}\n"
+            )
+        };
+        fs::write(&config, [1, 2, 3].map(table).concat()).unwrap();
+        let servers = Servers::new(3, &["--config", config.to_str().unwrap()]).await;
+        let mut nodes = Vec::new();
+        for number in servers.numbers() {
+            let options = ConnectOptions {
+                servers: servers.endpoints().parse().unwrap(),
+                name: format!("h{number}"),
+            };
+            let node = Client::connect(options).await.unwrap();
+            let fenced = ClusterOptions {
+                fenced: true,
+                ..ClusterOptions::default()
+            };
+            nodes.push(node.lockspace_with("volume", fenced).await.unwrap());
+        }
+        for node in &nodes {
+            node.client().abandon("it dies");
+        }
+        Self { servers, switch }
+    }
+
+    /// Returns the hosts for which an agent runs.
+    fn wanted(&self) -> Vec<usize> {
+        let is_wanted = |host: &usize| self.switch.path().join(format!("wanted{host}")).exists();
+        self.servers.numbers().filter(is_wanted).collect()
+    }
+
+    async fn status(&self) -> String {
+        let output = self
+            .servers
+            .dlm(&self.servers.endpoints(), &["status"])
+            .await;
+        output.map_or_else(String::new, |output| {
+            String::from_utf8(output.stdout).unwrap()
+        })
+    }
+}
+
+#[tokio::test]
+async fn hosts_with_servers_are_fenced_in_turn_and_none_by_itself() {
+    alone(LIMIT, "fences of all hosts", async {
+        let mut hosts = Hosts::with_dead_nodes().await;
+        let mut left = vec![1, 2, 3];
+        while !left.is_empty() {
+            until("an agent runs", async || !hosts.wanted().is_empty()).await;
+            let host = hosts.wanted()[0];
+            let order = hosts.switch.path().join(format!("wanted{host}"));
+            let by = fs::read_to_string(&order).unwrap();
+            let own = hosts.servers.process(host).pid().unwrap();
+            assert_ne!(
+                by.trim(),
+                own.as_raw_nonzero().to_string(),
+                "h{host} switches itself off"
+            );
+            hosts.servers.kill(host).await;
+            assert_eq!(hosts.wanted(), [host]);
+            fs::remove_file(order).unwrap();
+            left.retain(|&other| other != host);
+            let advice = format!("no majority would remain; start server {host}");
+            until("the next fence waits", async || {
+                // After an election, the new leader may repeat the last fence.
+                let _ = fs::remove_file(hosts.switch.path().join(format!("wanted{host}")));
+                assert!(hosts.wanted().iter().all(|&other| other == host));
+                let status = hosts.status().await;
+                status.contains(if left.is_empty() {
+                    "sessions    none"
+                } else {
+                    &advice
+                })
+            })
+            .await;
+            hosts.servers.restart(host);
+        }
+    })
+    .await;
+}
