@@ -12,7 +12,7 @@ use dlm_admin::terminal::Stderr;
 use dlm_locks::internal::has_expired;
 use dlm_locks::{ConnectError, Tls};
 use fs_node::node::{Cancel, Sharing};
-use fs_node::store::VolumeError;
+use fs_node::store::{VolumeError, is_temporary};
 use fs_node::{Node, NodeConfig, NodeError, Presence};
 use glockwork_volume::{Access, Device};
 use tokio::task::spawn_blocking;
@@ -63,8 +63,14 @@ impl Member {
         let (cancel, gave_up) = (Cancel::default(), Cell::new(false));
         let until = Instant::now() + patience;
         let is_patient = || Instant::now() < until && !gave_up.get();
-        let mut joining = pin!(join(config, address, &cancel, is_patient));
-        tokio::select! {
+        let has_shown = Cell::new(false);
+        let show = |line: String| {
+            if !has_shown.replace(true) {
+                show_state(config.mount.as_ref(), Some(&line));
+            }
+        };
+        let mut joining = pin!(join(config, address, &cancel, is_patient, show));
+        let joined = tokio::select! {
             joined = &mut joining => joined.map(Ok),
             never = explain_wait(config) => match never {},
             ended = ending => {
@@ -72,7 +78,11 @@ impl Member {
                 gave_up.set(true);
                 give_up(joining).await.map(|()| Err(ended))
             }
+        };
+        if has_shown.get() {
+            show_state(config.mount.as_ref(), None);
         }
+        joined
     }
 
     pub(super) async fn leave(self) -> anyhow::Result<()> {
@@ -136,18 +146,18 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
     pending().await
 }
 
-/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or an outage
-/// has cost it its session.
+/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, an outage has
+/// cost it its session, or the disk is failing over or still has the key of this machine's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
     is_patient: &impl Fn() -> bool,
+    show: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
     // Workloads need a userfaultfd, which only `start_unless` insists on.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
-    let mut is_first = true;
     loop {
         let (config, cancel) = (config.node.clone(), cancel.clone());
         // A node's calls block their thread.
@@ -159,11 +169,13 @@ async fn start(
             Err(NodeError::Connect(
                 error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
             )) if is_patient() => {
-                if std::mem::take(&mut is_first) {
-                    Stderr::line(format_args!(
-                        "fs-node: waiting for the lock servers: {error}"
-                    ));
-                }
+                show(format!("waiting for the lock servers: {error}"));
+                sleep(RETRY).await;
+            }
+            Err(NodeError::Volume(VolumeError::Open { source, .. }))
+                if is_patient() && is_temporary(&source) =>
+            {
+                show(format!("waiting for the disk: {source}"));
                 sleep(RETRY).await;
             }
             // It has waited for a minute, and said so.
@@ -180,8 +192,9 @@ async fn join(
     address: Option<&str>,
     cancel: &Cancel,
     is_patient: impl Fn() -> bool,
+    show: impl Fn(String),
 ) -> anyhow::Result<Member> {
-    let node = start(config, cancel, &is_patient).await?;
+    let node = start(config, cancel, &is_patient, show).await?;
     let member = |node, presence| Member { node, presence };
     let Some(address) = address else {
         return Ok(member(node, None));
