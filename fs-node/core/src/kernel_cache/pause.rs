@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
 
-use glock_core::{State, Tick};
+use glock_core::Tick;
 
 use super::event::{Kind, Output, Purpose, Request};
 use super::pages::{ALL, PageSet, touched};
@@ -99,7 +99,9 @@ impl Pause {
 impl KernelCache {
     /// Begins or ends a pause. The caller must then step the machine, for example with [`super::Input::Timer`].
     pub fn set_paused(&mut self, is_paused: bool) {
-        if is_paused && !self.pause.is_on && (self.loan != State::Un || self.has_requests()) {
+        if is_paused && !self.pause.is_on && !self.is_idle() {
+            // An older sweep may be waiting for a thread.
+            self.pause.sweep = None;
             self.pause.unswept.add(ALL);
         }
         self.pause.is_on = is_paused;

@@ -322,3 +322,54 @@ fn a_write_back_in_the_backlog_does_not_undo_a_write() {
         }]
     );
 }
+
+#[test]
+fn the_end_of_an_abandoned_write_leaves_the_next_one_suspect() {
+    let cache = &mut paused();
+    cache.set_paused(false);
+    play(cache, [arrived(3, WRITE, 0..1)]);
+    cache.set_paused(true);
+    cache.abandon(3);
+    let read = arrived(4, Kind::Read, PAGE..2 * PAGE);
+    play(cache, [read, Input::Invalidated(sweep(0))]);
+    cache.set_paused(false);
+    let (id, patches) = (3, Vec::new());
+    let ends = [
+        Input::Timer,
+        Input::Written { id, patches },
+        Input::Served(4),
+    ];
+    play(cache, ends);
+    let out = play(cache, [arrived(5, WRITE, PAGE..PAGE + 1)]);
+    assert!(matches!(out[..], [Output::Serve { suspect: true, .. }]));
+}
+
+#[test]
+fn a_write_does_not_wait_for_the_repair_of_an_abandoned_one() {
+    let cache = &mut with_first_page();
+    let written = |id| {
+        let patches = patch_of_first_byte();
+        Input::Written { id, patches }
+    };
+    let open = [
+        arrived(2, Kind::Open, 0..0),
+        Input::Granted,
+        Input::Served(2),
+    ];
+    play(cache, open);
+    play(cache, [arrived(3, WRITE, 0..PAGE), written(3)]);
+    cache.abandon(3);
+    play(cache, [arrived(4, WRITE, 0..1), written(4)]);
+    let mut out = Vec::new();
+    cache.step(Tick(Timing::DEFAULT.repair), Input::Timer, &mut out);
+    assert_eq!(out, [Output::Answer(4)]);
+}
+
+#[test]
+fn a_pause_waits_for_no_sweep_of_an_earlier_one() {
+    let cache = &mut paused();
+    cache.set_paused(false);
+    cache.set_paused(true);
+    let out = play(cache, [Input::Timer]);
+    assert_eq!(out, [Output::Invalidate(sweep(1), vec![ALL])]);
+}
