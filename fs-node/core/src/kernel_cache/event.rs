@@ -69,7 +69,7 @@ pub enum Input {
 pub enum Purpose {
     /// One pass of returning the loan.
     Pass,
-    /// Dropping pages that may lack this write. A sweep of a pause has a number from 2^63 on, which no request may have.
+    /// Dropping pages that may lack this write. The numbers from 2^63 on are those of a pause's sweeps.
     Repair(u64),
 }
 

@@ -118,17 +118,16 @@ impl KernelCache {
     pub fn abandon(&mut self, id: u64) {
         let is_it = |one: &Request| one.id == id && one.kind != Kind::WriteBack;
         let pause = &mut self.pause;
-        let in_backlog = pause.backlog.iter().position(is_it);
-        let mut unserved = (self.requests)
-            .extract_if(.., |(one, stage)| is_it(one) && *stage != Stage::Serving)
-            .map(|(one, _)| one);
-        let withdrawn = (unserved.next()).or_else(|| pause.backlog.remove(in_backlog?));
-        drop(unserved);
+        let is_unserved = |(one, stage): &(Request, Stage)| is_it(one) && *stage != Stage::Serving;
+        let withdrawn = match self.requests.iter().position(is_unserved) {
+            Some(at) => Some(self.requests.remove(at).0),
+            None => (pause.backlog.iter().position(is_it)).and_then(|at| pause.backlog.remove(at)),
+        };
         if let Some(request) = withdrawn {
             pause.withdrawn.push(id);
             pause.locking.retain(|one| one.id != id);
             if request.kind != Kind::Read {
-                // They may have bytes that will never be written.
+                // Its pages may have bytes that will never be written.
                 pause.unswept.add(touched(&request.bytes));
             }
             pause.unswept.add(locked(&request));
