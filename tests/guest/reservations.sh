@@ -372,9 +372,15 @@ test_nvme() {
 
 clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
-test_judge() {
+test_service() {
+    GLOCKWORK_STRIKES=${strikes:?} run_judge service::a_cluster_without_a_fence_comes_back
+}
+
+test_judge() { run_judge no_acknowledged_byte_is_lost_whatever_strikes; }
+
+run_judge() {
     GLOCKWORK_DISKS=$one:$two:$map GLOCKWORK_PROGRAMS=/opt/bin GLOCKWORK_REQUIRE=fuse,gfs2-utils \
-        mount-tests --nocapture --exact judge::no_acknowledged_byte_is_lost_whatever_strikes | tee /run/judge
+        mount-tests --nocapture --exact "judge::$1" | tee /run/judge
     grep -q '^test result: ok. 1 passed' /run/judge
     shows $one 'setting *on' 1
 }
