@@ -55,7 +55,9 @@ impl<'a> Judge<'a> {
         let mut fates = <[Fate; 3]>::default();
         // An error and its cause belong to one round, so this ends only with a look that finds no news.
         loop {
-            if let Err(lack) = self.await_service(ended + RECOVERY_MAX) {
+            let served = self.await_service(ended + RECOVERY_MAX);
+            self.weigh_switches(round);
+            if let Err(lack) = served {
                 let status = self.striker.run(0, "dlm status");
                 cluster.note(&status.unwrap_or_else(|error| error));
                 return self.find(round, &format!("after {RECOVERY_MAX:?}, {lack}"));
@@ -75,7 +77,11 @@ impl<'a> Judge<'a> {
                 self.find(round, &failure);
             }
         }
-        let switched = fs::read_to_string(cluster.stage.path("switch.log")).unwrap_or_default();
+    }
+
+    fn weigh_switches(&mut self, round: &[Fault]) {
+        let switched =
+            fs::read_to_string(self.striker.cluster.stage.path("switch.log")).unwrap_or_default();
         self.counts
             .insert("power fences".into(), switched.lines().count());
         for name in HOSTS.map(name) {
