@@ -34,6 +34,7 @@ mod python;
 mod readme;
 mod rejoin;
 mod reservations;
+mod restarts;
 mod shared;
 mod site;
 mod sizes;

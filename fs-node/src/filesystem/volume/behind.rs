@@ -311,9 +311,9 @@ impl Store for WriteBehind {
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         self.drain_at(offset, bufs)?;
-        let written = self.device.write(offset, bufs);
+        let written = self.device.write(offset, bufs)?;
         self.note_write();
-        written
+        Ok(written)
     }
 
     fn flush(&self) -> io::Result<()> {
