@@ -12,7 +12,7 @@ use std::{io, thread};
 use dlm_locks::{Lease, Owner, internal};
 
 use super::freeze::Freezing;
-use super::{Inner, Node, NodeError, vouching};
+use super::{Inner, Node, NodeError, Sharing, vouching};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::{has_time_for_a_write, last_words};
 
@@ -141,6 +141,9 @@ impl Inner {
     /// Ends all waits of [`Self::leave`] if the servers are away, and returns whether it came to that before the node
     /// had `left`.
     fn cut_short(&self, left: &Receiver<()>, is_saved: &AtomicBool) -> bool {
+        if self.sharing != Sharing::Cluster {
+            return false;
+        }
         let mut could_write = Instant::now();
         loop {
             if left.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
