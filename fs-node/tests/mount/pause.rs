@@ -203,7 +203,7 @@ fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() 
     changed.unwrap().write_all(&[3; 64 * PAGE_BYTES]).unwrap();
     let reader = start_waiting(&stage, READ_LINE, file);
     run(&mut stage.dlm(&["fault", "heal"]));
-    assert_eq!(reader.wait_with_output().unwrap().stdout, []);
+    assert_eq!(reader.wait_with_output().unwrap().stdout, b"");
     assert_eq!(storer.wait().unwrap().signal(), Some(libc::SIGBUS));
     await_log(&one, "declared the session dead", 1);
     assert!(fs::read(other.path("file")).unwrap() == [3; 64 * PAGE_BYTES]);
@@ -233,6 +233,29 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
     });
     assert!(writer.wait().unwrap().success());
     assert_eq!(fs::read(one.path("file")).unwrap(), [0; 9 * 512]);
+    stage.finish([one]);
+}
+
+#[test]
+fn a_read_that_hangs_keeps_no_other_request_from_the_daemon() {
+    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+        return;
+    };
+    let first = stage.mount("first", &[]);
+    stage.sh(&first.dir, "mkdir many; cd many; seq 500 | xargs touch");
+    first.unmount();
+    let one = stage.mount("one", &[]);
+    // The directory's glock is now cached, and its leaves are not.
+    fs::metadata(one.path("many")).unwrap();
+    let mut strace = stage.inject(one.pid(), "preadv", "delay_enter=200s");
+    let looker = start_waiting(&stage, "stat one/many/250", Stdio::null());
+    // A pause can take dirty pages from the kernel only while the daemon reads its requests.
+    run(stage
+        .command("timeout")
+        .args(["-sKILL", "90", "test", "!", "-e", "one/absent"]));
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    assert!(looker.wait_with_output().unwrap().status.success());
     stage.finish([one]);
 }
 

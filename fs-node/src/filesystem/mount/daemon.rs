@@ -1,6 +1,6 @@
 //! The state that a mount's requests share, and the threads that serve them.
 //!
-//! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock. All other work
+//! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock or the device. All other work
 //! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
 //!
 //! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together

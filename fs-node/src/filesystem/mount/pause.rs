@@ -133,7 +133,9 @@ impl Daemon {
         self.look_at_lease();
         self.save_if_unrenewed(lease);
         if self.pause.length().is_none() {
-            return time_for_writes(lease);
+            return Some(time_for_writes(lease))
+                .filter(|left| !left.is_zero())
+                .unwrap_or(LOOK);
         }
         self.end_waits(lease);
         if self.pause.is_on() {

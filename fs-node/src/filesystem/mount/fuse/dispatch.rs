@@ -15,6 +15,7 @@ use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::locks::{Done, FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::own_thread;
 use crate::filesystem::mount::pause::Gate;
+use crate::filesystem::volume::from_cache;
 
 pub(super) struct Requests(pub(super) Current);
 
@@ -158,15 +159,15 @@ impl Arrival {
         self.begin(reply, |call, reply| reply(work(&call)));
     }
 
-    /// Serves the request on this thread if its glocks are cached, which saves waking another.
+    /// Serves the request on this thread if its glocks and blocks are cached, which saves waking another.
     pub(super) fn serve_cached<T: 'static>(
         self,
         reply: impl Answer<T>,
         work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.queue(reply, |call, reply| match work(&call) {
-            Err(WOULD_WAIT) => call.spawn(move |call| reply(work(&call))),
-            result => reply(result),
+        self.queue(reply, |call, reply| match from_cache(|| work(&call)) {
+            (Err(WOULD_WAIT), _) | (Err(_), true) => call.spawn(move |call| reply(work(&call))),
+            (result, _) => reply(result),
         });
     }
 
