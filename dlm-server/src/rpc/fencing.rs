@@ -13,20 +13,31 @@ use crate::aside;
 use crate::fence::servers::{Servers, Sighting};
 use crate::inspect::Look;
 
-/// How often, and how many times, a leader looks whether it has handed over. Raft gives up after an election timeout.
-const HAND_OVER_LOOK: Duration = Duration::from_millis(100);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// How many times a leader looks whether it has handed over. Raft gives up after an election timeout.
 const HAND_OVER_LOOKS: u32 = 10;
 
 #[tonic::async_trait]
 impl Servers for Arc<ServiceContext> {
     async fn leader_for(&self, session: SessionId) -> Result<ServerId, String> {
-        let is_due = self.look(move |machine, _| {
-            let mut wanted = machine.state().fences_wanted();
-            machine.replica().knows_all() && wanted.any(|(dead, _)| dead == session)
-        });
-        match is_due.await.map_err(|error| error.to_string())? {
-            true => Ok(self.server),
-            false => Err("the leader has changed, or the session needs no fence any more".into()),
+        loop {
+            let seen = self.look(move |machine, _| {
+                let mut wanted = machine.state().fences_wanted();
+                let leads = machine.leader() == Some(machine.server());
+                let is_due = leads && wanted.any(|(dead, _)| dead == session);
+                is_due.then(|| machine.replica().knows_all())
+            });
+            match seen.await.map_err(|error| error.to_string())? {
+                Some(true) => return Ok(self.server),
+                // A new leader soon catches up or steps down. A failure would cost this fence its place in the order.
+                Some(false) => sleep(LOOK_AGAIN).await,
+                None => {
+                    return Err(
+                        "the leader has changed, or the session needs no fence any more".into(),
+                    );
+                }
+            }
         }
     }
 
@@ -66,7 +77,7 @@ impl Servers for Arc<ServiceContext> {
         };
         handle.hand_over(to).await;
         for _ in 0..HAND_OVER_LOOKS {
-            sleep(HAND_OVER_LOOK).await;
+            sleep(LOOK_AGAIN).await;
             if handle.look(|machine, _| machine.leader()).await.ok() != Some(Some(self.server)) {
                 return true;
             }
