@@ -3,8 +3,10 @@
 use glockwork_testing::effort::pick;
 
 use super::{SEEDS_LONG, all, seeds};
-use crate::cluster::{Course, CoveragePoint, Covered, Scenario, Taste};
+use crate::checkers::{Entry, Fact};
+use crate::cluster::{Course, CoveragePoint, Covered, Scenario, TIMING, Tally, Taste, world};
 use crate::report::SEED;
+use crate::{Fault, Gate, Kind, ProcessId};
 
 const OUTAGE: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
 const ALONE: &str = "tests::cluster::pauses::a_client_that_is_away_resumes_or_hears_of_its_death";
@@ -56,4 +58,44 @@ fn a_client_that_is_away_resumes_or_hears_of_its_death() {
 fn nothing_is_lost() {
     let count = pick(2, 12, SEEDS_LONG / 30);
     reach(None, count, LOST, &[CoveragePoint::Paused]);
+}
+
+/// The outage begins just as a master starts to wait for claims, and outlasts its deadline for them. The servers
+/// find each other before the clients find them.
+#[test]
+fn an_outage_does_not_count_against_the_deadline_for_claims() {
+    let scenario = Scenario {
+        pauses: true,
+        ..Scenario::default()
+    };
+    for seed in seeds(4) {
+        let mut world = world(seed, scenario, &Tally::default());
+        world.run(2_000_000);
+        let before = world.history.entries().len();
+        world.inflict(&Fault::PowerOff(ProcessId((seed % 3) as u32)));
+        let recovers = |entry: &Entry| matches!(entry.fact, Fact::Recovered { .. });
+        while !world.history.entries()[before..].iter().any(recovers) {
+            world.run(100);
+        }
+        let all = Vec::from_iter(world.ids());
+        let links = all
+            .iter()
+            .flat_map(|&from| all.iter().map(move |&to| (from, to)));
+        let (kind, links, gate) = (Kind::Isolate, Vec::from_iter(links), Gate::Cut);
+        let mut of_servers = links.clone();
+        of_servers.retain(|(from, to)| from.0.max(to.0) < 3);
+        world.inflict(&Fault::Shut { kind, links, gate });
+        let stopped = &all[..if seed % 2 == 0 { 0 } else { 3 }];
+        stopped.iter().for_each(|&id| world.stop(id));
+        world.run(2 * TIMING.reassert_us_max);
+        stopped.iter().for_each(|&id| world.resume(id));
+        world.inflict(&Fault::Open(of_servers));
+        world.run(TIMING.session_lease_us / 2);
+        world.heal();
+        world.run(2 * TIMING.session_lease_us);
+        let facts = || world.history.entries().iter().map(|entry| &entry.fact);
+        let dead = facts().find(|fact| matches!(fact, Fact::HeardDead { .. }));
+        assert_eq!(dead, None, "seed {seed}");
+        assert!(facts().any(|fact| matches!(fact, Fact::Resumed { .. })));
+    }
 }
