@@ -8,7 +8,7 @@ use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{Stage, run};
+use crate::stage::{Stage, is_mounted, run};
 
 /// Returns all that a `dlm` command prints, whether it succeeds or not.
 fn said(stage: &Stage, line: &str) -> String {
@@ -102,4 +102,63 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
     stage.sh(&one.dir, "! (echo lost >file && sync file)");
     detach(strace);
     until("it withdraws", || one.log().contains("withdrawn"));
+}
+
+#[test]
+fn a_paused_mount_shows_although_no_server_answers() {
+    let Some(stage) = Stage::short_lease() else {
+        return;
+    };
+    let http = &free_address();
+    let one = stage.mount("one", &["--http-listen", http]);
+    let shows = |line| {
+        let (said, at) = (said(&stage, line), format!("{}: ", one.dir.display()));
+        said.lines()
+            .any(|line| line.contains(&at) && line.contains("paused"))
+    };
+    stage.crash_server(0, || {
+        until("the status shows the pause", || shows("status"));
+        assert!(shows("status --json"));
+        let json = stage.dlm(&["status", "--json"]).output().unwrap();
+        assert_eq!((json.status.code(), json.stdout), (Some(1), vec![]));
+        let health = get(http, "/health").unwrap();
+        assert!(
+            health.contains(" 503 ") && health.contains("paused: "),
+            "{health}"
+        );
+        assert!(metric(http, "glockwork_node_mount_paused_seconds") > 0.0);
+    });
+    // A lone server has forgotten the session.
+    until("the pause is over", || !shows("status"));
+}
+
+#[test]
+fn the_status_shows_a_failed_mount_here_and_to_the_cluster() {
+    let Some(stage) = Stage::short_lease() else {
+        return;
+    };
+    let _one = stage.mount("one", &[]);
+    run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
+    until("both parts of the status say why", || {
+        let status = said(&stage, "status");
+        status.starts_with("this machine's mounts:")
+            && status.contains("failed: told to withdraw: a drill")
+    });
+}
+
+#[test]
+fn the_status_shows_a_mount_that_waits_for_the_servers() {
+    let Some(stage) = Stage::small() else { return };
+    fs::create_dir(stage.path("one")).unwrap();
+    let waits = || said(&stage, "status").contains("one: waiting for the lock servers");
+    let mut daemon = None;
+    stage.crash_server(0, || {
+        let mut mount = stage.mount_command("one", &stage.volume, &["--wait", "forever"]);
+        daemon = mount.spawn().ok();
+        until("the status shows the wait", waits);
+    });
+    until("it mounts", || is_mounted(&stage.path("one")));
+    assert!(!waits());
+    run(&mut stage.fs_node(&["umount", "one"]));
+    assert!(daemon.unwrap().wait().unwrap().success());
 }
