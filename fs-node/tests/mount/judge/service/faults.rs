@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glockwork_testing::programs::program;
 use rand::Rng;
@@ -20,6 +20,7 @@ pub(super) const LEASE_MS: u64 = 3000;
 pub(super) const DEVICE_MIB: u64 = 256;
 const GROWTH_MIB: u64 = 4;
 const FREEZES: usize = 5;
+const PROGRAMS_END_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -225,8 +226,11 @@ impl Striker<'_> {
     fn shut_down(&self, number: usize) {
         let host = &self.cluster.hosts[number];
         host.keep_down(true);
-        self.programs[number].are_wanted.store(false, SeqCst);
-        sleep(Duration::from_millis(300));
+        let (programs, began) = (&self.programs[number], Instant::now());
+        programs.are_wanted.store(false, SeqCst);
+        while programs.running.load(SeqCst) > 0 && began.elapsed() < PROGRAMS_END_MAX {
+            sleep(Duration::from_millis(50));
+        }
         host.stop(Unit::Mount, || {
             if let Err(said) = self.run(number, &format!("fs-node umount {}", name(number))) {
                 self.cluster.note(said.trim());

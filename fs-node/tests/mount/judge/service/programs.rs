@@ -31,6 +31,8 @@ pub(super) const PROGRAMS: [Program; 2] = [Program::Writer, Program::Database];
 #[derive(Default)]
 pub(super) struct Programs {
     pub(super) are_wanted: AtomicBool,
+    /// How many have the mount open.
+    pub(super) running: AtomicUsize,
     /// Whether the database writes all the time.
     pub(super) hurries: AtomicBool,
     /// How many changes each has had acknowledged.
@@ -55,6 +57,7 @@ impl Programs {
                 || goes_on() && self.are_wanted.load(SeqCst) && host.mounts.load(SeqCst) == mounts;
             // Like a working directory, this handle has to outlast a pause and a new session.
             if let Some((_handle, root)) = stays().then(|| open_mount(&host.dir)).flatten() {
+                self.running.fetch_add(1, SeqCst);
                 while stays() {
                     let worked = match program {
                         Program::Writer => self.write(ledger, &root, random),
@@ -66,6 +69,7 @@ impl Programs {
                     }
                     sleep(PACE);
                 }
+                self.running.fetch_sub(1, SeqCst);
             }
             sleep(PACE);
         }
