@@ -4,7 +4,9 @@ use std::process::Command;
 
 use crate::needs::has_program;
 
+/// It first drops its copies of other tests' mounts, which would keep their daemons from ending.
 const DISGUISE: &str = r#"
+awk '$3 == "fuse.glockwork" { print $2 }' /proc/mounts | xargs -r umount -cl || true
 mount -t tmpfs none /sys/class
 mkdir -p /sys/class/dmi/id
 cd /sys/class/dmi/id

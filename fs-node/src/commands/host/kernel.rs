@@ -5,7 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::{io, mem, ptr};
 
-use rustix::process::{Pid, Signal, set_parent_process_death_signal, setsid};
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal, setsid,
+};
 
 /// Closes the inherited files other than the standard streams. The process must not have opened any itself.
 pub(super) fn close_inherited() {
@@ -30,14 +32,20 @@ pub(super) fn set_streams(files: [BorrowedFd<'_>; 3]) -> io::Result<()> {
 
 /// Gives a child its own session and blocks its signals, so that it can [`await_parents_end`].
 pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
+    let parent = getpid();
     // SAFETY: the closure neither allocates nor locks, and all zeros are a valid set of signals.
     unsafe {
-        command.pre_exec(|| {
+        command.pre_exec(move || {
             let mut all = mem::zeroed();
             libc::sigfillset(&raw mut all);
             libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
             setsid()?;
-            Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
+            set_parent_process_death_signal(Some(Signal::USR1))?;
+            // A parent that was killed before this sends no signal any more.
+            if getppid() != Some(parent) {
+                kill_process(getpid(), Signal::USR1)?;
+            }
+            Ok(())
         })
     }
 }
