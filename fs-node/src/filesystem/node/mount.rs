@@ -139,9 +139,10 @@ pub(super) fn mount(
         directory_turn: OnceLock::new(),
         retirement,
     });
-    let written = Arc::clone(&filesystem.cache);
+    // The cache owns the volume.
+    let written = Arc::downgrade(&filesystem.cache);
     filesystem.volume.log().set_data(move |number| {
-        let inode = written.cached(number);
+        let inode = written.upgrade().and_then(|cache| cache.cached(number));
         inode.map_or(Ok(()), |inode| inode.write_back(ALL))
     });
     drop(one);
