@@ -29,7 +29,7 @@ use crate::commands::host::sentinel;
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
-    EXIT_INTERRUPTED, cli, config, freeze, growth, mount, mount_arguments, offline, service,
+    EXIT_INTERRUPTED, cli, config, freeze, growth, mount, mount_arguments, offline, service, vouch,
 };
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
@@ -144,6 +144,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Umount(args) => mount::umount(&args),
         Command::Freeze(args) => runtime()?.block_on(freeze::freeze(&args, caller)),
         Command::Thaw(args) => runtime()?.block_on(freeze::thaw(&args)),
+        Command::Vouch(args) => runtime()?.block_on(vouch::vouch(&args)),
         Command::Run(args) => node(&args),
         #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),

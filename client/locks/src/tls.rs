@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use glockwork_net::tls::{self, Credentials, TlsError};
@@ -38,6 +38,13 @@ impl Tls {
     /// [`ConnectError::Tls`].
     pub fn read(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Self, ConnectError> {
         Credentials::read(ca, identity).map(Self).map_err(unusable)
+    }
+
+    /// Returns the paths that [`Tls::read`] was given, in their order, if another program could read them too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths(&self) -> &[PathBuf] {
+        self.0.paths()
     }
 
     /// Handles SIGHUP, as a service should, with or without TLS. The future never ends: on that signal and every few

@@ -77,6 +77,12 @@ Examples:
   fs-node umount /mnt
   fs-node umount --lazy /mnt   # even if files are open";
 
+const VOUCH_EXAMPLES: &str = "\
+It uses the servers and certificates that each session had, and vouches only for those that have provably stopped.
+
+Examples:
+  fs-node vouch --wait 600";
+
 const FREEZE_EXAMPLES: &str = "\
 Exit status:
   With a command, its status if the volume was frozen for all of its run, and otherwise 1.
@@ -151,6 +157,9 @@ pub(crate) enum Command {
     /// End a freeze; fails unless the volume has been frozen all the time
     #[command(after_long_help = THAW_EXAMPLES)]
     Thaw(Box<FrozenArgs>),
+    /// Spare this machine the fence for its former sessions, without waiting for their volumes. A unit runs this at boot
+    #[command(after_long_help = VOUCH_EXAMPLES)]
+    Vouch(VouchArgs),
     /// Run a cluster node that shares a volume with other nodes and accepts commands over gRPC
     #[command(after_long_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
@@ -441,6 +450,14 @@ pub(crate) enum Switch {
     Sync,
     Async,
     Dirsync,
+}
+
+/// Flags of `vouch`.
+#[derive(Debug, Args)]
+pub(crate) struct VouchArgs {
+    /// Keep trying for this many seconds, or "forever", if a session's cluster has no leader
+    #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever)]
+    pub(crate) wait: u32,
 }
 
 /// Flags of `umount`.

@@ -6,6 +6,7 @@
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
 //! | `freeze/` | `freeze` and `thaw` |
+//! | `vouch.rs` | `vouch` |
 //! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
 //! | `config.rs` | turns flags into settings |
 //! | `cli.rs` | the command line |
@@ -23,6 +24,7 @@ pub(crate) mod mount_arguments;
 pub(crate) mod offline;
 pub(crate) mod service;
 pub(crate) mod spans;
+pub(crate) mod vouch;
 
 /// The exit code that shells use for Ctrl-C.
 pub(crate) const EXIT_INTERRUPTED: u8 = 130;

@@ -95,6 +95,37 @@ fn a_machine_that_has_booted_vouches_and_its_clone_does_not() {
 }
 
 #[test]
+fn a_machine_vouches_before_its_disk_is_there() {
+    let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
+        return;
+    };
+    let vouch = |hardware, wait| {
+        let mut command = stage.command("unshare");
+        disguise(&mut command, hardware, 2).arg(program("fs-node"));
+        command
+            .args(["vouch", "--wait", wait])
+            .env("GLOCKWORK_SESSIONS", stage.path("disk"));
+        command
+    };
+    let original = boot(&stage, 1, 1, "disk");
+    original.says("has joined");
+    let mut booted = None;
+    stage.crash_server(0, || {
+        end(original, Signal::KILL);
+        assert!(
+            run(&mut vouch(2, "0")).contains("no former session"),
+            "a clone"
+        );
+        assert_eq!(vouch(1, "0").output().unwrap().status.code(), Some(1));
+        booted = vouch(1, "forever").spawn().ok();
+    });
+    assert!(booted.unwrap().wait().unwrap().success());
+    assert_eq!(records(&stage.path("disk")), [] as [PathBuf; 0]);
+    let other = stage.mount("other", FENCED);
+    stage.finish([other]);
+}
+
+#[test]
 fn a_clone_with_the_same_hardware_number_spares_the_live_original() {
     let Some(stage) = Stage::small().filter(|_| may_disguise()) else {
         return;

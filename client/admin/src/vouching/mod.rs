@@ -7,8 +7,9 @@ mod machine;
 mod record;
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use dlm_core::visible;
 use dlm_locks::internal::{self, Attest, Terms};
 use dlm_locks::{Client, CommandRefusal, ConnectError, ConnectOptions, Guard, Mode};
 use dlm_locks::{Servers, SessionId};
@@ -21,6 +22,8 @@ use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
 use crate::nodes::nodes_lockspace;
 
 const PAUSE: Duration = Duration::from_millis(100);
+/// The same while a cluster has no leader. Its first one gives old sessions a lease.
+const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
 /// A session is silent once it has missed its keepalives for a third of its lease, or for this long. That leaves the
 /// rest of the lease for vouching before a fence begins.
@@ -36,24 +39,53 @@ const MARK: &str = "vouched";
 /// Vouches for the recorded sessions of this name that have stopped writing, and returns them. The caller has just
 /// joined, so the cluster has a leader.
 pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
-    let own = options.clone();
-    let found = spawn_blocking(move || record::former(&own)).await;
-    let found = found.unwrap_or_default().into_iter();
-    let all = JoinSet::from_iter(found.map(|former| for_recorded(options.clone(), former)));
+    let found = spawn_blocking(record::former).await.unwrap_or_default();
+    let found = found.into_iter().filter(|one| one.belongs_to(options));
+    let all = JoinSet::from_iter(found.map(|former| {
+        let options = options.clone();
+        async move { for_recorded(&options, &former).await }
+    }));
     all.join_all().await.into_iter().flatten().collect()
 }
 
-async fn for_recorded(options: ConnectOptions, former: Former) -> Option<SessionId> {
+/// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a line
+/// for each, as an error if no leader has answered within `patience`.
+pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
+    let found = spawn_blocking(record::former).await.unwrap_or_default();
+    let all = JoinSet::from_iter(found.into_iter().map(|former| async move {
+        let who = format!(
+            "session {} of {}",
+            former.attest.session.0,
+            visible(former.name())
+        );
+        let options = former.options().map_err(|why| format!("{who}: {why}"))?;
+        let began = Instant::now();
+        while leaders_status(&options.servers).await.is_none() {
+            if began.elapsed() >= patience {
+                let servers = &options.servers;
+                return Err(format!("{who}: no leader answers at {servers}; try --wait"));
+            }
+            sleep(LEADER_PAUSE).await;
+        }
+        Ok(match for_recorded(&options, &former).await {
+            Some(_) => format!("{who} needs no fence"),
+            None => format!("{who} is left to its cluster"),
+        })
+    }));
+    all.join_all().await
+}
+
+async fn for_recorded(options: &ConnectOptions, former: &Former) -> Option<SessionId> {
     let session = former.attest.session;
     // A clone that was given the hardware's number too looks like a later boot.
     let is_alive = match former.before_boot {
         Some(lease) => is_renewing(&options.servers, session, lease).await?,
         None => false,
     };
-    let is_accepted = !is_alive && attest(&options, former.attest).await.ok()?;
+    let is_accepted = !is_alive && attest(options, former.attest).await.ok()?;
     // A refusal means another cluster, or another certificate, whose holder needs the record.
     if is_accepted || is_alive || options.servers.tls().is_none() {
-        let _ = fs::remove_file(former.path);
+        let _ = fs::remove_file(&former.path);
     }
     is_accepted.then_some(session)
 }

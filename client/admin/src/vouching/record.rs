@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{env, mem};
 
 use dlm_locks::internal::{self, Attest};
-use dlm_locks::{Client, ConnectOptions, SessionId};
+use dlm_locks::{Client, ConnectOptions, Servers, SessionId, Tls};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,8 @@ struct Content {
     nonce: u128,
     name: String,
     servers: Vec<String>,
+    /// As [`Tls::paths`], or `None` for plain text.
+    tls: Option<Vec<PathBuf>>,
     lease: Duration,
     writer: Writer,
     machine: Machine,
@@ -64,6 +66,39 @@ pub(super) struct Former {
     pub(super) attest: Attest,
     /// Its lease, if the only proof is that the machine has booted.
     pub(super) before_boot: Option<Duration>,
+    content: Content,
+}
+
+impl Former {
+    pub(super) fn name(&self) -> &str {
+        &self.content.name
+    }
+
+    /// Returns whether it had this name and one of these servers.
+    pub(super) fn belongs_to(&self, options: &ConnectOptions) -> bool {
+        let mut servers = options.servers.endpoints().iter();
+        stem(self.name()) == stem(&options.name)
+            && servers.any(|one| self.content.servers.contains(&one.to_string()))
+    }
+
+    /// Returns how its owner has connected, or why that cannot be repeated.
+    pub(super) fn options(&self) -> Result<ConnectOptions, String> {
+        let servers = Servers::parse(&self.content.servers.join(","));
+        let mut servers = servers.map_err(|error| error.to_string())?;
+        if let Some(paths) = &self.content.tls {
+            let [ca, identity @ ..] = &paths[..] else {
+                return Err("its certificates were not in files".into());
+            };
+            let identity = identity.first().zip(identity.get(1));
+            let tls = Tls::read(
+                ca,
+                identity.map(|(certificate, key)| (&**certificate, &**key)),
+            );
+            servers = servers.with_tls(tls.map_err(|error| error.to_string())?);
+        }
+        let name = self.name().to_owned();
+        Ok(ConnectOptions { servers, name })
+    }
 }
 
 fn folder() -> io::Result<PathBuf> {
@@ -95,6 +130,7 @@ impl Record {
             nonce,
             name: name.to_owned(),
             servers: Vec::from_iter(client.servers().endpoints().iter().map(ToString::to_string)),
+            tls: client.servers().tls().map(|tls| tls.paths().to_vec()),
             lease: client.lease().map_or(Duration::ZERO, |lease| lease.whole),
             writer,
             machine: Machine::here(),
@@ -185,15 +221,15 @@ fn stem(name: &str) -> &str {
         .map_or(name, |(host, _)| host)
 }
 
-/// Lists the sessions of this name and these servers that have stopped writing. Removes the excess of old records.
-pub(super) fn former(options: &ConnectOptions) -> Vec<Former> {
+/// Lists the sessions that have stopped writing. Removes the excess of old records.
+pub(super) fn former() -> Vec<Former> {
     folder().map_or_else(
         |_| Vec::new(),
-        |folder| former_in(&folder, options, &Machine::here()),
+        |folder| former_in(&folder, &Machine::here()),
     )
 }
 
-fn former_in(folder: &Path, options: &ConnectOptions, here: &Machine) -> Vec<Former> {
+fn former_in(folder: &Path, here: &Machine) -> Vec<Former> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     let paths = paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION));
@@ -205,9 +241,6 @@ fn former_in(folder: &Path, options: &ConnectOptions, here: &Machine) -> Vec<For
     let judge = |((found, text), path): ((fs::Metadata, String), PathBuf)| {
         let (line, rest) = text.split_once('\n')?;
         let content: Content = serde_json::from_str(line).ok()?;
-        let mut servers = options.servers.endpoints().iter();
-        let is_ours = stem(&content.name) == stem(&options.name)
-            && servers.any(|one| content.servers.contains(&one.to_string()));
         let has_ended = rest == OVER
             || content.writer == Writer::Process
                 && here.is_same_boot(&content.machine)
@@ -215,10 +248,11 @@ fn former_in(folder: &Path, options: &ConnectOptions, here: &Machine) -> Vec<For
         // A boot may number the devices anew.
         let has_booted = here.is_other_boot(&content.machine) && content.file.1 == found.ino();
         let (session, nonce) = (SessionId(content.session), content.nonce);
-        (is_ours && (has_ended || has_booted)).then_some(Former {
+        (has_ended || has_booted).then_some(Former {
             path,
             attest: Attest { session, nonce },
             before_boot: (!has_ended).then_some(content.lease),
+            content,
         })
     };
     unowned.into_iter().filter_map(judge).collect()
@@ -237,8 +271,6 @@ fn read(path: &Path) -> io::Result<(fs::Metadata, String)> {
 
 #[cfg(test)]
 mod tests {
-    use dlm_locks::Servers;
-
     use super::*;
 
     fn machine(boot: &str, hardware: Option<&str>) -> Machine {
@@ -254,6 +286,7 @@ mod tests {
             nonce: u128::MAX - 7,
             name: "host:12".into(),
             servers: vec!["a:1".into(), "b:1".into()],
+            tls: None,
             lease: Duration::from_secs(5),
             writer,
             machine,
@@ -269,7 +302,8 @@ mod tests {
 
     fn count(folder: &Path, name: &str, servers: &str, here: &Machine) -> usize {
         let (servers, name) = (Servers::parse(servers).unwrap(), name.into());
-        former_in(folder, &ConnectOptions { servers, name }, here).len()
+        let (options, all) = (ConnectOptions { servers, name }, former_in(folder, here));
+        all.iter().filter(|one| one.belongs_to(&options)).count()
     }
 
     #[test]

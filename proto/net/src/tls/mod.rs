@@ -46,6 +46,7 @@ struct Shared {
     /// Locked while the files are read, so that a hanging disk holds one thread only.
     files: Arc<Mutex<Files>>,
     check: OnceLock<Box<Check>>,
+    paths: Vec<PathBuf>,
 }
 
 struct Files {
@@ -96,12 +97,31 @@ impl Credentials {
             can_change: can_change(path),
             in_use: bytes.as_deref().unwrap_or_default().to_vec(),
         };
-        let (sources, refused) = (contents.iter().map(source).collect(), None);
+        let (sources, refused) = (Vec::from_iter(contents.iter().map(source)), None);
+        let path = |file| {
+            sources
+                .iter()
+                .find(|one| one.file == file && one.can_change)
+        };
+        let files = [TlsFile::Authority, TlsFile::Certificate, TlsFile::Key];
+        let paths = Vec::from_iter(
+            files
+                .into_iter()
+                .map_while(path)
+                .map(|one| one.path.clone()),
+        );
         Ok(Self(Arc::new(Shared {
             current: watch::Sender::new(Arc::new(Material::parse(contents)?)),
             files: Arc::new(Mutex::new(Files { sources, refused })),
             check: OnceLock::new(),
+            paths,
         })))
+    }
+
+    /// Returns the paths of the authorities, the certificate and the key, up to the first that is no regular file.
+    #[must_use]
+    pub fn paths(&self) -> &[PathBuf] {
+        &self.0.paths
     }
 
     /// Sets a further condition that renewed files must meet. The first call counts.

@@ -1,0 +1,28 @@
+//! `fs-node vouch`. A mount vouches by itself, but starts only once its disk is there, and by then a fence may have begun.
+
+use std::io::{Write, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use dlm_admin::terminal::Stderr;
+use dlm_admin::vouching;
+
+use crate::commands::cli::VouchArgs;
+
+pub(crate) async fn vouch(args: &VouchArgs) -> anyhow::Result<ExitCode> {
+    let results = vouching::for_machine(Duration::from_secs(args.wait.into())).await;
+    if results.is_empty() {
+        writeln!(stdout(), "this machine has no former session to vouch for")?;
+    }
+    let mut code = ExitCode::SUCCESS;
+    for result in results {
+        match result {
+            Ok(line) => writeln!(stdout(), "{line}")?,
+            Err(line) => {
+                Stderr::line(format_args!("fs-node: {line}"));
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    Ok(code)
+}
