@@ -22,9 +22,9 @@ mod tests;
 
 pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES, SLOW_OFFSET};
 
-/// How many times longer the lease of a slow tenure is. With the usual lease, it allows for 15 s for each request, and a
+/// How many times longer the lease of a slow tenure is. With the usual lease, it allows for 12 s for each request, and a
 /// crashed volume can still be mounted within a minute.
-pub const SLOW_FACTOR: u64 = 10;
+pub const SLOW_FACTOR: u64 = 8;
 
 /// What the bidder has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
