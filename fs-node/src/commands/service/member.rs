@@ -69,7 +69,15 @@ impl Member {
                 show_state(config.mount.as_ref(), Some(&line));
             }
         };
-        let mut joining = pin!(join(config, address, &cancel, is_patient, show));
+        let mut joining = pin!(async {
+            loop {
+                match join(config, address, &cancel, is_patient, show).await {
+                    // An outage has cost the node its session.
+                    Err(error) if is_patient() && has_expired(&error.to_string()) => {}
+                    joined => break joined,
+                }
+            }
+        });
         let joined = tokio::select! {
             joined = &mut joining => joined.map(Ok),
             never = explain_wait(config) => match never {},
@@ -146,8 +154,8 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
     pending().await
 }
 
-/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, an outage has
-/// cost it its session, or the disk is failing over or still has the key of this machine's former node.
+/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or the disk
+/// is failing over or still has the key of this machine's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
@@ -180,7 +188,6 @@ async fn start(
             }
             // It has waited for a minute, and said so.
             Err(NodeError::Volume(VolumeError::Journals { .. })) if is_patient() => {}
-            Err(error) if is_patient() && has_expired(&error.to_string()) => {}
             started => return Ok(started?),
         }
     }
@@ -233,7 +240,11 @@ async fn join(
             Err(error) => break error.into(),
         }
     };
-    member(node, None).leave().await.and(Err(error))
+    match member(node, None).leave().await {
+        // A dead session has nothing to leave.
+        Err(stuck) if !has_expired(&error.to_string()) => Err(stuck),
+        _ => Err(error),
+    }
 }
 
 /// Waits until a start that was cancelled has left the cluster.
