@@ -42,7 +42,7 @@ impl Servers for Arc<ServiceContext> {
     }
 
     async fn voters(&self) -> Result<Vec<Sighting>, String> {
-        let context = Arc::clone(self);
+        let context = Self::clone(self);
         let status =
             aside::run(async move { context.status(wire::ClusterStatusRequest::default()).await });
         let reports = status.await.map_err(|error| error.to_string())?.reports;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
-use fs_core::kernel_cache::{KernelCache, Timing};
+use fs_core::kernel_cache::{KernelCache, Kind, Timing};
 use fs_core::name_cache::NameCache;
 
 use super::caller::{Caller, Progress};
@@ -66,6 +66,29 @@ pub(super) enum Job {
 }
 
 impl Job {
+    /// Describes the job to its file's machine.
+    pub(super) fn request(&self) -> (Kind, Range<u64>) {
+        match self {
+            Self::Open(_) => (Kind::Open, 0..0),
+            Self::Resize(_) => (Kind::Resize, 0..0),
+            Self::Keep(_) | Self::Bypass(..) => (Kind::Read, 0..0),
+            Self::Read(bytes, _) => (Kind::Read, bytes.clone()),
+            Self::Write(write, _) => {
+                let (cached, append) = (write.cached, write.append);
+                let kind = match write.kind {
+                    WriteKind::WriteBack => Kind::WriteBack,
+                    _ => Kind::Write { cached, append },
+                };
+                (kind, write.offset..write.offset + write.data.len() as u64)
+            }
+            Self::Repair(bytes, _) => {
+                let (cached, append) = (!bytes.is_empty(), false);
+                (Kind::Write { cached, append }, bytes.clone())
+            }
+            Self::Answer(..) => unreachable!("only a write becomes one"),
+        }
+    }
+
     /// Answers without further work, which is a failure for all but an applied write.
     pub(super) fn end(self) {
         match self {

@@ -16,7 +16,7 @@ use super::caller::{Caller, is_asleep_in};
 use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
-use crate::filesystem::vfs::{KernelCaches, WriteKind};
+use crate::filesystem::vfs::KernelCaches;
 
 /// Ends a [`Job::Keep`] or a [`Job::Bypass`] when it is dropped.
 pub(super) struct InService {
@@ -47,25 +47,7 @@ impl Daemon {
 
     /// Works like [`Self::submit`] for the one job of a program's request.
     pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, job: Job) {
-        let (kind, bytes) = match &job {
-            Job::Open(_) => (Kind::Open, 0..0),
-            Job::Resize(_) => (Kind::Resize, 0..0),
-            Job::Keep(_) | Job::Bypass(..) => (Kind::Read, 0..0),
-            Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
-            Job::Write(write, _) => {
-                let (cached, append) = (write.cached, write.append);
-                let kind = match write.kind {
-                    WriteKind::WriteBack => Kind::WriteBack,
-                    _ => Kind::Write { cached, append },
-                };
-                (kind, write.offset..write.offset + write.data.len() as u64)
-            }
-            Job::Repair(bytes, _) => {
-                let (cached, append) = (!bytes.is_empty(), false);
-                (Kind::Write { cached, append }, bytes.clone())
-            }
-            Job::Answer(..) => unreachable!("only a write becomes one"),
-        };
+        let (kind, bytes) = job.request();
         let Some(inode) = self.inodes.get(number) else {
             return job.end();
         };

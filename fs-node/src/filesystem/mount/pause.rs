@@ -44,8 +44,10 @@ struct Held {
     /// The kernel's number, if the request is to be dropped once it is answered early.
     id: Option<u64>,
     needs: Gate,
-    work: Box<dyn FnOnce(&Arc<Daemon>) + Send>,
+    work: Work,
 }
+
+type Work = Box<dyn FnOnce(&Arc<Daemon>) + Send>;
 
 #[derive(Default)]
 pub(super) struct Pause {

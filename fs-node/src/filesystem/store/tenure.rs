@@ -145,12 +145,14 @@ pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
     Ok(Bid::new(now_us(), beat))
 }
 
+type FillSector<'a> = &'a dyn Fn(&mut [u8]);
+
 /// Runs a bid, and returns whether the volume is free. It writes nothing without a way to `record` the owner. `pause` sleeps,
 /// and may fail to cancel the bid. `ask` is [`Silence::check`].
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
-    record: Option<&dyn Fn(&mut [u8])>,
+    record: Option<FillSector<'_>>,
     pause: impl Fn(Duration) -> io::Result<()>,
     ask: impl Fn(&Owner) -> io::Result<()>,
 ) -> io::Result<bool> {

@@ -9,7 +9,7 @@ use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
 /// Makes a scene in which both nodes have the file open for writing, and node 0 has its first page.
-pub fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
+pub(crate) fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
     let here = here.iter().map(|ops| (0, ops.to_vec()));
     Scene {
         size,
@@ -19,12 +19,12 @@ pub fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
     }
 }
 
-pub fn with(mut scene: Scene, change: impl FnOnce(&mut Scene)) -> Scene {
+pub(crate) fn with(mut scene: Scene, change: impl FnOnce(&mut Scene)) -> Scene {
     change(&mut scene);
     scene
 }
 
-pub fn on(linux: Linux, scene: Scene) -> Scene {
+pub(crate) fn on(linux: Linux, scene: Scene) -> Scene {
     Scene { linux, ..scene }
 }
 
@@ -80,7 +80,7 @@ fn direct_read() -> Scene {
 }
 
 #[track_caller]
-pub fn assert_clean(scene: &Scene) {
+pub(crate) fn assert_clean(scene: &Scene) {
     match check(scene) {
         Ok(states) => println!("{states} states: {scene:?}"),
         Err(found) => panic!("{:?} in {scene:?}\n{}", found.broken, found.trace),
@@ -101,7 +101,7 @@ fn assert_always_clean(scene: &Scene) {
 }
 
 #[track_caller]
-pub fn assert_finds(scene: &Scene, broken: Broken) {
+pub(crate) fn assert_finds(scene: &Scene, broken: Broken) {
     let Err(found) = check(scene) else {
         panic!("no {broken:?} in {scene:?}");
     };

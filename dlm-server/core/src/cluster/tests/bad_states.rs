@@ -58,10 +58,7 @@ fn ended(parts: &mut Parts, base: u32, name: &str, at: u64) {
         .insert(base, EndedLockspace { name, at });
 }
 
-fn members(
-    parts: &mut Parts,
-    lockspace: LockspaceId,
-) -> &mut std::collections::BTreeSet<SessionId> {
+fn members(parts: &mut Parts, lockspace: LockspaceId) -> &mut BTreeSet<SessionId> {
     &mut parts.lockspaces.get_mut(&lockspace).unwrap().sessions
 }
 

@@ -439,7 +439,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let it = self.take(request, "flush", node);
         let (stale, reply) = (it.check(handle), it.accept(reply));
-        let done = Box::new(move |result: Result<(), i32>| reply(stale.and(result.map_err(Errno))));
+        let done = Box::new(move |result: Result<(), i32>| {
+            reply(stale.and_then(|()| result.map_err(Errno)))
+        });
         // A close without locks need not wait in a pause, and that of a killed program still has to unlock.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
             true => Gate::Open,
