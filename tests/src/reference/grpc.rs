@@ -20,9 +20,10 @@ struct Known {
 const LOCK_SERVER: &str = "lock server";
 
 /// Every service. The page has them in this order.
-const SERVICES: [Known; 12] = [
+const SERVICES: [Known; 13] = [
     known("Cluster", LOCK_SERVER, "clients, and operators by `dlm`"),
     known("Lease", LOCK_SERVER, "clients"),
+    known("Eviction", LOCK_SERVER, "mounts that would join again"),
     known("Link", LOCK_SERVER, "clients that hold locks"),
     known("Lock", LOCK_SERVER, "operators: `dlm purge`"),
     known(
