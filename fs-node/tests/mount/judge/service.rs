@@ -3,6 +3,7 @@
 //!
 //! Together, the three clusters meet each kind of fault once. `GLOCKWORK_LONG=1` strikes each cluster 67 times, and
 //! `GLOCKWORK_STRIKES` as often as it says. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! `GLOCKWORK_STRETCH=3` triples the leases and the faults' lengths for a slow machine, but not the time to recover.
 
 mod faults;
 mod guest;
@@ -14,7 +15,6 @@ mod verdict;
 use std::env;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_netns;
@@ -23,7 +23,7 @@ use glockwork_testing::wait::until;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::faults::{DEVICE_MIB, Fault, LEASE_MS, Striker};
+use self::faults::{DEVICE_MIB, Fault, Striker};
 use self::hosts::{Cluster, Fence, Host, Unit};
 use self::programs::{PROGRAMS, Programs};
 use self::verdict::Judge;
@@ -70,9 +70,8 @@ fn judge(fence: Fence) {
     if stage.volume.is_file() {
         enlarge(&stage.volume, DEVICE_MIB);
     }
-    let lease = Duration::from_millis(LEASE_MS);
     let Some(cluster) = has_netns()
-        .then(|| Cluster::new(&stage, fence, lease))
+        .then(|| Cluster::new(&stage, fence, faults::lease()))
         .flatten()
     else {
         return;

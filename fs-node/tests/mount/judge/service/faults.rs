@@ -15,7 +15,7 @@ use super::hosts::{Cluster, Fence, Unit};
 use super::network::{Cut, HOSTS, name};
 use super::programs::Programs;
 
-pub(super) const LEASE_MS: u64 = 3000;
+const LEASE_MS: u64 = 3000;
 /// The volume grows from half of this size on.
 pub(super) const DEVICE_MIB: u64 = 256;
 const GROWTH_MIB: u64 = 4;
@@ -95,6 +95,17 @@ impl Fault {
     }
 }
 
+/// Converts a lease or a fault's length, and multiplies it by `GLOCKWORK_STRETCH`.
+fn stretched(ms: u64) -> Duration {
+    let given = std::env::var("GLOCKWORK_STRETCH").ok();
+    let factor = given.map(|text| text.parse().expect("GLOCKWORK_STRETCH is a number"));
+    Duration::from_millis(ms) * factor.unwrap_or(1)
+}
+
+pub(super) fn lease() -> Duration {
+    stretched(LEASE_MS)
+}
+
 /// Draws so many faults, or else the cluster's share of all kinds. Within a round, a fault strikes while the cluster
 /// recovers from the last one.
 pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> Vec<Vec<Fault>> {
@@ -115,7 +126,7 @@ pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> V
         let fault = Fault {
             kind,
             victim: random.random_range(0..HOSTS.len()),
-            length: Duration::from_millis(random.random_range(least..=most)),
+            length: stretched(random.random_range(least..=most)),
             cut: [Cut::Silent, Cut::Silent, Cut::LinkDown][random.random_range(0..3)],
             all_disks: random.random(),
             calm: Duration::from_millis(random.random_range(0..LEASE_MS / 2)),
@@ -185,7 +196,7 @@ impl Striker<'_> {
             }
             Kind::SlowDisk => {
                 // That is up to two fifths of a lease for each request.
-                let delay_ms = (length.as_millis() - u128::from(LEASE_MS)) * 2 / 5 + 1;
+                let delay_ms = length.saturating_sub(lease()).as_millis() * 2 / 5 + 1;
                 self.spoil_disks(&format!("slow --delay {delay_ms}ms"), fault)?;
                 sleep(length);
             }

@@ -154,7 +154,8 @@ impl<'a> Cluster<'a> {
         let peers = HOSTS.map(|host| format!("{}={}", host + 1, endpoint(host)));
         // With the default server lease, a busy machine has little time left between failovers.
         let mut settings = format!(
-            "peer = {peers:?}\ninsecure = true\nserver-lease-ms = 1000\nsession-lease-ms = {}\n",
+            "peer = {peers:?}\ninsecure = true\nserver-lease-ms = {}\nsession-lease-ms = {}\n",
+            lease.as_millis() / 3,
             lease.as_millis()
         );
         if fence == Fence::Power {
