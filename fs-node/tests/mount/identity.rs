@@ -205,7 +205,7 @@ fn a_crashed_volume_moves_to_a_new_cluster_and_outlives_a_server_without_data() 
     assert_eq!(stage.sh(&one.dir, "cat *"), "first\nsecond\n");
     one.kill();
     run(&mut stage.fs_node(&["replay", "--no-cluster-check", "volume"]));
-    assert!(owner(&stage).is_some());
+    assert_eq!(owner(&stage), None, "a paused node would go on");
     stage.fsck();
 }
 
