@@ -111,7 +111,9 @@ impl LeaseTimer {
             if state.writes == 0 || state.is_barred {
                 continue;
             }
-            if usable.is_none() && this.set_barred(true) {
+            // Since Linux 6.13, turning a timer off takes back the signal that a stopped thread has yet to handle.
+            let has_fired = lease.is_some_and(|lease| !runs(lease));
+            if usable.is_none() && !has_fired && this.set_barred(true) {
                 (state.is_barred, state.bars) = (true, state.bars + 1);
                 state.set(Duration::ZERO);
             } else if let Some(lease) = lease {
