@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
+use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{Mounted, Plan, Stage, appender, is_mounted, run};
@@ -100,6 +101,10 @@ fn keep_storing(path: &Path, is_done: &AtomicBool) -> u64 {
     page.word().load(SeqCst)
 }
 
+pub(crate) fn lock(file: &File, how: FlockOperation) -> std::io::Result<()> {
+    Ok(rustix::fs::flock(file, how)?)
+}
+
 #[test]
 fn programs_wait_through_an_outage_and_see_no_error() {
     let Some(stage) = stage() else { return };
@@ -108,7 +113,7 @@ fn programs_wait_through_an_outage_and_see_no_error() {
     fs::write(one.path("read"), "cached\nand more").unwrap();
     let cached = File::open(one.path("read")).unwrap();
     cached.read_exact_at(&mut [0], 0).unwrap();
-    cached.lock().unwrap();
+    lock(&cached, LockExclusive).unwrap();
     let (is_done, appended) = (&AtomicBool::new(false), &AtomicU64::new(0));
     let append = |mount: &Mounted| {
         let mut log = appender(&mount.path("log"));
@@ -152,8 +157,10 @@ fn programs_wait_through_an_outage_and_see_no_error() {
         fs::read(other.path("mapped")).unwrap()[..8],
         stored.to_ne_bytes()
     );
-    let rival = File::open(other.path("read")).unwrap().try_lock();
-    assert!(matches!(rival, Err(fs::TryLockError::WouldBlock)));
+    let rival = File::open(other.path("read")).unwrap();
+    let refused = lock(&rival, NonBlockingLockExclusive).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::WouldBlock);
+    drop(rival);
     await_log(&one, ": resumed after ", 1);
     drop(cached);
     stage.finish([one, other]);
@@ -165,7 +172,7 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
     let [one, other] = stage.pair(&[]);
     stage.sh(&one.dir, "head -c 1000000 /dev/zero >read; : >locked");
     let (held, read) = (File::open(other.path("locked")).unwrap(), one.path("read"));
-    held.lock().unwrap();
+    lock(&held, LockExclusive).unwrap();
     let start = |script: &str| start_waiting(&stage, script, Stdio::null());
     // These have begun before the pause.
     let mut programs = vec![

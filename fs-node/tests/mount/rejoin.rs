@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 
 use glockwork_testing::wait::until;
+use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 
+use crate::pause::lock;
 use crate::pause::{await_log, stage, start_storer};
 use crate::stage::{Stage, appender, run};
 
@@ -94,7 +96,7 @@ fn a_dead_mount_stays_out_while_a_program_believes_in_a_lost_lock() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     let held = File::create(one.path("lock")).unwrap();
-    held.lock().unwrap();
+    lock(&held, LockExclusive).unwrap();
     lose(&stage, || {});
     await_log(
         &one,
@@ -103,9 +105,9 @@ fn a_dead_mount_stays_out_while_a_program_believes_in_a_lost_lock() {
     );
     stage.sh(&other.dir, "flock lock sleep 2");
     assert_fails(fs::write(one.path("guarded"), "by the lost lock"));
-    assert_fails(held.unlock());
+    assert_fails(lock(&held, Unlock));
     await_log(&one, ": joined again", 1);
-    assert_fails(held.lock());
+    assert_fails(lock(&held, LockExclusive));
     stage.sh(&one.dir, "flock lock touch guarded");
     drop(held);
     stage.finish([one, other]);
