@@ -1,19 +1,5 @@
-//! Keeps the kernel's names of one directory coherent with other nodes, under a FUSE mount.
-//!
-//! The kernel uses a cached name without a request, so the directory's glock is lent to it
-//! ([`glock_core::Glock::lend_to_reader`]) until every name has ended. A name ends in one of two ways: the driver
-//! expires it, or its lifetime runs out.
-//!
-//! | rule | without it |
-//! |---|---|
-//! | Nothing ends before the answers that gave the names are applied. | A starved thread would begin a name's lifetime afterwards. |
-//! | A name that outlives its lifetime has ended, even while its expiry waits. | Expiry needs the kernel's lock on the directory. Two nodes that remove names would hold theirs, and wait for each other. |
-//! | No name is expired or begun while a rename is under way, and its target counts as cached. | The kernel moves a name together with its lifetime. |
-//! | The driver raises the loan to EX if this node changes a cached name. | Another node could see the change while a starved thread has yet to apply it here. |
-//! | A recall begins no name. | A busy reader could keep the loan for ever. |
-//! | Absence is never cached. | Some kernels cannot expire it. |
-//!
-//! The lifetime is enforced by the kernel and counted here from a later moment, so a delay only makes a recall slow.
+//! A released machine that lends a directory's glock to the kernel until its cached names have ended. No mount uses it:
+//! see [`crate::kernel_names`].
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -55,7 +41,7 @@ pub enum Output {
     Expire(u32, BTreeSet<Vec<u8>>),
 }
 
-/// The state of one directory's names in the kernel. The module's documentation has the rules.
+/// The state of one directory's names in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NameCache {
     /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
@@ -174,75 +160,5 @@ impl NameCache {
         if take(&mut self.is_lent) {
             out.push(Output::Lend(false));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::vec;
-
-    use super::*;
-
-    const LIFETIME: u64 = 10;
-
-    fn step(cache: &mut NameCache, now: u64, input: Input) -> Vec<Output> {
-        let mut out = Vec::new();
-        cache.step(Tick(now), input, &mut out);
-        out
-    }
-
-    /// Caches a name and recalls it. Returns the number of its expiry.
-    fn begin_expiry(cache: &mut NameCache, now: u64) -> u32 {
-        let cached = Input::Cached(vec![b'a']);
-        assert_eq!(step(cache, now, cached), [Output::Lend(true)]);
-        assert_eq!(step(cache, now, Input::Recalled), [Output::Confirm]);
-        match step(cache, now, Input::Confirmed)[..] {
-            [Output::Expire(round, _)] => round,
-            ref other => panic!("{other:?} is no expiry"),
-        }
-    }
-
-    #[test]
-    fn a_full_directory_only_renews_its_names() {
-        let mut cache = NameCache::new(LIFETIME, true);
-        for name in (0..NAMES_MAX).map(usize::to_le_bytes) {
-            assert!(cache.may_cache(&name));
-            step(&mut cache, 0, Input::Cached(name.to_vec()));
-        }
-        assert!(!cache.may_cache(b"new") && cache.may_cache(&0_usize.to_le_bytes()));
-        assert_eq!(step(&mut cache, 0, Input::Tick), [Output::Confirm]);
-        step(&mut cache, 0, Input::Confirmed);
-        assert_eq!(
-            step(&mut cache, LIFETIME, Input::Tick),
-            [Output::Lend(false)]
-        );
-        assert!(cache.may_cache(b"new"));
-    }
-
-    #[test]
-    fn the_end_of_an_earlier_expiry_returns_no_loan() {
-        let mut cache = NameCache::new(LIFETIME, true);
-        let stuck = begin_expiry(&mut cache, 0);
-        assert_eq!(step(&mut cache, LIFETIME - 1, Input::Tick), []);
-        assert_eq!(
-            step(&mut cache, LIFETIME, Input::Tick),
-            [Output::Lend(false)]
-        );
-        let round = begin_expiry(&mut cache, LIFETIME);
-        assert_eq!(step(&mut cache, LIFETIME, Input::Expired(stuck)), []);
-        assert!(cache.may_have(b"a"));
-        assert_eq!(
-            step(&mut cache, LIFETIME, Input::Expired(round)),
-            [Output::Lend(false)]
-        );
-    }
-
-    #[test]
-    fn an_eviction_returns_the_loan_during_an_expiry() {
-        let mut cache = NameCache::new(LIFETIME, true);
-        let round = begin_expiry(&mut cache, 0);
-        assert_eq!(step(&mut cache, 0, Input::Evicted), [Output::Lend(false)]);
-        assert_eq!(step(&mut cache, 0, Input::Expired(round)), []);
-        assert!(cache.may_cache(b"a") && !cache.may_have(b"a"));
     }
 }

@@ -16,14 +16,22 @@ pub struct Request {
     pub bytes: Range<u64>,
 }
 
+impl Request {
+    /// Makes a request of the driver's own, which keeps the loan while it is served.
+    #[must_use]
+    pub const fn keep(id: u64) -> Self {
+        let (kind, bytes) = (Kind::Read, 0..0);
+        Self { id, kind, bytes }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// Opens the file for writing. Once it is served, the handle counts until [`Input::Closed`].
     Open,
     /// Truncates, allocates or punches. The kernel may hold write-back until the answer.
     Resize,
-    /// Fills pages, which the kernel keeps locked until the answer. Without bytes it is the driver's own, and keeps
-    /// the loan while it is served.
+    /// Fills pages, which the kernel keeps locked until the answer.
     Read,
     /// Comes from `write(2)`. If `cached`, the kernel has already copied the bytes into its pages, and may keep a
     /// partial last page locked until the answer.

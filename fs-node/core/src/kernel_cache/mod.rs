@@ -10,7 +10,7 @@
 //! | Overlapping requests are served in their order. | An older write-back could undo a write. |
 //! | A recall invalidates in passes, until nothing was filled or written back during one. | A page filled behind a pass would stay. |
 //! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could spoil every pass. |
-//! | A parked request that an invalidation may wait for is served after all. | The two would wait for each other. |
+//! | A parked request that an invalidation may wait for is served after all, once no page has been written back for a while. | The two would wait for each other. If it were served sooner, a storing program would dirty pages as fast as a pass saves them. |
 //! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
 //! | A write past the cache is suspect if its pages were read since the last such write that ended beyond them. | The kernel drops them once before a direct write, which it may send in parts. A store in between would save the old bytes. |
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
@@ -31,7 +31,7 @@
 //!                 parks it                   ◄──  read of page 1 again
 //!                 Invalidate(Pass, page 0)   ──►  finds nothing
 //! Lend(UN)   ◄──  nothing was filled         ◄──  Invalidated
-//! Granted    ──►  serves the parked read, once the driver has corrected the kernel's size
+//! Granted    ──►  serves the parked read
 //! ```
 //!
 //! `pause.rs` has the rules for a node without a lease. It and this file import each other, because a pause holds the
@@ -43,6 +43,7 @@ mod event;
 mod pages;
 mod patch;
 mod pause;
+mod reach;
 #[cfg(test)]
 mod tests;
 
@@ -54,9 +55,10 @@ use glock_core::State;
 pub use glock_core::Tick;
 
 pub use self::event::{Input, Kind, Output, Purpose, Request};
-use self::pages::{ALL, PAGE, PageSet, covered, overlap, touched};
+use self::pages::{ALL, PAGE, PageSet, overlap, touched};
 pub use self::patch::Patch;
 use self::pause::{Pause, is_sweep};
+use self::reach::{CACHED_APPEND, conflict, fills, keeps, locked, may_continue, reach};
 
 /// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -95,6 +97,8 @@ enum Stage {
     /// Is served under this loan, after the requests that it overlaps.
     Admitted,
     Serving,
+    /// Waits for the kernel's size, and keeps the loan.
+    Deferred,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -102,6 +106,8 @@ struct Invalidation {
     purpose: Purpose,
     pages: PageSet,
     since: Tick,
+    /// When a write-back has last ended, which may have been its own.
+    saved_at: Tick,
     patches: Vec<Patch>,
     /// When the write of a repair is answered at the latest. `None` once it is answered.
     answer_at: Option<Tick>,
@@ -115,6 +121,7 @@ impl Invalidation {
             purpose,
             pages,
             since,
+            saved_at: since,
             patches: Vec::new(),
             answer_at: None,
             is_draining: false,
@@ -243,6 +250,24 @@ impl KernelCache {
         });
     }
 
+    /// Takes a request out of service until [`Self::resume`], after which it gets another [`Output::Serve`]. Meanwhile
+    /// the loan stays, and only the order of changes is kept. The caller must then step the machine.
+    pub fn defer(&mut self, id: u64) {
+        self.restage(id, Stage::Serving, Stage::Deferred);
+    }
+
+    /// Ends a [`Self::defer`], unless the request has failed meanwhile. The caller must then step the machine.
+    pub fn resume(&mut self, id: u64) {
+        self.restage(id, Stage::Deferred, Stage::Admitted);
+    }
+
+    fn restage(&mut self, id: u64, from: Stage, to: Stage) {
+        let mut requests = self.requests.iter_mut();
+        if let Some((_, stage)) = requests.find(|(one, stage)| one.id == id && *stage == from) {
+            *stage = to;
+        }
+    }
+
     /// Lets an idle machine go on after [`Input::Lost`], for a new node. It keeps its count of the open handles.
     pub const fn revive(&mut self) {
         self.is_lost = false;
@@ -369,7 +394,7 @@ impl KernelCache {
             }
         }
         for one in &mut self.invalidations {
-            times.push(&mut one.since);
+            times.extend([&mut one.since, &mut one.saved_at]);
             times.extend(&mut one.answer_at);
         }
         for at in times.into_iter().filter(|at| **at != NEVER) {
@@ -382,7 +407,8 @@ impl KernelCache {
             // The page may already carry a parked write, which must not land a second time under a later loan.
             for (earlier, stage) in &mut self.requests {
                 let is_write = matches!(earlier.kind, Kind::Write { cached: true, .. });
-                if is_write && *stage != Stage::Serving && conflict(earlier, &request) {
+                if is_write && matches!(stage, Stage::Waiting { .. }) && conflict(earlier, &request)
+                {
                     *stage = Stage::Admitted;
                 }
             }
@@ -419,6 +445,7 @@ impl KernelCache {
         let (write, _) = self.requests.remove(at);
         let pages = self.pages_of_repair(&write, &patches);
         let answer_at = if write.kind == Kind::WriteBack {
+            (self.invalidations.iter_mut()).for_each(|one| one.saved_at = now);
             // Its repair waits for this answer.
             out.push(Output::Answer(id));
             None
@@ -519,7 +546,9 @@ impl KernelCache {
     }
 
     fn is_kept(&self) -> bool {
-        let is_keeping = |(request, stage): &(_, _)| keeps(request) && *stage == Stage::Serving;
+        let is_keeping = |(request, stage): &(_, _)| {
+            keeps(request) && *stage == Stage::Serving || *stage == Stage::Deferred
+        };
         !self.is_lost && (self.pause.holds_back() || self.requests.iter().any(is_keeping))
     }
 
@@ -605,17 +634,24 @@ impl KernelCache {
         if !is_parking || continues || keeps(request) || request.kind == Kind::WriteBack {
             return now;
         }
+        let is_busy = self.is_writing_back();
         let stalled = self.invalidations.iter().map(|one| {
             let is_in_the_way = request.kind == Kind::Resize
                 || !one.is_draining && one.pages.overlaps(&locked(request));
-            let delay = match is_in_the_way {
-                true if fills(request).is_empty() => 0,
-                true => self.timing.stall,
-                false => self.timing.stall_max,
-            };
-            since.max(one.since).plus(delay)
+            let latest = since.max(one.since).plus(self.timing.stall_max);
+            match is_in_the_way {
+                true if fills(request).is_empty() => since.max(one.since),
+                true if !is_busy => latest.min(since.max(one.saved_at).plus(self.timing.stall)),
+                _ => latest,
+            }
         });
         stalled.min().unwrap_or(NEVER)
+    }
+
+    /// Returns whether a write-back is in service. An invalidation that has sent it waits for nothing else.
+    fn is_writing_back(&self) -> bool {
+        let mut requests = self.requests.iter();
+        requests.any(|(one, stage)| one.kind == Kind::WriteBack && *stage == Stage::Serving)
     }
 
     fn needs(&self, request: &Request) -> State {
@@ -652,8 +688,14 @@ impl KernelCache {
                 continue;
             };
             let blocks = |(index, (other, stage)): (usize, &(Request, Stage))| {
-                let is_ahead =
-                    *stage == Stage::Serving || (*stage == Stage::Admitted && index < at);
+                let is_ahead = match stage {
+                    Stage::Waiting { .. } => false,
+                    Stage::Admitted => index < at,
+                    Stage::Serving => true,
+                    Stage::Deferred => {
+                        index < at && ![other.kind, request.kind].contains(&Kind::Read)
+                    }
+                };
                 is_ahead && conflict(other, &request)
             };
             let overtakes = |one: &Bypass| one.is_serving && overlap(&one.pages, &reach(&request));
@@ -732,55 +774,4 @@ impl KernelCache {
             out.push(Output::Acquire(wanted));
         }
     }
-}
-
-const CACHED_APPEND: Kind = Kind::Write {
-    cached: true,
-    append: true,
-};
-
-/// Returns whether the rest of an append may follow. The kernel ends a request after a partial page that it does not
-/// have.
-fn may_continue(write: &Request) -> bool {
-    write.kind == CACHED_APPEND
-        && write.bytes.end.is_multiple_of(PAGE)
-        && covered(&write.bytes).is_empty()
-}
-
-fn keeps(request: &Request) -> bool {
-    request.kind == Kind::Read && request.bytes.is_empty()
-}
-
-/// Returns the pages that a request makes valid in the kernel.
-fn fills(request: &Request) -> Range<u64> {
-    match request.kind {
-        Kind::Read => touched(&request.bytes),
-        Kind::Write { cached: true, .. } => covered(&request.bytes),
-        _ => 0..0,
-    }
-}
-
-/// Returns the pages that the kernel may keep locked until a request is answered.
-fn locked(request: &Request) -> Range<u64> {
-    let pages = touched(&request.bytes);
-    let last = pages.end.saturating_sub(1);
-    match request.kind {
-        Kind::Read => pages,
-        Kind::Write { cached: true, .. } if !covered(&request.bytes).contains(&last) => {
-            last..pages.end
-        }
-        _ => 0..0,
-    }
-}
-
-/// Returns the pages that a request may read or change.
-fn reach(request: &Request) -> Range<u64> {
-    match request.kind {
-        Kind::Resize | Kind::Write { append: true, .. } => ALL,
-        _ => touched(&request.bytes),
-    }
-}
-
-fn conflict(one: &Request, other: &Request) -> bool {
-    (one.kind, other.kind) != (Kind::Read, Kind::Read) && overlap(&reach(one), &reach(other))
 }

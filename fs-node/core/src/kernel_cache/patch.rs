@@ -25,6 +25,13 @@ impl Patch {
         }
     }
 
+    /// Makes a patch that changes no byte. Its repair still drops the pages of `bytes`.
+    #[must_use]
+    pub fn dropping(bytes: Range<u64>) -> Self {
+        let same = alloc::vec![0; (bytes.end - bytes.start) as usize];
+        Self::new(bytes.start, same.clone(), same)
+    }
+
     /// Replaces the stale bytes in `data`, which begins at `offset`. Any other byte is a later store, and stays.
     pub fn apply(&self, offset: u64, data: &mut [u8]) {
         for at in self.within(&(offset..offset + data.len() as u64)) {

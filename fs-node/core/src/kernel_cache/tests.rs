@@ -2,6 +2,7 @@
 
 use alloc::vec;
 
+use super::pages::covered;
 use super::*;
 
 #[test]
@@ -221,6 +222,43 @@ fn paused() -> KernelCache {
     let out = play(&mut cache, [Input::Timer]);
     assert_eq!(out, [Output::Invalidate(sweep(0), vec![ALL])]);
     cache
+}
+
+/// Otherwise a program that keeps storing would get pages back as fast as the pass saves them.
+#[test]
+fn a_read_stays_parked_while_the_pass_writes_pages_back() {
+    let (mut cache, mut out) = (KernelCache::new(Timing::DEFAULT), Vec::new());
+    let Timing { hold, stall, .. } = Timing::DEFAULT;
+    let mut is_served = |now: u64, inputs: &[Input]| {
+        out.clear();
+        (inputs.iter()).for_each(|input| cache.step(Tick(now), input.clone(), &mut out));
+        out.iter()
+            .any(|it| matches!(it, Output::Serve { id: 3, .. }))
+    };
+    let open = [
+        arrived(1, Kind::Open, 0..0),
+        Input::Granted,
+        Input::Served(1),
+    ];
+    is_served(0, &open);
+    is_served(0, &[arrived(2, Kind::Read, 0..9 * PAGE), Input::Served(2)]);
+    assert!(!is_served(
+        hold,
+        &[Input::Recalled, arrived(3, Kind::Read, 0..PAGE)]
+    ));
+    for page in 1..9 {
+        let (id, now, patches) = (10 + page, hold + 3 * page * stall, Vec::new());
+        let bytes = page * PAGE..(page + 1) * PAGE;
+        assert!(!is_served(
+            now - 3 * stall + 1,
+            &[arrived(id, Kind::WriteBack, bytes)]
+        ));
+        assert!(!is_served(
+            now,
+            &[Input::Timer, Input::Written { id, patches }]
+        ));
+    }
+    assert!(is_served(hold + 25 * stall, &[Input::Timer]));
 }
 
 #[test]

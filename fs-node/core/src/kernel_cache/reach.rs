@@ -1,0 +1,58 @@
+//! The pages that a request fills, locks or changes.
+
+use core::ops::Range;
+
+use super::event::{Kind, Request};
+use super::pages::{ALL, PAGE, covered, overlap, touched};
+
+pub(super) const CACHED_APPEND: Kind = Kind::Write {
+    cached: true,
+    append: true,
+};
+
+/// Returns whether the rest of an append may follow. The kernel ends a request after a partial page that it does not
+/// have.
+pub(super) fn may_continue(write: &Request) -> bool {
+    write.kind == CACHED_APPEND
+        && write.bytes.end.is_multiple_of(PAGE)
+        && covered(&write.bytes).is_empty()
+}
+
+/// Returns whether it is a [`Request::keep`].
+pub(super) fn keeps(request: &Request) -> bool {
+    request.kind == Kind::Read && request.bytes.is_empty()
+}
+
+/// Returns the pages that a request makes valid in the kernel.
+pub(super) fn fills(request: &Request) -> Range<u64> {
+    match request.kind {
+        Kind::Read => touched(&request.bytes),
+        Kind::Write { cached: true, .. } => covered(&request.bytes),
+        _ => 0..0,
+    }
+}
+
+/// Returns the pages that the kernel may keep locked until a request is answered.
+pub(super) fn locked(request: &Request) -> Range<u64> {
+    let pages = touched(&request.bytes);
+    let last = pages.end.saturating_sub(1);
+    match request.kind {
+        Kind::Read => pages,
+        Kind::Write { cached: true, .. } if !covered(&request.bytes).contains(&last) => {
+            last..pages.end
+        }
+        _ => 0..0,
+    }
+}
+
+/// Returns the pages that a request may read or change.
+pub(super) fn reach(request: &Request) -> Range<u64> {
+    match request.kind {
+        Kind::Resize | Kind::Write { append: true, .. } => ALL,
+        _ => touched(&request.bytes),
+    }
+}
+
+pub(super) fn conflict(one: &Request, other: &Request) -> bool {
+    (one.kind, other.kind) != (Kind::Read, Kind::Read) && overlap(&reach(one), &reach(other))
+}

@@ -1,0 +1,696 @@
+//! Keeps the kernel's names right, under a FUSE mount whose directories other nodes change.
+//!
+//! No other node waits for any of this. The kernel checks a directory's permissions before it uses a name in it, and asks
+//! for them if it lacks the attributes. The driver drops those when the glock goes, so the next search of the directory
+//! sends a request. That request waits until the names are right:
+//!
+//! ```text
+//! other node    program          machine                    driver
+//! removes "a"                    Revoked               ◄──  drops the directory's attributes
+//!               asks for them ►  Wait(Search), Check   ──►  looks all cached names up
+//!                                Sweep("a")            ◄──  Checked: "a" is stale
+//!               looks "a" up  ◄  Release               ◄──  Swept: the kernel has dropped "a"
+//! ```
+//!
+//! A *sweep* needs the kernel's lock on the directory, so its end also shows that all earlier holders of that lock are
+//! done. A `rename` holds it while it looks its two names up. If it finds the same inode under both, it reports success
+//! without a request:
+//!
+//! ```text
+//! other node       rename("a", "b")        machine
+//!                  locks the directory
+//!                  looks "a" up       ──►  Found: "a" is inode 7
+//! moves "a" to "b"                         Revoked: that find is now in doubt
+//!                  looks "b" up       ──►  Wait(Move), because "b" is inode 7 too; Sweep
+//!                  gets a stand-in    ◄──  Release, after Stuck
+//! ```
+//!
+//! | rule | without it |
+//! |---|---|
+//! | A sweep drops the stale names, and no others. | Dropping a name detaches what is mounted on it. Merely expiring it would let a late answer revive it. |
+//! | A stale name also ends when its lifetime has run out. | The waiting request's thread may hold the lock that the sweep needs. |
+//! | A lifetime counts from the thread's next request. A thread without an id gets none. | A starved thread begins the lifetime when it applies the answer. |
+//! | If neither ends a stale name, the search fails. | It would hang, or use the name. |
+//! | A search waits while this node's own change of a cached name is not applied. | Another node could see the change before this one does. |
+//! | A name keeps its lifetime through a rename, and an inode gets none under a name that it has left. | The kernel moves a name with its lifetime, and gives a late answer's to the name that has moved. |
+//! | A lookup gives no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
+//!
+//! `tests/model/src/mount/names.rs` runs this machine against a model of the kernel.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::mem::take;
+
+use glock_core::Tick;
+
+use crate::gfs2::disk::Inum;
+
+/// The most names of a directory that are cached at once. A check looks each of them up.
+pub const NAMES_MAX: usize = 16_384;
+
+/// With more finds in a directory, a sweep ends them.
+const FINDS_MAX: usize = 4096;
+
+/// The most threads that have yet to show that they have applied an answer.
+const UNAPPLIED_MAX: usize = 4096;
+
+pub type Name = Vec<u8>;
+
+/// A directory, and a name in it.
+pub type Place<'a> = (u64, &'a [u8]);
+
+/// A request whose thread has an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Asker {
+    pub thread: u32,
+    pub request: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Need {
+    /// Answers with the directory's attributes, after which the kernel uses its cached names.
+    Search,
+    /// Answers a lookup with an inode that is in doubt in this directory.
+    Move,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Verdict {
+    /// A search may go on, and a lookup has to ask [`KernelNames::doubt`] once more.
+    Go,
+    /// The kernel may still have a stale name.
+    Fail,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input<'a> {
+    /// A lookup is about to be answered, under the directory's holder. If there is an asker, the answer has a lifetime,
+    /// and the driver has asked [`KernelNames::may_cache`].
+    Found(Place<'a>, Inum, Option<Asker>),
+    /// A request has arrived whose thread holds the kernel's lock on this directory, in order to change it.
+    Locked(u64),
+    /// This node has removed a name, and still has its holder.
+    Removed(Place<'a>, Option<Asker>),
+    /// This node has renamed the inode `forth`, and still has its holders. `back` is the other inode of an exchange.
+    Renamed {
+        from: Place<'a>,
+        to: Place<'a>,
+        forth: u64,
+        back: Option<u64>,
+        asker: Option<Asker>,
+    },
+    /// The driver has sent this request's answer.
+    Sent(Asker),
+    /// This thread has sent another request.
+    Heard(u32),
+    /// The thread of this answer has been seen asleep, or has ended, since [`KernelNames::unapplied`] listed it.
+    Applied(Asker),
+    /// Another node may change this directory from now on.
+    Revoked(u64),
+    /// The kernel has evicted this inode.
+    Forgotten(u64),
+    /// A request waits for a directory. It gets one [`Output::Release`].
+    Wait(u64, u64, Need),
+    /// Ends an [`Output::Check`], under the directory's holder. These names have lost their inodes.
+    Checked(u64, Vec<Name>),
+    /// This directory's sweep waits for the lock. The driver repeats this while it does.
+    Stuck(u64),
+    Swept(u64),
+    /// Time has passed.
+    Tick,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Drop this directory's attributes, before the holder goes.
+    DropAttributes(u64),
+    /// Take this directory's glock, and look up all [`KernelNames::cached`] names.
+    Check(u64),
+    /// Take the kernel's lock on this directory and drop these names, on a thread that serves no request.
+    Sweep(u64, Vec<Name>),
+    Release(u64, Verdict),
+}
+
+/// Under which name a thread may have found an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Find {
+    /// The name's hash.
+    Under(u64),
+    Several,
+}
+
+impl Find {
+    fn and(self, other: Self) -> Self {
+        if self == other { self } else { Self::Several }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Waiter {
+    id: u64,
+    need: Need,
+    since: Tick,
+    /// Whether the names were checked, and whether a sweep has begun, since it came.
+    has_check: bool,
+    has_sweep: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Sweep {
+    stale: Vec<(Name, u64)>,
+    /// The inodes whose doubts it ends.
+    doubted: BTreeSet<u64>,
+    /// The finds that it ends, unless the glock goes meanwhile.
+    finds: BTreeMap<u64, Find>,
+    ends_change: bool,
+    is_stuck: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Directory {
+    /// The names that may have a lifetime in the kernel.
+    cached: BTreeMap<Name, Inum>,
+    /// Those that have lost their inodes.
+    stale: Vec<(Name, u64)>,
+    /// The inodes whose names this node has just changed, until the kernel has applied that.
+    changed: Vec<u64>,
+    /// The inodes that a rename under way may have found here, by a lookup or under a name that has run out since.
+    finds: BTreeMap<u64, Find>,
+    /// The inodes that have an entry in [`KernelNames::doubts`].
+    doubted: BTreeSet<u64>,
+    needs_check: bool,
+    is_checking: bool,
+    sweep: Option<Sweep>,
+    waiters: Vec<Waiter>,
+}
+
+impl Directory {
+    fn has_right_names(&self) -> bool {
+        !self.needs_check && self.stale.is_empty()
+    }
+
+    fn add_find(&mut self, inode: u64, find: Find) {
+        let old = self.finds.entry(inode).or_insert(find);
+        *old = old.and(find);
+    }
+}
+
+/// How long the kernel may use the names of an inode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Lifetime {
+    ends_at: Tick,
+    /// The answers that may still begin a later one.
+    unapplied: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Effect {
+    BeginsLifetime(u64),
+    Changes([u64; 2]),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Unapplied {
+    request: u64,
+    effect: Effect,
+    is_sent: bool,
+}
+
+/// What the driver knows of all names in the kernel. The module's documentation has the rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct KernelNames {
+    /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
+    lifetime: u64,
+    directories: BTreeMap<u64, Directory>,
+    /// By inode. Without an entry, all its names have run out.
+    lifetimes: BTreeMap<u64, Lifetime>,
+    /// By inode and directory: the finds from before another node had that directory.
+    doubts: BTreeMap<(u64, u64), Find>,
+    /// By inode, the formal number under which the kernel has found it.
+    formals: BTreeMap<u64, u64>,
+    /// By inode, a bit for each place from which this node has renamed it. Places that share a bit only lose caching.
+    left: BTreeMap<u64, u64>,
+    /// By thread.
+    unapplied: BTreeMap<u32, Unapplied>,
+}
+
+impl KernelNames {
+    #[must_use]
+    pub fn new(lifetime: u64) -> Self {
+        Self {
+            lifetime,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the driver may answer with a directory's attributes, and let the kernel cache them.
+    #[must_use]
+    pub fn is_searchable(&self, directory: u64) -> bool {
+        let is_clean = |it: &Directory| {
+            let has_doubts = it.sweep.iter().any(|sweep| !sweep.doubted.is_empty());
+            it.has_right_names() && it.changed.is_empty() && it.doubted.is_empty() && !has_doubts
+        };
+        self.directories.get(&directory).is_none_or(is_clean)
+    }
+
+    /// Returns whether a lookup's answer may have a lifetime.
+    #[must_use]
+    pub fn may_cache(&self, place @ (directory, name): Place<'_>, inode: u64) -> bool {
+        let has_room = |it: &Directory| it.cached.len() < NAMES_MAX || it.cached.contains_key(name);
+        let known = self.directories.get(&directory);
+        known.is_none_or(|it| it.has_right_names() && has_room(it))
+            && self
+                .left
+                .get(&inode)
+                .is_none_or(|left| left & bit(place) == 0)
+            && self.unapplied.len() < UNAPPLIED_MAX
+    }
+
+    /// Returns a directory in which a rename under way may have found this inode under another name.
+    #[must_use]
+    pub fn doubt(&self, place: Place<'_>, inode: u64) -> Option<u64> {
+        let mut doubts = self.doubts.range((inode, 0)..=(inode, u64::MAX));
+        let other = doubts.find(|(_, find)| **find != Find::Under(hash(place)));
+        other.map(|(&(_, directory), _)| directory)
+    }
+
+    /// Lists the names of a directory that the kernel may use without a request.
+    #[must_use]
+    pub fn cached(&self, directory: u64) -> Vec<(Name, Inum)> {
+        let known = self.directories.get(&directory).into_iter();
+        let names = known.flat_map(|it| &it.cached);
+        names.map(|(name, inum)| (name.clone(), *inum)).collect()
+    }
+
+    /// Lists the answers that were sent, and may not be applied.
+    #[must_use]
+    pub fn unapplied(&self) -> Vec<Asker> {
+        let sent = self.unapplied.iter().filter(|(_, it)| it.is_sent);
+        sent.map(|(&thread, &Unapplied { request, .. })| Asker { thread, request })
+            .collect()
+    }
+
+    pub fn step(&mut self, now: Tick, input: Input<'_>, out: &mut Vec<Output>) {
+        let number = match input {
+            Input::Found(place, inum, asker) => self.find(now, place, inum, asker, out),
+            Input::Locked(number) => self.note_lock(number),
+            Input::Removed(place, asker) => {
+                self.take_names(place, out);
+                self.expect(now, asker, Effect::Changes([place.0; 2]), out);
+                place.0
+            }
+            Input::Renamed {
+                from,
+                to,
+                forth,
+                back,
+                asker,
+            } => {
+                self.rename((from, to), (forth, back), out);
+                self.expect(now, asker, Effect::Changes([from.0, to.0]), out);
+                from.0
+            }
+            Input::Sent(asker) => {
+                let answer = self.unapplied.get_mut(&asker.thread).into_iter();
+                return answer.for_each(|it| it.is_sent |= it.request == asker.request);
+            }
+            Input::Heard(thread) => return self.confirm(now, thread, out),
+            Input::Applied(Asker { thread, request }) => {
+                if (self.unapplied.get(&thread)).is_some_and(|it| it.request == request) {
+                    self.confirm(now, thread, out);
+                }
+                return;
+            }
+            Input::Revoked(number) => self.revoke(now, number),
+            Input::Forgotten(number) => self.forget(number),
+            Input::Wait(id, number, need) => {
+                let directory = self.directories.entry(number).or_default();
+                directory.waiters.push(Waiter {
+                    id,
+                    need,
+                    since: now,
+                    has_check: false,
+                    has_sweep: false,
+                });
+                number
+            }
+            Input::Checked(number, stale) => self.note_check(number, stale),
+            Input::Stuck(number) => self.note_stuck(now, number),
+            Input::Swept(number) => self.note_sweep(number, out),
+            Input::Tick => {
+                for number in Vec::from_iter(self.directories.keys().copied()) {
+                    self.end_names(now, number);
+                    self.advance(now, number, out);
+                }
+                return self.lifetimes.retain(|_, it| it.runs(now));
+            }
+        };
+        self.advance(now, number, out);
+    }
+
+    /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
+    pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
+        let waiters = self.directories.values_mut().flat_map(|it| &mut it.waiters);
+        let ends = self.lifetimes.values_mut().map(|it| &mut it.ends_at);
+        for at in waiters.map(|it| &mut it.since).chain(ends) {
+            *at = shift(*at);
+        }
+    }
+
+    fn find(
+        &mut self,
+        now: Tick,
+        place @ (number, name): Place<'_>,
+        inum: Inum,
+        asker: Option<Asker>,
+        out: &mut Vec<Output>,
+    ) -> u64 {
+        // No rename can have found an inode that is new to the kernel, even if its block has held another.
+        if self.formals.insert(inum.address, inum.formal) != Some(inum.formal) {
+            let old = self
+                .doubts
+                .range((inum.address, 0)..=(inum.address, u64::MAX));
+            for key in Vec::from_iter(old.map(|(key, _)| *key)) {
+                self.doubts.remove(&key);
+            }
+        }
+        let directory = self.directories.entry(number).or_default();
+        directory.add_find(inum.address, Find::Under(hash(place)));
+        if asker.is_some() {
+            directory.cached.insert(name.into(), inum);
+            self.lifetimes.entry(inum.address).or_default().unapplied += 1;
+            self.expect(now, asker, Effect::BeginsLifetime(inum.address), out);
+        }
+        number
+    }
+
+    fn expect(&mut self, now: Tick, asker: Option<Asker>, effect: Effect, out: &mut Vec<Output>) {
+        let is_needed = match effect {
+            Effect::BeginsLifetime(_) => true,
+            Effect::Changes(numbers) => {
+                let mut known = numbers.iter().filter_map(|it| self.directories.get(it));
+                known.any(|it| !it.changed.is_empty()) && self.unapplied.len() < UNAPPLIED_MAX
+            }
+        };
+        if let Some(Asker { thread, request }) = asker.filter(|_| is_needed) {
+            self.confirm(now, thread, out);
+            let answer = Unapplied {
+                request,
+                effect,
+                is_sent: false,
+            };
+            self.unapplied.insert(thread, answer);
+        }
+    }
+
+    fn confirm(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
+        match self.unapplied.remove(&thread).map(|it| it.effect) {
+            Some(Effect::BeginsLifetime(inode)) => {
+                let lifetime = self.lifetimes.get_mut(&inode).expect("the answer keeps it");
+                lifetime.unapplied -= 1;
+                lifetime.ends_at = now.plus(self.lifetime);
+            }
+            Some(Effect::Changes(numbers)) => {
+                for number in numbers {
+                    let known = self.directories.get_mut(&number).into_iter();
+                    known.for_each(|it| it.changed.clear());
+                    self.advance(now, number, out);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Notes that the directory's earlier changes are applied, and that no rename is between its lookups there.
+    fn note_lock(&mut self, number: u64) -> u64 {
+        let Some(directory) = self.directories.get_mut(&number) else {
+            return number;
+        };
+        if !take(&mut directory.changed).is_empty() {
+            // That thread's next request must not end the change that begins now.
+            let changes =
+                |it: &Unapplied| matches!(it.effect, Effect::Changes(all) if all.contains(&number));
+            self.unapplied.retain(|_, it| !changes(it));
+        }
+        directory.finds.clear();
+        if directory.has_right_names() && directory.sweep.is_none() {
+            for inode in take(&mut directory.doubted) {
+                self.doubts.remove(&(inode, number));
+            }
+        }
+        number
+    }
+
+    /// Takes a name away that this node has changed. Returns the inode that it is known to have had in the kernel's
+    /// cache, and those that it may have had instead.
+    fn take_names(&mut self, place: Place<'_>, out: &mut Vec<Output>) -> Taken {
+        let Some(directory) = self.directories.get_mut(&place.0) else {
+            return Taken::default();
+        };
+        let stale = directory.stale.extract_if(.., |it| it.0 == place.1);
+        let taken = Taken {
+            stale: stale.map(|it| it.1).collect(),
+            cached: directory.cached.remove(place.1),
+            needs_check: directory.needs_check,
+        };
+        let before = directory.changed.len();
+        directory.changed.extend(&taken.stale);
+        directory.changed.extend(taken.cached.map(|it| it.address));
+        if directory.changed.len() > before {
+            directory
+                .sweep
+                .iter_mut()
+                .for_each(|it| it.ends_change = false);
+            out.push(Output::DropAttributes(place.0));
+        }
+        taken
+    }
+
+    fn rename(
+        &mut self,
+        (from, to): (Place<'_>, Place<'_>),
+        (forth, back): (u64, Option<u64>),
+        out: &mut Vec<Output>,
+    ) {
+        let (source, target) = (self.take_names(from, out), self.take_names(to, out));
+        let moves = [(Some(forth), source, from, to), (back, target, to, from)];
+        for (inode, taken, old, (number, name)) in moves {
+            let Some(inode) = inode else { continue };
+            *self.left.entry(inode).or_default() |= bit(old);
+            let directory = self.directories.entry(number).or_default();
+            let stale = taken.stale.iter().map(|&inode| (name.into(), inode));
+            directory.stale.extend(stale);
+            if let Some(inum) = taken.cached {
+                directory.cached.insert(name.into(), inum);
+                directory.needs_check |= taken.needs_check;
+            }
+            if !directory.has_right_names() {
+                out.push(Output::DropAttributes(number));
+            }
+        }
+    }
+
+    fn revoke(&mut self, now: Tick, number: u64) -> u64 {
+        self.end_names(now, number);
+        let Some(directory) = self.directories.get_mut(&number) else {
+            return number;
+        };
+        directory.needs_check = !directory.cached.is_empty();
+        let under = |name: &Name| Find::Under(hash((number, name)));
+        let cached = (directory.cached.iter()).map(|(name, inum)| (inum.address, under(name)));
+        let stale = (directory.stale.iter()).map(|(name, inode)| (*inode, under(name)));
+        let sweeping = directory.sweep.as_mut().map(|it| take(&mut it.finds));
+        let finds = take(&mut directory.finds).into_iter();
+        for (inode, find) in
+            (finds.chain(sweeping.into_iter().flatten())).chain(cached.chain(stale))
+        {
+            let doubt = self.doubts.entry((inode, number)).or_insert(find);
+            *doubt = doubt.and(find);
+            directory.doubted.insert(inode);
+        }
+        number
+    }
+
+    fn forget(&mut self, number: u64) -> u64 {
+        self.left.remove(&number);
+        self.formals.remove(&number);
+        if let Some(directory) = self.directories.get_mut(&number) {
+            directory.cached.clear();
+            directory.stale.clear();
+            directory.needs_check = false;
+        }
+        self.note_lock(number)
+    }
+
+    fn note_check(&mut self, number: u64, stale: Vec<Name>) -> u64 {
+        let directory = self.directories.get_mut(&number);
+        let directory = directory.expect("a check keeps it");
+        (directory.needs_check, directory.is_checking) = (false, false);
+        for name in stale {
+            let inum = directory.cached.remove(&name);
+            directory.stale.extend(inum.map(|it| (name, it.address)));
+        }
+        number
+    }
+
+    fn note_stuck(&mut self, now: Tick, number: u64) -> u64 {
+        self.end_names(now, number);
+        let known = self.directories.get_mut(&number);
+        let sweep = known.and_then(|it| it.sweep.as_mut());
+        sweep.expect("it has not ended").is_stuck = true;
+        number
+    }
+
+    fn note_sweep(&mut self, number: u64, out: &mut Vec<Output>) -> u64 {
+        let directory = self.directories.get_mut(&number);
+        let directory = directory.expect("a sweep keeps it");
+        let sweep = directory.sweep.take().expect("it was begun");
+        let swept = BTreeSet::from_iter(sweep.stale);
+        directory.stale.retain(|it| !swept.contains(it));
+        for &inode in sweep.doubted.difference(&directory.doubted) {
+            self.doubts.remove(&(inode, number));
+        }
+        let is_done = |it: &mut Waiter| it.has_sweep && it.need == Need::Move;
+        let done = directory.waiters.extract_if(.., is_done);
+        out.extend(done.map(|it| Output::Release(it.id, Verdict::Go)));
+        if sweep.ends_change && !take(&mut directory.changed).is_empty() {
+            let changes =
+                |it: &Unapplied| matches!(it.effect, Effect::Changes(all) if all.contains(&number));
+            self.unapplied.retain(|_, it| !changes(it));
+        }
+        number
+    }
+
+    /// Forgets the names of a directory that have run out. A rename may have found them before they did.
+    fn end_names(&mut self, now: Tick, number: u64) {
+        let Some(directory) = self.directories.get_mut(&number) else {
+            return;
+        };
+        let runs = |inode: u64| self.lifetimes.get(&inode).is_some_and(|it| it.runs(now));
+        let mut ended = Vec::new();
+        let mut keeps = |name: &Name, inode: u64| {
+            ended.extend((!runs(inode)).then(|| (inode, Find::Under(hash((number, name))))));
+            runs(inode)
+        };
+        directory.cached.retain(|name, it| keeps(name, it.address));
+        directory.stale.retain(|(name, inode)| keeps(name, *inode));
+        directory.changed.retain(|&inode| runs(inode));
+        directory.needs_check &= !directory.cached.is_empty();
+        for (inode, find) in ended {
+            directory.add_find(inode, find);
+        }
+    }
+
+    /// Releases the waiters of a directory that can go, and starts what the others need.
+    fn advance(&mut self, now: Tick, number: u64, out: &mut Vec<Output>) {
+        let Some(directory) = self.directories.get_mut(&number) else {
+            return;
+        };
+        let is_stuck = directory.sweep.as_ref().is_some_and(|it| it.is_stuck);
+        let is_sweeping = directory.sweep.is_some();
+        let has_doubts = !directory.doubted.is_empty() || is_sweeping;
+        let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
+        directory.waiters.retain_mut(|waiter| {
+            waiter.has_check |= !directory.needs_check;
+            // A search waits for doubts only to spare its lookup a stand-in.
+            let is_swept = is_stuck || !has_doubts || waiter.has_sweep && !is_sweeping;
+            let verdict = match waiter.need {
+                Need::Move => is_swept.then_some(Verdict::Go),
+                Need::Search if waiter.has_check && is_safe => is_swept.then_some(Verdict::Go),
+                Need::Search => (is_stuck && waiter.since.plus(2 * self.lifetime) <= now)
+                    .then_some(Verdict::Fail),
+            };
+            out.extend(verdict.map(|verdict| Output::Release(waiter.id, verdict)));
+            verdict.is_none()
+        });
+        let is_wanted = !directory.waiters.is_empty() || directory.finds.len() > FINDS_MAX;
+        if is_wanted && directory.needs_check && !directory.is_checking {
+            directory.is_checking = true;
+            out.push(Output::Check(number));
+        } else if is_wanted && !directory.needs_check && !is_sweeping {
+            (directory.waiters.iter_mut()).for_each(|it| it.has_sweep = true);
+            let names = directory.stale.iter().map(|(name, _)| name.clone());
+            out.push(Output::Sweep(number, names.collect()));
+            directory.sweep = Some(Sweep {
+                stale: directory.stale.clone(),
+                doubted: take(&mut directory.doubted),
+                finds: take(&mut directory.finds),
+                ends_change: true,
+                is_stuck: false,
+            });
+        }
+        assert!(
+            directory.waiters.is_empty() || directory.is_checking || directory.sweep.is_some(),
+            "something ends every wait"
+        );
+        if *directory == Directory::default() {
+            self.directories.remove(&number);
+        }
+    }
+}
+
+/// What the kernel may have cached under a name.
+#[derive(Default)]
+struct Taken {
+    cached: Option<Inum>,
+    /// Whether `cached` may be stale too.
+    needs_check: bool,
+    stale: Vec<u64>,
+}
+
+impl Lifetime {
+    fn runs(&self, now: Tick) -> bool {
+        self.unapplied > 0 || now < self.ends_at
+    }
+}
+
+/// Hashes a place with FNV-1a.
+fn hash((directory, name): Place<'_>) -> u64 {
+    let bytes = directory
+        .to_le_bytes()
+        .into_iter()
+        .chain(name.iter().copied());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
+}
+
+fn bit(place: Place<'_>) -> u64 {
+    1 << (hash(place) % u64::from(u64::BITS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_inode_in_an_old_block_is_not_in_doubt() {
+        for (formal, doubt) in [(1, Some(1)), (2, None)] {
+            let (mut names, address) = (KernelNames::new(10), 7);
+            for input in [
+                Input::Found((1, b"old"), Inum { formal: 1, address }, None),
+                Input::Revoked(1),
+                Input::Found((2, b"new"), Inum { formal, address }, None),
+            ] {
+                names.step(Tick(0), input, &mut Vec::new());
+            }
+            assert_eq!(names.doubt((2, b"new"), address), doubt);
+        }
+    }
+
+    #[test]
+    fn a_full_directory_only_renews_its_names() {
+        let (mut names, mut out) = (KernelNames::new(10), Vec::new());
+        let (thread, request) = (1, 1);
+        for address in 0..NAMES_MAX as u64 {
+            let (place, inum) = ((1, &address.to_le_bytes()[..]), Inum { formal: 1, address });
+            assert!(names.may_cache(place, address));
+            let found = Input::Found(place, inum, Some(Asker { thread, request }));
+            names.step(Tick(0), found, &mut out);
+        }
+        assert!(!names.may_cache((1, b"new"), 7) && names.may_cache((1, &[0; 8]), 0));
+        names.step(Tick(0), Input::Heard(thread), &mut out);
+        names.step(Tick(10), Input::Tick, &mut out);
+        assert!(names.may_cache((1, b"new"), 7));
+    }
+}

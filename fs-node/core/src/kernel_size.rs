@@ -1,0 +1,774 @@
+//! Keeps the kernel's size and permissions of one inode right, under a FUSE mount.
+//!
+//! Page faults, `sendfile` and `RWF_APPEND` use that size without a request. An answer to a program cannot be trusted to
+//! change it. The kernel discards the answer if anything has touched the inode since the request. If it takes a new
+//! size, the program's thread *cuts* the cache there, at any later time: it drops the pages behind the end, and zeroes
+//! the rest of the last one. So requests wait while the driver sets the size by means whose end it can see:
+//!
+//! | means | used if | because |
+//! |---|---|---|
+//! | a notification | the size is too small | It cuts nothing. |
+//! | [`Call::Locked`] | the size is too large | It holds the kernel's lock on the file, so no write is in the pages that it cuts. A notification goes before its answer, which would zero the old last page if it raised the size. |
+//! | [`Call::Unlocked`] | that lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests. |
+//!
+//! No rule depends on who has sent a request. `lseek` after another node's truncation:
+//!
+//! ```text
+//! program                  machine                          driver's threads
+//! locks the file
+//! asks for its size   ──►  Wait(Answer)
+//!                          Start(Locked)               ──►  waits for the lock
+//!                          Start(Unlocked), later      ──►  asks, lowers the size, cuts
+//! gets the size       ◄──  Release                     ◄──  Ended(Unlocked)
+//! unlocks                                              ◄──  Asked(Locked), which changes nothing more
+//! ```
+//!
+//! The lock's holder can also be a writer that waits for the page of a read. That write is refused if the cut can have
+//! hit its bytes:
+//!
+//! ```text
+//! reader           writer               machine                       driver's threads
+//! locks the page                        Wait(Pages)
+//!                  locks the file       Start(Locked)            ──►  waits for the lock
+//!                  waits for the page   Start(Unlocked), later   ──►  lowers the size, waits for the page
+//! gets the page                    ◄──  Release                  ◄──  Probed
+//!                  copies its bytes                                   zeroes them
+//!                  sends them      ──►  Verdict::Retry
+//! ```
+//!
+//! Two cases remain that the machine cannot tell from those:
+//!
+//! - The kernel discards all answers while a call extends the file. If such a call waits for a read's page, the read goes
+//!   on after [`Timing::extension`], and sees the zeros that the extension is about to add.
+//! - The lock's holder may be starved before it has applied the answer to its own change. It then brings its size back,
+//!   until the locked call follows it.
+//!
+//! `tests/model/src/mount/sizes.rs` runs this machine against a model of the kernel.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use glock_core::Tick;
+
+/// Delays in microseconds. They choose the means, and a wrong choice costs time or a retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Timing {
+    /// The shortest pause between two probes or attempts.
+    pub look: u64,
+    /// How long requests wait for the holder of the kernel's lock, before the machine suspects that it waits for them.
+    pub holder: u64,
+    /// How long a read waits while the kernel discards every answer.
+    pub extension: u64,
+}
+
+impl Timing {
+    pub const DEFAULT: Self = Self {
+        look: 200,
+        holder: 10_000,
+        extension: 1_000_000,
+    };
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Attributes {
+    /// 0 for all but regular files.
+    pub size: u64,
+    /// The mode, the user and the group.
+    pub rights: [u32; 3],
+}
+
+/// The id of a program's thread, if its request has one. It only saves work.
+pub type Thread = Option<u32>;
+
+/// What a request is about to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Need {
+    /// Answers with attributes, a handle or a lock. Its thread may hold the kernel's lock on the file.
+    Answer,
+    /// Grants a lock, after [`Need::Answer`]. No cut is left that could make a write under it fail.
+    Grant,
+    /// Fills pages, which the kernel keeps locked meanwhile.
+    Pages,
+    /// Truncates, allocates, or writes past the cache. Its thread holds the kernel's lock.
+    Change,
+    /// Writes bytes that the kernel has copied into its pages. `has_zeros` is about those within [`KernelSize::cuts`].
+    Write { end: u64, has_zeros: bool },
+}
+
+/// A system call of the driver on its own mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Call {
+    /// Sets a time. The kernel locks the file for it, and never discards the answer.
+    Locked,
+    /// Asks for the attributes.
+    Unlocked,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    Applied,
+    /// The kernel has discarded the answer, or the machine has refused one.
+    Discarded,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Verdict {
+    Go,
+    /// The change must not be made. The program can repeat it.
+    Retry,
+    /// The driver cannot reach the file through its own mount.
+    Unreachable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The driver has read these under a holder, which it still has.
+    Seen(Attributes),
+    /// A lookup's answer has the attributes last seen. Unless [`KernelSize::is_exact`], the driver makes the kernel
+    /// discard them, so they count only if the kernel has just evicted the inode.
+    Offered,
+    /// The kernel takes the attributes last seen from this thread's answer, whatever has happened since.
+    Imposed(Thread),
+    /// A program's answer carries the attributes last seen, because the kernel lacks the inode, or because nobody has it
+    /// open and the driver cannot reach it.
+    Assumed,
+    /// Another node may change the file from now on.
+    Revoked,
+    /// A thread has sent a request outside a write, so its earlier calls have ended.
+    Heard(Thread),
+    /// No handle is open, or only one that its program does not have yet.
+    Unused,
+    /// A request has arrived whose thread holds the kernel's lock on the file.
+    Locked,
+    /// The driver begins a change that has got [`Verdict::Go`].
+    Changing,
+    /// That change has ended. The file reaches `file_end` at least, and the kernel will raise its size to `kernel_end`.
+    Changed {
+        thread: Thread,
+        kernel_end: u64,
+        file_end: u64,
+    },
+    /// A write that needs no loan begins. The kernel may take this end for its size.
+    DirectBegun(u64),
+    DirectEnded(Thread, u64),
+    /// A change has ended whose answer the kernel has not got. Its size was at most this before.
+    Unanswered(u64),
+    /// Whether a larger size would show pages that lack an append or a direct write.
+    Hidden(bool),
+    /// A request has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
+    Wait(u64, Thread, Need),
+    /// Ends an [`Output::Raise`].
+    Raised(u64),
+    /// The call's request has arrived. The driver has sent `Seen`, and keeps the file until `Ended`.
+    Asked(Call),
+    Ended(Call, Outcome),
+    /// Ends an [`Output::Probe`], with the kernel's size if the driver could read it.
+    Probed(Option<u64>),
+    Timer,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Send the notification, on a thread that serves no request. It sets the size, and then waits for the last page.
+    Raise(u64),
+    Start(Call),
+    /// Answer the call's request with the attributes of its `Seen`.
+    Answer(Call),
+    /// Answer the call's request with an error.
+    Refuse(Call),
+    /// Read the kernel's size without a request.
+    Probe,
+    /// For all needs but `Answer`, `Go` means that the driver has to ask for the verdict again.
+    Release(u64, Verdict),
+    ArmTimer(Tick),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Stage {
+    #[default]
+    Idle,
+    Started,
+    Asked(Attributes),
+    /// The locked call waits for the notification that goes before its answer.
+    Raising(Attributes),
+    /// The locked call has had the lock, and gets no attributes.
+    Refused,
+    Answered(Attributes),
+    /// The kernel has the answer's size, and may still be cutting.
+    Applied,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Waiter {
+    id: u64,
+    thread: Thread,
+    need: Need,
+    /// The least size that the kernel must have.
+    floor: u64,
+}
+
+/// Cuts without the kernel's lock. They are a danger until [`Call::Locked`] has the lock.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Cut {
+    least: u64,
+    most: u64,
+    /// The threads that have waited for the end of the last one, and so were not writing.
+    witnesses: BTreeSet<u32>,
+}
+
+/// A change that the driver is making.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Change {
+    was_too_large: bool,
+}
+
+/// A correction that requests wait for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Correction {
+    waiters: Vec<Waiter>,
+    /// Since when the holder of the kernel's lock has made no progress.
+    since: Option<Tick>,
+    raise: Option<u64>,
+    locked: Stage,
+    unlocked: Stage,
+    cannot_lock: bool,
+    was_discarded: bool,
+    /// The most that direct writes have added since a call's answer.
+    direct_end: u64,
+    /// Whether one of them was under way at a cut, and may undo it.
+    awaits_direct: bool,
+    cut: Option<Cut>,
+    is_probing: bool,
+    is_armed: bool,
+}
+
+/// What the driver knows of one inode in the kernel. The module's documentation has the rules.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KernelSize {
+    timing: Timing,
+    /// As last seen, with this node's changes since.
+    file: Attributes,
+    /// Whether no other node has had the file since.
+    is_current: bool,
+    /// The size that the last other node has left, or less after a truncation.
+    floor: u64,
+    /// The least and the most that the kernel's size can be.
+    least: u64,
+    most: u64,
+    rights: [u32; 3],
+    /// The least and the most that it can have been since the last change ended.
+    lately: (u64, u64),
+    /// The thread that will raise it once it gets a processor, and to what.
+    coming: Option<(Thread, u64)>,
+    /// The same for a thread that will set it.
+    imposed: Option<(Thread, u64)>,
+    /// Whether a thread may still set it to a size that is outdated.
+    is_contested: bool,
+    /// The last thread with such an answer, until something shows that it has applied it.
+    changer: Thread,
+    change: Option<Change>,
+    direct_writes: u32,
+    is_hidden: bool,
+    work: Correction,
+}
+
+impl KernelSize {
+    /// Makes the machine of an inode that the kernel does not have. The first answer is [`Input::Assumed`].
+    #[must_use]
+    pub fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            file: Attributes::default(),
+            is_current: false,
+            floor: 0,
+            least: 0,
+            most: 0,
+            rights: [0; 3],
+            lately: (0, 0),
+            coming: None,
+            imposed: None,
+            is_contested: false,
+            changer: None,
+            change: None,
+            direct_writes: 0,
+            is_hidden: false,
+            work: Correction::default(),
+        }
+    }
+
+    /// Returns whether a verdict needs no [`Input::Seen`] first.
+    #[must_use]
+    pub const fn is_current(&self) -> bool {
+        self.is_current
+    }
+
+    /// Returns whether an answer with the attributes last seen changes neither size nor permissions.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.has_size() && self.rights == self.file.rights
+    }
+
+    /// Returns whether the machine expects no input.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let work = &self.work;
+        (work.locked, work.unlocked) == (Stage::Idle, Stage::Idle)
+            && work.waiters.is_empty()
+            && work.raise.is_none()
+    }
+
+    /// Returns the least and the most that the kernel's size can be.
+    #[must_use]
+    pub const fn bounds(&self) -> (u64, u64) {
+        (self.least, self.most)
+    }
+
+    /// Returns the least and the most of the sizes behind which a cut may have zeroed a write's bytes.
+    #[must_use]
+    pub fn cuts(&self) -> Option<(u64, u64)> {
+        self.work.cut.as_ref().map(|cut| (cut.least, cut.most))
+    }
+
+    /// Returns a thread that may yet undo a [`Call::Unlocked`] with the answer to its own change.
+    #[must_use]
+    pub const fn changer(&self) -> Thread {
+        self.changer
+    }
+
+    /// Returns whether the kernel can have chosen this offset for an append. If not, the call has `RWF_NOAPPEND`.
+    #[must_use]
+    pub fn may_append_at(&self, offset: u64) -> bool {
+        (self.lately.0..=self.lately.1).contains(&offset)
+    }
+
+    /// Returns what a request may do now, or `None` if it has to wait.
+    #[must_use]
+    pub fn verdict(&self, now: Tick, thread: Thread, need: Need) -> Option<Verdict> {
+        self.judge(now, &self.waiter(0, thread, need))
+    }
+
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
+        match input {
+            Input::Seen(attributes) => self.see(attributes),
+            Input::Offered => self.widen(self.file.size),
+            Input::Imposed(thread) => self.impose(thread),
+            Input::Assumed => {
+                self.settle(self.file);
+                self.lately = self.bounds();
+            }
+            Input::Revoked => self.is_current = false,
+            Input::Heard(thread) => self.confirm(thread),
+            Input::Unused => {
+                self.least = (self.coming.take()).map_or(self.least, |it| it.1.max(self.least));
+                self.lately = (self.least.min(self.file.size), self.most);
+            }
+            Input::Locked => self.note_lock(),
+            Input::Changing => {
+                let was_too_large = self.may_be_too_large();
+                self.change = Some(Change { was_too_large });
+            }
+            Input::Changed {
+                thread,
+                kernel_end,
+                file_end,
+            } => self.note_change(thread, kernel_end, file_end),
+            Input::DirectBegun(end) => {
+                self.direct_writes += 1;
+                self.note_direct(end);
+            }
+            Input::DirectEnded(thread, end) => {
+                (self.direct_writes, self.work.awaits_direct) = (self.direct_writes - 1, false);
+                self.note_direct(end);
+                if end > self.least {
+                    (self.is_current, self.changer) = (false, thread);
+                    self.work.since = self.work.since.map(|_| now);
+                }
+            }
+            Input::Unanswered(most) => {
+                (self.least, self.most, self.lately.0) = (0, self.most.max(most), 0);
+                (self.coming, self.imposed, self.is_current) = (None, None, false);
+                self.rights = [u32::MAX; 3];
+            }
+            Input::Hidden(is_hidden) => self.is_hidden = is_hidden,
+            Input::Wait(id, thread, need) => {
+                let waiter = self.waiter(id, thread, need);
+                self.work.waiters.push(waiter);
+            }
+            Input::Raised(size) => self.note_raise(size, size),
+            Input::Asked(call) => *self.stage(call) = Stage::Asked(self.file),
+            Input::Ended(call, outcome) => self.end_call(call, outcome, out),
+            Input::Probed(size) => self.note_probe(now, size),
+            Input::Timer => self.work.is_armed = false,
+        }
+        // The holder of the kernel's lock has made progress.
+        if let Input::Locked | Input::Changed { .. } | Input::Imposed(_) = input {
+            self.work.since = self.work.since.map(|_| now);
+        }
+        self.answer_calls(now, out);
+        self.release(now, out);
+        self.correct(now, input == Input::Timer, out);
+        self.lately.1 = self.lately.1.max(self.most);
+        self.check();
+    }
+
+    /// Checks what holds after every step.
+    fn check(&self) {
+        let work = &self.work;
+        assert!(self.least <= self.most && self.floor <= self.file.size);
+        assert!(
+            !(self.is_cutting() && matches!(work.locked, Stage::Answered(_))),
+            "the locked call keeps writers out until an unlocked cut has ended"
+        );
+        assert!(
+            work.waiters.is_empty() || work.is_armed || work.raise.is_some(),
+            "something ends every wait"
+        );
+    }
+
+    /// Moves the time that the machine has stored, so that a model checker can compare states from different times.
+    pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
+        self.work.since = self.work.since.map(shift);
+    }
+
+    fn has_size(&self) -> bool {
+        self.bounds() == (self.file.size, self.file.size) && !self.is_contested
+    }
+
+    const fn may_be_too_large(&self) -> bool {
+        self.most > self.file.size || self.is_contested
+    }
+
+    fn is_cutting(&self) -> bool {
+        let is_running = matches!(self.work.unlocked, Stage::Answered(_) | Stage::Applied);
+        is_running && self.work.cut.is_some()
+    }
+
+    fn has_waited(&self, now: Tick, delay: u64) -> bool {
+        self.work.since.is_some_and(|at| at.plus(delay) <= now)
+    }
+
+    /// Returns whether an unlocked cut is the only way. The locked call follows it, and shows which writes came before.
+    fn is_lock_stuck(&self, now: Tick) -> bool {
+        self.work.cannot_lock
+            || self.work.locked == Stage::Started && self.has_waited(now, self.timing.holder)
+    }
+
+    const fn stage(&mut self, call: Call) -> &mut Stage {
+        match call {
+            Call::Locked => &mut self.work.locked,
+            Call::Unlocked => &mut self.work.unlocked,
+        }
+    }
+
+    fn waiter(&self, id: u64, thread: Thread, need: Need) -> Waiter {
+        // A program must not hear of a write's new size before the kernel has it.
+        let floor = match need {
+            Need::Answer => self.file.size,
+            _ => self.floor,
+        };
+        Waiter {
+            id,
+            thread,
+            need,
+            floor,
+        }
+    }
+
+    fn judge(&self, now: Tick, waiter: &Waiter) -> Option<Verdict> {
+        let is_raised = self.least >= waiter.floor;
+        let may_change = (is_raised || self.is_hidden) && self.work.raise.is_none();
+        let may_go = match waiter.need {
+            Need::Answer => {
+                let has_rights = self.rights == self.file.rights;
+                let is_lowered = !self.may_be_too_large() && !self.work.awaits_direct;
+                is_raised && is_lowered && has_rights && !self.is_cutting()
+            }
+            Need::Grant => self.work.cut.is_none(),
+            Need::Pages if self.may_be_too_large() => {
+                self.work.was_discarded && self.has_waited(now, self.timing.extension)
+            }
+            // The repair that ends the hiding may be waiting for these pages.
+            Need::Pages => is_raised || self.is_hidden && self.has_waited(now, self.timing.holder),
+            Need::Change if self.is_cutting() => {
+                return (self.has_waited(now, self.timing.extension)).then_some(Verdict::Retry);
+            }
+            Need::Change => may_change,
+            Need::Write { end, has_zeros } => match &self.work.cut {
+                Some(cut) if end > cut.least => {
+                    let is_witness = waiter.thread.is_some_and(|it| cut.witnesses.contains(&it));
+                    // The cut may be waiting for the write's last page.
+                    let is_stuck = self.is_cutting() && self.has_waited(now, self.timing.holder);
+                    if has_zeros && !is_witness || is_stuck {
+                        return Some(Verdict::Retry);
+                    }
+                    may_change && !self.is_cutting()
+                }
+                _ => may_change || self.is_cutting(),
+            },
+        };
+        may_go.then_some(Verdict::Go)
+    }
+
+    fn see(&mut self, attributes: Attributes) {
+        let size = attributes.size;
+        self.floor = if self.is_current {
+            self.floor.min(size)
+        } else {
+            size
+        };
+        self.resize(size);
+        self.is_contested |= self.imposed.take_if(|it| it.1 != size).is_some();
+        (self.file, self.is_current) = (attributes, true);
+        self.lately.0 = self.lately.0.min(size);
+    }
+
+    fn resize(&mut self, size: u64) {
+        // The kernel's size may lie between the old one and this, and be none that the file has had meanwhile.
+        let was_too_large = self.most > self.file.size;
+        for waiter in &mut self.work.waiters {
+            let is_misled = was_too_large && waiter.need == Need::Answer;
+            waiter.floor = if is_misled {
+                size
+            } else {
+                waiter.floor.min(size)
+            };
+        }
+        self.file.size = size;
+    }
+
+    fn widen(&mut self, size: u64) {
+        (self.least, self.most) = (self.least.min(size), self.most.max(size));
+    }
+
+    fn impose(&mut self, thread: Thread) {
+        let size = self.file.size;
+        self.widen(size);
+        // As on any filesystem, a read beside this node's own truncation may see zeros.
+        if self.change.is_some_and(|it| !it.was_too_large) {
+            self.most = size;
+        }
+        (self.rights, self.lately, self.coming) = (self.file.rights, (size, size), None);
+        // A notification that is on its way may land before the answer or after it.
+        self.is_contested = self.work.raise.is_some_and(|raise| raise != size);
+        (self.imposed, self.changer) = ((!self.is_contested).then_some((thread, size)), thread);
+    }
+
+    fn confirm(&mut self, thread: Thread) {
+        let is_it = |it: &mut (Thread, u64)| thread.is_some() && it.0 == thread;
+        if let Some((_, size)) = self.imposed.take_if(is_it) {
+            (self.least, self.most) = (size, size);
+        }
+        if let Some((_, end)) = self.coming.take_if(is_it) {
+            self.least = self.least.max(end);
+        }
+        self.changer.take_if(|it| Some(*it) == thread);
+    }
+
+    /// Notes that every earlier holder of the kernel's lock has applied its answer. The new holder's request may be the
+    /// next part of a write, whose size is still to come.
+    fn note_lock(&mut self) {
+        if let Stage::Answered(attributes) = self.work.locked {
+            self.work.locked = Stage::Applied;
+            self.settle(attributes);
+        }
+        if let Some((_, size)) = self.imposed.take() {
+            (self.least, self.most) = (size, size);
+        }
+        (self.is_contested, self.changer) = (false, None);
+    }
+
+    fn note_change(&mut self, thread: Thread, kernel_end: u64, file_end: u64) {
+        self.change = None;
+        if kernel_end == 0 {
+            return;
+        }
+        self.resize(self.file.size.max(file_end));
+        self.most = self.most.max(kernel_end);
+        let coming = self.coming.map_or(kernel_end, |it| kernel_end.max(it.1));
+        (self.coming, self.changer) = (Some((thread, coming)), thread);
+        self.lately = (self.lately.0.max(kernel_end.min(self.file.size)), self.most);
+        // An append that has landed elsewhere leaves the kernel short of the other node's records.
+        if kernel_end < file_end {
+            self.floor = self.file.size;
+        }
+    }
+
+    fn note_direct(&mut self, end: u64) {
+        self.work.direct_end = self.work.direct_end.max(end);
+        self.is_contested |= self.imposed.take_if(|it| it.1 < end).is_some();
+        self.most = self.most.max(end);
+    }
+
+    /// Ends a raise to `size` if the kernel's size has reached that.
+    fn note_raise(&mut self, size: u64, reached: u64) {
+        let is_done = |raise: &mut u64| *raise == size && size <= reached;
+        if self.work.raise.take_if(is_done).is_some() && !self.is_contested {
+            self.least = self.least.max(size);
+        }
+    }
+
+    fn settle(&mut self, attributes: Attributes) {
+        (self.least, self.most) = (attributes.size, attributes.size.max(self.work.direct_end));
+        (self.coming, self.imposed, self.is_contested) = (None, None, false);
+        (self.rights, self.work.was_discarded) = (attributes.rights, false);
+    }
+
+    fn note_probe(&mut self, now: Tick, size: Option<u64>) {
+        self.work.is_probing = false;
+        // Without a probe, only time suggests that a notification has got as far as the last page.
+        let guess = (self.has_waited(now, self.timing.extension)).then_some(u64::MAX);
+        if let (Some(raise), Some(size)) = (self.work.raise, size.or(guess)) {
+            self.note_raise(raise, size);
+        }
+        for call in [Call::Locked, Call::Unlocked] {
+            if let Stage::Answered(attributes) = *self.stage(call)
+                && size == Some(attributes.size)
+            {
+                let rights = self.rights;
+                *self.stage(call) = Stage::Applied;
+                self.settle(Attributes {
+                    rights,
+                    ..attributes
+                });
+            }
+        }
+    }
+
+    fn end_call(&mut self, call: Call, outcome: Outcome, out: &mut Vec<Output>) {
+        match (take(self.stage(call)), outcome, call) {
+            (Stage::Answered(attributes), Outcome::Applied, _) => self.settle(attributes),
+            (_, Outcome::Failed, Call::Locked) => self.work.cannot_lock = true,
+            (_, Outcome::Failed, Call::Unlocked) => {
+                let needs_call = |it: &mut Waiter| matches!(it.need, Need::Answer | Need::Pages);
+                let failed = self.work.waiters.extract_if(.., needs_call);
+                out.extend(failed.map(|it| Output::Release(it.id, Verdict::Unreachable)));
+            }
+            (stage, Outcome::Discarded, _) => {
+                self.work.was_discarded |= matches!(stage, Stage::Answered(_));
+            }
+            (_, Outcome::Applied, _) => {}
+        }
+        let (is_cutting, work) = (self.is_cutting(), &mut self.work);
+        work.cut
+            .take_if(|_| !is_cutting && work.locked == Stage::Idle);
+        if let Some(cut) = work.cut.as_mut().filter(|_| call == Call::Unlocked) {
+            let waiting = work.waiters.iter().filter(|it| it.need == Need::Answer);
+            cut.witnesses.extend(waiting.filter_map(|it| it.thread));
+        }
+    }
+
+    fn answer_calls(&mut self, now: Tick, out: &mut Vec<Output>) {
+        if let Stage::Asked(attributes) = self.work.unlocked {
+            let (cuts, is_lock_stuck) = (!self.has_size(), self.is_lock_stuck(now));
+            let (least, most) = self.cuts().unwrap_or((u64::MAX, 0));
+            let work = &mut self.work;
+            let is_calm = self.change.is_none() && work.raise.is_none();
+            if is_calm && (!cuts || is_lock_stuck) {
+                let size = attributes.size;
+                if cuts {
+                    work.cut = Some(Cut {
+                        least: least.min(size),
+                        most: most.max(size),
+                        witnesses: BTreeSet::new(),
+                    });
+                }
+                (work.unlocked, work.direct_end) = (Stage::Answered(attributes), 0);
+                work.awaits_direct |= cuts && self.direct_writes > 0;
+                self.widen(size);
+                out.push(Output::Answer(Call::Unlocked));
+            } else {
+                work.unlocked = Stage::Started;
+                out.push(Output::Refuse(Call::Unlocked));
+            }
+        }
+        if let Stage::Asked(attributes) = self.work.locked
+            && matches!(self.work.unlocked, Stage::Idle | Stage::Started)
+            && self.work.raise.is_none()
+        {
+            self.work.locked = Stage::Raising(attributes);
+            if attributes.size > 0 {
+                self.raise(attributes.size, out);
+            }
+        }
+        if let Stage::Raising(attributes) = self.work.locked
+            && self.work.raise.is_none()
+        {
+            // A direct write needs no lock, and may have extended the file since the call has asked.
+            if take(&mut self.work.direct_end) > attributes.size || self.file != attributes {
+                self.work.locked = Stage::Refused;
+                return out.push(Output::Refuse(Call::Locked));
+            }
+            (self.work.locked, self.work.cut) = (Stage::Answered(attributes), None);
+            self.work.awaits_direct = false;
+            self.lately = (attributes.size, attributes.size);
+            self.widen(attributes.size);
+            out.push(Output::Answer(Call::Locked));
+        }
+    }
+
+    fn raise(&mut self, size: u64, out: &mut Vec<Output>) {
+        (self.work.raise, self.most) = (Some(size), self.most.max(size));
+        out.push(Output::Raise(size));
+    }
+
+    fn release(&mut self, now: Tick, out: &mut Vec<Output>) {
+        let mut waiters = take(&mut self.work.waiters);
+        waiters.retain(|waiter| {
+            let verdict = self.judge(now, waiter);
+            out.extend(verdict.map(|verdict| Output::Release(waiter.id, verdict)));
+            verdict.is_none()
+        });
+        self.work.waiters = waiters;
+    }
+
+    /// Starts what the waiters need. Probes and repeated attempts wait for the timer.
+    fn correct(&mut self, now: Tick, is_due: bool, out: &mut Vec<Output>) {
+        let Some(floor) = self.work.waiters.iter().map(|it| it.floor).max() else {
+            if self.is_idle() && !self.is_hidden {
+                let (is_probing, is_armed) = (self.work.is_probing, self.work.is_armed);
+                self.work = Correction::default();
+                (self.work.is_probing, self.work.is_armed) = (is_probing, is_armed);
+            }
+            return;
+        };
+        let since = *self.work.since.get_or_insert(now);
+        let needs = |which: fn(Need) -> bool| self.work.waiters.iter().any(|it| which(it.need));
+        let may_hold_pages = needs(|need| need != Need::Answer);
+        let needs_rights = needs(|need| need == Need::Answer) && self.rights != self.file.rights;
+        let needs_size = needs(|need| matches!(need, Need::Answer | Need::Pages))
+            && (self.may_be_too_large() || needs_rights && !self.has_size());
+        let wants_unlocked = if needs_size {
+            self.is_lock_stuck(now)
+        } else {
+            needs_rights
+        };
+        let stages = [self.work.locked, self.work.unlocked];
+        let is_answered = stages.iter().any(|it| matches!(it, Stage::Answered(_)));
+        let may_raise = !is_answered && !self.is_hidden && !self.is_contested;
+        if self.least < floor && may_raise && self.work.raise.is_none() {
+            self.raise(self.file.size, out);
+        }
+        let work = &mut self.work;
+        if needs_size && work.raise.is_none() && work.locked == Stage::Idle && !work.cannot_lock {
+            work.locked = Stage::Started;
+            out.push(Output::Start(Call::Locked));
+        }
+        let is_calm = work.raise.is_none() && self.change.is_none() && (is_due || !work.is_armed);
+        if wants_unlocked && is_calm && work.unlocked == Stage::Idle {
+            work.unlocked = Stage::Started;
+            out.push(Output::Start(Call::Unlocked));
+        }
+        if is_due && may_hold_pages && (is_answered || work.raise.is_some()) && !work.is_probing {
+            work.is_probing = true;
+            out.push(Output::Probe);
+        }
+        // A notification ends by itself unless a waiter has the last page.
+        if !work.is_armed && (may_hold_pages || work.raise.is_none()) {
+            work.is_armed = true;
+            let pause = (now.since(since) / 8).clamp(self.timing.look, self.timing.holder);
+            out.push(Output::ArmTimer(now.plus(pause)));
+        }
+    }
+}
