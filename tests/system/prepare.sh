@@ -26,7 +26,9 @@ fetch_old_kernel() (
         dpkg-deb --fsys-tarfile ./*.deb | tar -xO --wildcards './boot/vmlinuz-*' >kernel &&
         mkdir -p "$1.modules" && dpkg-deb --fsys-tarfile ./*.deb |
         tar -x -C "$1.modules" --transform 's|.*/||' --wildcards '*/dm-mod.ko' '*/fuse.ko' '*/watchdog.ko' '*/softdog.ko' \
-            '*/virtio.ko' '*/virtio_ring.ko' '*/virtio_pci*.ko' '*/virtio_blk.ko' &&
+            '*/virtio.ko' '*/virtio_ring.ko' '*/virtio_pci*.ko' '*/virtio_blk.ko' '*/sunrpc.ko' '*/auth_rpcgss.ko' \
+            '*/grace.ko' '*/lockd.ko' '*/nfs_acl.ko' '*/nfsd.ko' '*/netfs.ko' '*/fscache.ko' '*/nfs.ko' \
+            '*/dns_resolver.ko' '*/nfsv4.ko' &&
         install -D -m 644 kernel "$1"
 )
 
@@ -103,7 +105,7 @@ if [ "$(uname -m)" = x86_64 ]; then
     provide busybox busybox
     provide mkfs.ext4 e2fsprogs
     export GLOCKWORK_OLD_KERNEL="${GLOCKWORK_OLD_KERNEL:-$target/vmlinuz-6.1}"
-    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/virtio.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
+    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/nfsd.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
         echo "Linux 6.1 cannot be downloaded: set GLOCKWORK_OLD_KERNEL to its vmlinuz" >&2
     required=$required,old-kernel,old-modules
 fi

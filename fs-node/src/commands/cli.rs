@@ -367,12 +367,12 @@ pub(crate) struct MountArgs {
     /// Allow access by all users, as root's mounts always do; needs user_allow_other in /etc/fuse.conf
     #[arg(long)]
     pub(crate) allow_other: bool,
-    /// Disable the kernel's name cache. Path lookups are slower, but other nodes never wait for cached names to be
-    /// invalidated
+    /// Disable the kernel's name cache. Path lookups are slower, but never wait for a name that another node has
+    /// changed to run out
     #[arg(long)]
     pub(crate) no_name_cache: bool,
     /// For disk images and databases: run O_DIRECT I/O at any queue depth, on all nodes at once, without caching. In
-    /// return, such a read fails with EINVAL if its buffer may be a shared mapping of the volume; AIO and
+    /// return, such a read fails with EINVAL if its buffer may be a mapped file that another node uses; AIO and
     /// io_uring reads of a file that is open for writing see another node's growth only after fstat or a lock; and
     /// modification times can be a second too old
     #[arg(long)]

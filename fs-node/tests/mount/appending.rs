@@ -1,10 +1,19 @@
 //! Handles with `O_APPEND`, which bypass the kernel's cache on a shared volume.
 
 use std::fs::{self, File};
-use std::io::{Seek, SeekFrom, Write};
+use std::io::{ErrorKind, IoSlice, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::Duration;
 
+use rustix::io::{Errno, ReadWriteFlags, pwritev2};
+
+use crate::caller::{Caller, Memory};
+use crate::page::PAGE_BYTES;
 use crate::python::Python;
-use crate::site::Site;
+use crate::site::{Site, together};
 use crate::sizes::{letters, on_two_mounts};
 use crate::stage::appender;
 
@@ -68,31 +77,77 @@ fn every_read_sees_stores_and_appends() {
     });
 }
 
-/// The kernel pins the buffer of such a read, and a recall would drop those pages with the data.
 #[test]
-fn a_read_into_a_shared_mapping_of_the_volume_is_refused() {
-    on_two_mounts(|site| {
-        let Some(mut python) = start(site) else {
+fn a_read_into_a_shared_mapping_of_the_volume_has_its_bytes_or_is_refused() {
+    on_two_mounts(|site| read_beside_mapping(site, libc::O_APPEND));
+}
+
+/// The kernel pins the buffer of a read through a handle with these flags, and a recall would drop those pages with the
+/// data. Side 1 reads into a mapping and into plain memory, first alone, and then while side 0 takes the mapped file.
+pub(crate) fn read_beside_mapping(site: &Site<'_>, flags: i32) {
+    const LENGTH: usize = 64 * PAGE_BYTES;
+    fs::write(site.path(0, "source"), vec![b's'; LENGTH]).unwrap();
+    fs::write(site.path(0, "buffer"), vec![b'-'; LENGTH]).unwrap();
+    let is_taken = AtomicBool::new(false);
+    together::<2, _>(|side, goes_on| {
+        let options = File::options().read(true).write(side == 1).clone();
+        let buffer = options.open(site.path(side, "buffer")).unwrap();
+        while side == 0 && goes_on(true) {
+            if is_taken.load(SeqCst) {
+                buffer.read_exact_at(&mut [0], 0).unwrap();
+            }
+            sleep(Duration::from_millis(2));
+        }
+        if side == 0 {
             return;
-        };
-        fs::write(site.path(0, "buffer"), [b'-'; 100]).unwrap();
-        python.run(&format!(
-            "buffer = Open({:?}, 1); own = bytearray(10)",
-            site.path(1, "buffer")
-        ));
-        for refused in [
-            "log.read_to(buffer.at, 100)",
-            "os.preadv(log.fd, [buffer.memory(100)], 0)",
-            "os.readv(log.fd, [own, buffer.memory(100)])",
-        ] {
-            assert_eq!(python.ask(refused), "EINVAL", "{refused}");
         }
-        assert_eq!(site.read("buffer"), [b'-'; 100]);
-        for read in ["log.read(ROOM)", "log.readv()"] {
-            assert!(python.ask(read) == letters(BYTES), "{read}");
+        let source = options
+            .clone()
+            .custom_flags(flags)
+            .open(site.path(1, "source"))
+            .unwrap();
+        let (mut mapped, mut plain) = (
+            Memory::new(Some(&buffer), LENGTH),
+            Memory::new(None, LENGTH),
+        );
+        for round in 0..100 {
+            is_taken.store(round >= 10, SeqCst);
+            for (caller, is_plain) in Caller::available()
+                .iter()
+                .flat_map(|it| [(it, false), (it, true)])
+            {
+                mapped.bytes().fill(b'-');
+                let memory = if is_plain { &mut plain } else { &mut mapped };
+                memory.bytes().fill(b'-');
+                match caller.read_into(&source, memory) {
+                    Ok(count) => assert!(count > 0 && !memory.bytes()[..count].contains(&b'-')),
+                    Err(error) => assert!(
+                        round >= 10 && error.kind() == ErrorKind::InvalidInput,
+                        "{error}"
+                    ),
+                }
+            }
         }
-        assert_eq!(python.ask("plain.read_to(buffer.at, 100)"), "100");
-        assert_eq!(site.read("buffer"), letters(100).as_bytes());
+    });
+}
+
+#[test]
+fn a_write_with_rwf_noappend_lands_at_its_offset() {
+    const NOAPPEND: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x20);
+    on_two_mounts(|site| {
+        let mut logs = [0, 1].map(|side| appender(&site.path(side, "log")));
+        for side in [0, 1, 0] {
+            logs[side].write_all(b"abc").unwrap();
+        }
+        for (at, byte) in [(1, b"X"), (11, b"Y")] {
+            match pwritev2(&logs[0], &[IoSlice::new(byte)], at, NOAPPEND) {
+                // Linux has the flag since 6.9.
+                Err(Errno::OPNOTSUPP) => return,
+                written => assert_eq!(written, Ok(1)),
+            }
+        }
+        logs[1].write_all(b"Z").unwrap();
+        assert_eq!(site.read("log"), b"aXcabcabc\0\0YZ");
     });
 }
 

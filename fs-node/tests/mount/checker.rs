@@ -1,5 +1,7 @@
 //! The checker for two mounts: random programs run on both at once, and must see what one local filesystem could show.
 //!
+//! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s.
+//!
 //! A run is a series of rounds, each with its own seed and one of the games in this folder. Counters outside the volume
 //! tell which calls had ended before another began. The checker allows only what the kernel forces on a mount:
 //!
@@ -9,6 +11,7 @@
 //!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
 //!   in the old last page and the first one written. After a truncation, a page fault beside such a change does not count
 //!   as hearing the size.
+//! - A write that begins without another node's truncation may fail with `EINTR`, or be short. It can be repeated.
 //! - The file position after an append may be wrong.
 //! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
 //!   after the other. It changes nothing.
@@ -17,15 +20,18 @@
 //! |---|---|
 //! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
 //! | `GLOCKWORK_AGAIN=1` | plays the same round again and again |
-//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a third of it idle, the rest starved; and ten minutes with `--async-direct-io` |
+//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a quarter idle, half starved, and a quarter with daemons that see no caller; and ten minutes with `--async-direct-io` |
 //! | `GLOCKWORK_SECONDS=100` | runs each test for that long |
 //! | `GLOCKWORK_GAME=Names` | plays only that game |
+//! | `GLOCKWORK_THREADS=30` | gives each program of a crowd that many threads, instead of 300 |
 //! | `GLOCKWORK_LOUD=1` | shows all the calls that the programs remember before a violation |
 
 mod appends;
 mod calls;
+mod crowd;
 mod guest;
 mod names;
+mod nfs;
 mod order;
 mod program;
 mod round;
@@ -43,10 +49,10 @@ use glockwork_testing::effort::is_long;
 
 use self::round::Game;
 use self::series::{Series, number, plan};
-use crate::stage::{Stage, run, umount};
+use crate::stage::{Mounted, Stage, run, umount};
 
 /// The seed of a round picks its game from these.
-const GAMES: [Game; 9] = [
+const GAMES: [Game; 10] = [
     Game::Locks,
     Game::Names,
     Game::Turns,
@@ -56,6 +62,7 @@ const GAMES: [Game; 9] = [
     Game::Names,
     Game::Turns,
     Game::Words,
+    Game::Crowd,
 ];
 
 #[test]
@@ -81,17 +88,24 @@ fn a_local_directory_passes() {
 
 #[test]
 fn two_mounts_pass() {
-    check_mounts(time(12, 1200), false, &[]);
+    check_mounts(time(12, 900), false, |stage| stage.pair(&[]));
 }
 
 #[test]
 fn two_starved_mounts_pass() {
-    check_mounts(time(20, 2400), true, &[]);
+    check_mounts(time(20, 1800), true, |stage| stage.pair(&[]));
+}
+
+#[test]
+fn two_starved_mounts_that_see_no_caller_pass() {
+    check_mounts(time(12, 900), true, |stage| stage.unseeing_pair(&[]));
 }
 
 #[test]
 fn two_mounts_with_async_direct_io_pass() {
-    check_mounts(time(12, 600), false, &["--async-direct-io"]);
+    check_mounts(time(12, 600), false, |stage| {
+        stage.pair(&["--async-direct-io"])
+    });
 }
 
 fn time(short_seconds: u64, long_seconds: u64) -> Duration {
@@ -103,11 +117,11 @@ fn time(short_seconds: u64, long_seconds: u64) -> Duration {
     Duration::from_secs(number("GLOCKWORK_SECONDS").unwrap_or(usual))
 }
 
-fn check_mounts(time: Duration, starves: bool, flags: &[&str]) {
+fn check_mounts(time: Duration, starves: bool, mount: fn(&Stage) -> [Mounted; 2]) {
     let Some(stage) = Stage::with(plan(time)) else {
         return;
     };
-    let mounts = stage.pair(flags);
+    let mounts = mount(&stage);
     let mut series = Series::on(&stage, &mounts);
     play(&mut series, time, starves);
     series.finish();

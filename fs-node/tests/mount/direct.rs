@@ -12,6 +12,7 @@ use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
+use crate::appending::read_beside_mapping;
 use crate::costs::{Meters, READS, on_metered_mounts};
 use crate::page::{PAGE_BYTES, Page};
 use crate::programs::has_io_uring;
@@ -268,30 +269,6 @@ fn an_overwrite_renews_an_old_time_and_heeds_the_files_flags() {
 }
 
 #[test]
-fn a_direct_read_into_a_shared_mapping_of_the_volume_is_refused() {
-    with_a_file(|site, _| {
-        if !has_installed("fio", "fio") {
-            return;
-        }
-        let engines = [
-            Some("psync"),
-            Some("libaio"),
-            has_io_uring(site.stage).then_some("io_uring"),
-        ];
-        for engine in engines.into_iter().flatten() {
-            fs::write(site.path(0, "buffer"), vec![0; 1 << 20]).unwrap();
-            let mut fio = fio(site, engine);
-            fio.arg(format!(
-                "--iomem=mmapshared:{}",
-                site.path(0, "buffer").display()
-            ));
-            let output = fio
-                .args(["--name=mapped", "--filename"])
-                .arg(site.path(0, "file"))
-                .output()
-                .unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(said.contains("Invalid argument: read"), "{engine}: {said}");
-        }
-    });
+fn a_direct_read_into_a_shared_mapping_of_the_volume_has_its_bytes_or_is_refused() {
+    with_a_file(|site, _| read_beside_mapping(site, libc::O_DIRECT));
 }

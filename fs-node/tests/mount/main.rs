@@ -2,6 +2,7 @@
 
 mod alone;
 mod appending;
+mod caller;
 mod capabilities;
 mod checker;
 mod command;
@@ -40,5 +41,6 @@ mod site;
 mod sizes;
 mod space;
 mod stage;
+mod unseen;
 mod unsynced;
 mod views;

@@ -17,6 +17,7 @@ use glockwork_testing::net::free_address;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::caller::Caller;
 use crate::programs::git;
 use crate::python::Python;
 use crate::site::{Site, together};
@@ -409,33 +410,33 @@ fn files_that_the_other_node_has_swapped_can_be_renamed() {
 }
 
 /// Both nodes pass one file or directory between two names. The kernel's two lookups can then find it under both.
+pub(crate) fn pass_back_and_forth(site: &Site<'_>) {
+    site.sh(0, "mkdir left right left/directory; touch left/file");
+    let all = [
+        ["left/file", "right/file"],
+        ["left/directory", "left/other"],
+        ["left/directory", "right/directory"],
+    ];
+    for names in all {
+        let moves = [0, 1].map(|_| AtomicUsize::new(0));
+        together::<2, _>(|node, _| {
+            let paths = names.map(|name| site.path(node, name));
+            let callers = Caller::available().iter().flat_map(|it| [it; 2]);
+            for (way, caller) in [0, 1].into_iter().cycle().zip(callers.cycle()).take(400) {
+                let moved = caller.rename(&paths[way], &paths[1 - way], sys::RenameFlags::empty());
+                moves[way].fetch_add(unless_removed(moved).iter().len(), SeqCst);
+            }
+        });
+        // Each node ends with a move back.
+        let [forth, back] = moves.map(AtomicUsize::into_inner);
+        assert!(forth > 0 && forth == back, "{names:?}: {forth} and {back}");
+        assert!(site.path(1, names[0]).exists() && !site.path(1, names[1]).exists());
+    }
+}
+
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
-    on_two_mounts(|site| {
-        site.sh(0, "mkdir left right left/directory; touch left/file");
-        for names in [
-            ["left/file", "right/file"],
-            ["left/directory", "left/other"],
-            ["left/directory", "right/directory"],
-        ] {
-            let moves = [0, 1].map(|_| AtomicUsize::new(0));
-            thread::scope(|scope| {
-                for node in 0..2 {
-                    let (paths, moves) = (names.map(|name| site.path(node, name)), &moves);
-                    scope.spawn(move || {
-                        for way in (0..400).map(|turn| turn % 2) {
-                            let moved = fs::rename(&paths[way], &paths[1 - way]);
-                            moves[way].fetch_add(unless_removed(moved).iter().len(), SeqCst);
-                        }
-                    });
-                }
-            });
-            // Each node ends with a move back.
-            let [forth, back] = moves.map(AtomicUsize::into_inner);
-            assert!(forth > 0 && forth == back, "{names:?}: {forth} and {back}");
-            assert!(site.path(1, names[0]).exists() && !site.path(1, names[1]).exists());
-        }
-    });
+    on_two_mounts(pass_back_and_forth);
 }
 
 /// A stand-in in its place would cut the directory off from its path.

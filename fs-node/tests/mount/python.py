@@ -47,9 +47,6 @@ class Open:
         count = os.preadv(self.fd, pieces, 0)
         return text(b"".join(pieces)[:count])
 
-    def read_to(self, address, count):
-        return checked(libc.pread(self.fd, ctypes.c_void_p(address), ctypes.c_size_t(count), ctypes.c_long(0)))
-
     def memory(self, count):
         return (ctypes.c_char * count).from_address(self.at)
 

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::hint::spin_loop;
 use std::io::{IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
+use std::sync::Barrier;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
@@ -11,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
 
+use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::{Site, together};
@@ -119,51 +121,84 @@ const CUT: u64 = PAGE_BYTES as u64 + 100;
 
 /// Truncates a file on node 0 again and again, and then calls `check` on node 1. Meanwhile node 0 keeps taking the file
 /// back, and two threads of node 1 read its last page without a lock.
-fn after_truncations(check: fn(&File)) {
-    on_two_mounts(|site| {
-        fs::write(site.path(0, "file"), letters(CUT as usize)).unwrap();
-        let options = File::options().read(true).write(true).clone();
-        let open = |node| options.open(site.path(node, "file")).unwrap();
-        together::<CROWD, _>(|side, goes_on| {
-            let (other, own, mut count) = (open(0), open(1), 0);
-            while goes_on(side > 0 || count >= 100) {
-                match side {
-                    0 => {
-                        other.set_len(3 * CUT).unwrap();
-                        assert_eq!(own.metadata().unwrap().len(), 3 * CUT);
-                        other.set_len(CUT).unwrap();
-                        check(&own);
-                        count += 1;
-                    }
-                    1 => other.set_modified(SystemTime::now()).unwrap(),
-                    2 | 3 => own.read_exact_at(&mut [0; 16], CUT - 16).unwrap(),
-                    _ => continue,
+pub(crate) fn after_truncations(site: &Site<'_>, check: fn(&File)) {
+    fs::write(site.path(0, "file"), letters(CUT as usize)).unwrap();
+    let options = File::options().read(true).write(true).clone();
+    let open = |node| options.open(site.path(node, "file")).unwrap();
+    together::<CROWD, _>(|side, goes_on| {
+        let (other, own, mut count) = (open(0), open(1), 0);
+        while goes_on(side > 0 || count >= 100) {
+            match side {
+                0 => {
+                    other.set_len(3 * CUT).unwrap();
+                    assert_eq!(own.metadata().unwrap().len(), 3 * CUT);
+                    other.set_len(CUT).unwrap();
+                    check(&own);
+                    count += 1;
                 }
-                thread::sleep(Duration::from_micros(200));
+                1 => other.set_modified(SystemTime::now()).unwrap(),
+                2 | 3 => own.read_exact_at(&mut [0; 16], CUT - 16).unwrap(),
+                _ => continue,
             }
-        });
+            thread::sleep(Duration::from_micros(200));
+        }
     });
+}
+
+/// Seeks to the end as each kind of caller in turn.
+pub(crate) fn seek_end(file: &File) {
+    static TURN: AtomicU64 = AtomicU64::new(0);
+    let callers = Caller::available();
+    let caller = callers[TURN.fetch_add(1, SeqCst) as usize % callers.len()];
+    assert_eq!(caller.seek_end(file).unwrap(), CUT, "{caller:?}");
 }
 
 #[test]
 fn lseek_finds_the_end_after_a_truncation_while_the_file_moves() {
-    after_truncations(|mut file| assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), CUT));
+    on_two_mounts(|site| after_truncations(site, seek_end));
 }
 
 #[test]
 fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
-    after_truncations(|file| {
-        file.write_all_at(b"a", 0).unwrap();
-        assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
+    on_two_mounts(|site| {
+        after_truncations(site, |file| {
+            file.write_all_at(b"a", 0).unwrap();
+            assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
+        })
     });
 }
 
 #[test]
 fn a_read_after_a_punched_hole_ends_where_the_other_node_has_truncated() {
-    after_truncations(|file| {
-        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(file, punch, CUT - 100, 50).unwrap();
-        assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
+    on_two_mounts(|site| {
+        after_truncations(site, |file| {
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(file, punch, CUT - 100, 50).unwrap();
+            assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
+        })
+    });
+}
+
+/// There are more threads than the daemon has for requests.
+#[test]
+fn six_hundred_threads_open_a_file_that_the_other_node_has_shortened() {
+    on_two_mounts(|site| {
+        fs::write(site.path(0, "file"), letters(100)).unwrap();
+        let _open = File::open(site.path(1, "file")).unwrap();
+        let start = Barrier::new(600);
+        together::<600, _>(|side, _| {
+            for size in (95..100).rev() {
+                start.wait();
+                if side == 0 {
+                    fs::write(site.path(0, "file"), letters(size)).unwrap();
+                }
+                start.wait();
+                assert_eq!(
+                    fs::read_to_string(site.path(1, "file")).unwrap(),
+                    letters(size)
+                );
+            }
+        });
     });
 }
 
@@ -273,57 +308,55 @@ fn sees_size(site: &Site<'_>, python: &mut Python, name: &str, call: &str, size:
 }
 
 /// Checks each silent call after each kind of change, with only `refresh` in between.
-fn silent_calls_follow(refresh: &str) {
+pub(crate) fn silent_calls_follow(site: &Site<'_>, refresh: &str) {
     const GROWTH: [(usize, usize); 4] =
         [(0, 1), (4, 11), (100, 9000), (PAGE_BYTES, 3 * PAGE_BYTES)];
     const TRUNCATION: [(usize, usize); 4] = [(11, 4), (9000, 100), (9000, PAGE_BYTES), (100, 0)];
-    on_two_mounts(|site| {
-        let Some(mut python) = Python::start(site.stage) else {
-            return;
-        };
-        let mut wrong = Vec::new();
-        for (old, new) in GROWTH.into_iter().chain(TRUNCATION) {
-            // The kernel answers a fault in a file that it takes for empty by itself.
-            if old == 0 && refresh.starts_with("load") {
-                continue;
-            }
-            for call in SILENT {
-                let name = format!("{call} from {old} to {new}");
-                let writes = matches!(call, "append" | "store");
-                resize_behind(site, &mut python, (&name, writes), (old, new));
-                python.run(&format!("file.{refresh}"));
-                if !sees_size(site, &mut python, &name, call, new) {
-                    wrong.push(name);
-                }
+    let Some(mut python) = Python::start(site.stage) else {
+        return;
+    };
+    let mut wrong = Vec::new();
+    for (old, new) in GROWTH.into_iter().chain(TRUNCATION) {
+        // The kernel answers a fault in a file that it takes for empty by itself.
+        if old == 0 && refresh.starts_with("load") {
+            continue;
+        }
+        for call in SILENT {
+            let name = format!("{call} from {old} to {new}");
+            let writes = matches!(call, "append" | "store");
+            resize_behind(site, &mut python, (&name, writes), (old, new));
+            python.run(&format!("file.{refresh}"));
+            if !sees_size(site, &mut python, &name, call, new) {
+                wrong.push(name);
             }
         }
-        assert!(wrong.is_empty(), "after {refresh}: {wrong:#?}");
-    });
+    }
+    assert!(wrong.is_empty(), "after {refresh}: {wrong:#?}");
 }
 
 #[test]
 fn silent_calls_see_the_size_after_flock() {
-    silent_calls_follow("flock()");
+    on_two_mounts(|site| silent_calls_follow(site, "flock()"));
 }
 
 #[test]
 fn silent_calls_see_the_size_after_a_range_lock() {
-    silent_calls_follow("lockf()");
+    on_two_mounts(|site| silent_calls_follow(site, "lockf()"));
 }
 
 #[test]
 fn silent_calls_see_the_size_after_a_read() {
-    silent_calls_follow("read(1)");
+    on_two_mounts(|site| silent_calls_follow(site, "read(1)"));
 }
 
 #[test]
 fn silent_calls_see_the_size_after_fstat() {
-    silent_calls_follow("fstat()");
+    on_two_mounts(|site| silent_calls_follow(site, "fstat()"));
 }
 
 #[test]
 fn silent_calls_see_the_size_after_a_page_fault() {
-    silent_calls_follow("load(0)");
+    on_two_mounts(|site| silent_calls_follow(site, "load(0)"));
 }
 
 /// The kernel puts up to 256 pages of memory into one request, and counts those of each piece anew.

@@ -230,6 +230,25 @@ impl Stage {
         ["one", "other"].map(|name| self.mount(name, flags))
     }
 
+    /// Works like [`Self::pair`], with each daemon in a PID namespace of its own, as in a container. It then gets no
+    /// thread ids, and `/proc` is another namespace's.
+    pub(crate) fn unseeing_pair(&self, flags: &[&str]) -> [Mounted; 2] {
+        self.pair_under(&["unshare", "--pid", "--fork", "--kill-child"], flags)
+    }
+
+    /// Works like [`Self::pair`], with each daemon under the command `wrapper`.
+    pub(crate) fn pair_under(&self, wrapper: &[&str], flags: &[&str]) -> [Mounted; 2] {
+        ["one", "other"].map(|name| {
+            let inner = self.mount_command(name, &self.volume, flags);
+            let mut command = self.command(wrapper[0]);
+            command
+                .args(&wrapper[1..])
+                .arg(inner.get_program())
+                .args(inner.get_args());
+            self.mount_by(name, command.env("GLOCKWORK_NODE_NAME", name))
+        })
+    }
+
     /// Unmounts and checks the volume.
     pub(crate) fn finish(&self, mounts: impl IntoIterator<Item = Mounted>) {
         mounts.into_iter().for_each(Mounted::unmount);
@@ -357,6 +376,15 @@ impl Mounted {
 
     pub(crate) fn pid(&self) -> u32 {
         self.daemon.id()
+    }
+
+    /// Works like [`Self::pid`], and passes over a wrapper that has forked.
+    pub(crate) fn inner_pid(&self) -> u32 {
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid()));
+        let child = children.ok().and_then(|list| list.trim().parse().ok());
+        let name = fs::read_to_string(format!("/proc/{}/comm", self.pid()));
+        let is_wrapper = name.is_ok_and(|name| name.trim() == "unshare");
+        child.filter(|_| is_wrapper).unwrap_or_else(|| self.pid())
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -29,6 +29,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/store/file.rs",
     "fs-node/src/filesystem/store/lease_timer.rs",
     "fs-node/src/filesystem/store/reservations/kernel.rs",
+    "fs-node/tests/mount/caller.rs",
     "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/direct.rs",
     "fs-node/tests/mount/durability.rs",

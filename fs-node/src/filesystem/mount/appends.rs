@@ -3,21 +3,44 @@
 //! The kernel picks an append's offset from its own size, copies the record into its cache there, and sends it in
 //! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
 //! `fcntl` sets later goes through the cache. Then the file stays on this node until the last part has arrived.
+//!
+//! The writer has the file locked in the kernel until then, so the daemon queues for that lock. If the writer keeps it
+//! for long, it may be waiting for a file that another node keeps for the same reason. The daemon then lets the file
+//! go, and refuses a further part that would land behind another node's record. The program sees a short write.
 
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::caller::{Caller, Progress};
+use fs_core::gfs2::disk::Inum;
+
+use super::caller::Caller;
 use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
-use super::inodes::{Inode, Reply};
+use super::inodes::{Inode, Reply, Write};
+use super::own_calls::{Errand, OwnCall, touch};
 use super::pages::InService;
+
+/// An append whose next part the daemon has stopped waiting for.
+pub(super) struct Overdue {
+    /// Where its last part has ended, for the kernel and in the file.
+    ends: (u64, u64),
+    queued: Arc<OwnCall>,
+}
+
+impl Overdue {
+    /// Returns whether a write may be that part, and would not follow the last one in a file of this size.
+    pub(super) fn is_torn_by(&self, write: &Write, size: u64) -> bool {
+        let is_part = write.cached && write.offset == self.ends.0 && !self.queued.has_arrived();
+        is_part && size != self.ends.1
+    }
+}
 
 impl Daemon {
     /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
     pub(super) fn until_next_part(
         self: &Arc<Self>,
-        caller: Caller,
+        (caller, ends): (Caller, (u64, u64)),
         inode: Arc<Inode>,
         loan: Option<InService>,
         reply: Reply<u32>,
@@ -25,23 +48,21 @@ impl Daemon {
         let daemon = Arc::clone(self);
         Box::new(move |result| {
             reply(result);
-            daemon.spawn(&daemon.transfers, move |daemon, _| {
-                daemon.await_next_part(caller, &inode);
+            daemon.spawn(&daemon.helpers, move |daemon, _| {
+                daemon.await_next_part(caller, ends, &inode);
                 inode.state().end_append(caller);
                 drop(loan);
             });
         })
     }
 
-    fn await_next_part(&self, caller: Caller, inode: &Inode) {
-        let (mut progress, mut moved_at) = (Progress::of(caller.pid), None);
-        while inode.state().append == Some(caller.request) {
-            if moved_at.is_none() && progress.has_moved_on() {
-                moved_at = Some(Instant::now());
-            }
-            // The thread may sleep for the answer to a part that the daemon has not read yet.
-            let has_left = || !progress.is_blocked() && self.has_read_all();
-            if moved_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || has_left()) {
+    fn await_next_part(self: &Arc<Self>, caller: Caller, ends: (u64, u64), inode: &Inode) {
+        let (address, formal, since) = (inode.number, inode.state().formal, Instant::now());
+        let queue = move |root: BorrowedFd<'_>| touch(root, Inum { formal, address });
+        let (queued, _) = self.call_self(Errand::Queue, queue);
+        while inode.state().append == Some(caller.request) && !queued.has_arrived() {
+            if since.elapsed() > ASLEEP_MAX {
+                inode.state().overdue = Some(Overdue { ends, queued });
                 return;
             }
             sleep(LOOK);

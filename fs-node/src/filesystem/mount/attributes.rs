@@ -1,18 +1,16 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
-use std::sync::Arc;
-
-use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
+use fs_core::kernel_names as names;
+use fs_core::kernel_size::{Input, Need, Verdict};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
 use super::growth::GROW;
-use super::inodes::{ENOENT, ESTALE, Errno, Inode};
-use super::sizes::{Obstacle, Patience};
-use super::unapplied::Subject;
+use super::inodes::{ENOENT, ESTALE, Errno, Reply};
+use super::sizes::result_of;
 use crate::filesystem::vfs::SetAttributes;
 
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
@@ -33,90 +31,123 @@ impl Daemon {
         }
         dinode
     }
+}
 
-    /// Drops the attributes of an inode whose names have changed. The kernel does so only for the inode of its lookup,
-    /// which may have been a stand-in, or the name's inode before another node replaced it.
-    pub(super) fn drop_link_count(&self, number: u64) {
-        let is_cached = |inode: Arc<Inode>| inode.state().has_attributes;
-        if self.is_shared && self.inodes.get(number).is_some_and(is_cached) {
-            self.await_attributes(number);
-            self.kernel().drop_attributes(number);
-        }
-    }
+/// How far a request for attributes has got.
+enum Progress {
+    /// They can be sent, and the kernel may or may not cache them.
+    Ready(Dinode, bool),
+    /// The kernel may have stale names of this directory.
+    NeedsNames,
+    /// They would change the kernel's size or permissions.
+    NeedsSize(Dinode),
 }
 
 impl Call {
-    /// Returns the attributes, and whether the kernel may cache them.
-    pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
+    /// Answers with the attributes, and whether the kernel may cache them. Begins on the reading thread.
+    pub(super) fn attributes(self, reply: Reply<(Dinode, bool)>) {
+        self.attempt(
+            |it| it.read_attributes(false),
+            |it, read| it.go_on(read, reply),
+        );
+    }
+
+    fn go_on(self, read: Result<Progress, Errno>, reply: Reply<(Dinode, bool)>) {
+        let (daemon, inode) = (self.daemon.clone(), self.inode.clone());
+        match read {
+            Ok(Progress::Ready(dinode, may_cache)) => reply(Ok((dinode, may_cache))),
+            Ok(Progress::NeedsNames) => {
+                daemon.await_names(
+                    (inode.number, names::Need::Search),
+                    |verdict| match verdict {
+                        names::Verdict::Go => self.spawn(|call| {
+                            let read = call.read_attributes(true);
+                            call.go_on(read, reply);
+                        }),
+                        names::Verdict::Fail => reply(Err(ESTALE)),
+                    },
+                );
+            }
+            Ok(Progress::NeedsSize(dinode)) => {
+                let mut state = inode.state();
+                state.await_size(&daemon, (self.caller, Need::Answer), move |verdict| {
+                    reply(self.after_correction(verdict, dinode));
+                });
+                daemon.act_on_size(&inode, state);
+            }
+            Err(errno) => reply(Err(errno)),
+        }
+    }
+
+    /// Reads the attributes. If `has_searched`, no name is stale that was so when the request came.
+    fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
+        let (daemon, number) = (&self.daemon, self.inode.number);
         self.await_arrivals()?;
         self.begin_turn()?;
-        match self.show(Self::look) {
-            Ok((_holder, dinode)) => Ok((dinode, self.inode.state().arrivals.is_empty())),
+        let look = self.look();
+        let is_directory = || self.inode.state().shown.iter().all(Dinode::is_directory);
+        let is_searchable = !is_directory() || daemon.names().is_searchable(number);
+        let (_holder, dinode) = match look {
+            Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => {
+                return Ok(Progress::NeedsNames);
+            }
+            Ok(look) => look,
             // The daemon hears of no working directory and no open pipe, so it cannot keep them from being freed.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let shown = self.inode.state().shown.clone();
                 let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
                 let last = shown.filter(|last| !last.file_type().is_some_and(is_file));
-                Ok((
-                    Dinode {
-                        links: 0,
-                        ..last.ok_or(errno)?
-                    },
-                    false,
-                ))
+                let last = last.ok_or(errno)?;
+                return Ok(Progress::Ready(Dinode { links: 0, ..last }, false));
             }
-            Err(errno) => Err(errno),
-        }
+            Err(errno) => return Err(errno),
+        };
+        let (dinode, mut state, now) =
+            (daemon.with_times(dinode), self.inode.state(), daemon.now());
+        state.step_size(now, Input::Heard(self.caller.thread()));
+        state.see(now, &dinode);
+        let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
+            state.show(&dinode);
+            state.has_attributes = true;
+            Progress::Ready(dinode, is_searchable && state.arrivals.is_empty())
+        } else {
+            Progress::NeedsSize(dinode)
+        };
+        daemon.act_on_size(&self.inode, state);
+        Ok(progress)
     }
 
-    /// Reads the attributes with `look` for an answer, which must follow without a wait for a glock.
-    pub(super) fn show(
-        &self,
-        look: fn(&Self) -> Result<(Holder, Dinode), Errno>,
-    ) -> Result<(Holder, Dinode), Errno> {
-        let daemon = &self.daemon;
-        let (is_own, mut is_patient) = (daemon.own_calls.of(self.caller).is_some(), true);
-        loop {
-            let (holder, dinode) = look(self)?;
-            let dinode = daemon.with_times(dinode);
-            // The other obstacles may be waiting for the daemon's own call.
-            let waits = |obstacle: &Obstacle| {
-                matches!(obstacle, Obstacle::UndroppedWrite(_)) || is_patient && !is_own
-            };
-            let Some(obstacle) = self.prepare_answer(&dinode)?.filter(waits) else {
-                self.note_answer(&dinode);
-                return Ok((holder, dinode));
-            };
-            drop(holder);
-            is_patient = daemon.wait_for(&self.inode, &obstacle, Patience::Of(self.caller));
-            daemon.check_serving()?;
-            if !is_patient && let Obstacle::Lowering(call) = obstacle {
-                daemon.keep_until(self.inode.number, call);
-                // The kernel may discard the answer that `lseek` is waiting for.
-                if self.caller.is_seeking() {
-                    daemon.lower_under_lock(&self.inode, dinode.inum);
-                }
-            }
+    /// Makes the answer of a request that has waited for the kernel's size. Its attributes may be outdated by now, so
+    /// they are only for the caller, and the kernel has to discard them.
+    fn after_correction(&self, verdict: Verdict, dinode: Dinode) -> Result<(Dinode, bool), Errno> {
+        let (daemon, mut state) = (&self.daemon, self.inode.state());
+        state.show(&dinode);
+        if verdict == Verdict::Unreachable && state.handles == 0 {
+            state.step_size(daemon.now(), Input::Assumed);
+            daemon.act_on_size(&self.inode, state);
+            return Ok((dinode, false));
         }
+        drop(state);
+        daemon.kernel().drop_attributes(self.inode.number);
+        result_of(verdict).map(|()| (dinode, false))
+    }
+
+    /// Begins the hold time of a file that a program is following, so that its `stat` and its read share one turn.
+    fn begin_turn(&self) -> Result<(), Errno> {
+        let state = self.inode.state();
+        if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
+            return Ok(());
+        }
+        drop(state);
+        self.owner()?;
+        self.daemon.keep(self.inode.number).map(drop)
     }
 
     /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
-    pub(super) fn impose_attributes(&self, has_resized: bool) -> Result<Dinode, Errno> {
-        let (_holder, dinode) = match has_resized {
-            // The kernel has to see the size change, in order to zero the rest of the last page.
-            true => self.look_at_any()?,
-            false => self.show(Self::look_at_any)?,
-        };
+    pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
+        let (_holder, dinode) = self.look_at_any()?;
         let dinode = self.daemon.with_times(dinode);
-        let mut state = self.inode.state();
-        state.size.impose(self.caller, dinode.size);
-        state.shown = Some(dinode.clone());
-        state.attributes_shown += 1;
-        drop(state);
-        if self.daemon.is_shared {
-            let subject = Subject::Attributes(self.inode.number);
-            self.daemon.unapplied.expect(self.caller, subject);
-        }
+        self.impose(&dinode);
         Ok(dinode)
     }
 
@@ -149,7 +180,7 @@ impl Call {
             let has_changed = filesystem.drop_privileges(owner, number)?;
             let Dinode { mode, gid, .. } = filesystem.attributes(owner, number)?;
             // Only the group's members keep the bit on a file that the group cannot run.
-            if mode & libc::S_ISGID == 0 || self.caller.is_in(gid) {
+            if mode & libc::S_ISGID == 0 || self.caller.is_in(gid) != Some(false) {
                 return Ok(has_changed);
             }
             let set = SetAttributes {
@@ -192,8 +223,16 @@ impl Call {
     ) -> Result<(), Errno> {
         self.change(|filesystem, owner, number| match value {
             _ if ACLS.contains(&name) => {
-                let group = filesystem.attributes(owner, number)?.gid;
-                let keeps_setgid = self.caller.is_root() || self.caller.is_in(group);
+                let dinode = filesystem.attributes(owner, number)?;
+                let is_at_stake =
+                    dinode.mode & libc::S_ISGID != 0 && name == ACLS[0] && value.is_some();
+                let keeps_setgid = match self.caller.is_in(dinode.gid) {
+                    _ if self.caller.is_root() || !is_at_stake => true,
+                    Some(is_member) => is_member,
+                    // The kernel knows, but fuser does not pass that on. A directory's bit grants no privilege.
+                    None if dinode.is_directory() => true,
+                    None => return Err(Error::NotPermitted.into()),
+                };
                 filesystem.set_acl(owner, number, name, value, keeps_setgid)
             }
             Some(value) => filesystem.set_attribute(owner, number, name, value, mode),
@@ -249,7 +288,7 @@ impl Call {
         self.daemon.free_forgotten();
         let trimmed =
             self.filesystem()
-                .trim(self.owner, from..from.saturating_add(bytes), least)?;
+                .trim(self.owner()?, from..from.saturating_add(bytes), least)?;
         Ok([start, trimmed.to_ne_bytes(), length_min].concat())
     }
 }

@@ -19,6 +19,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Runtime};
 
+use super::buffers::Buffers;
 use super::caller::{Caller, is_asleep_in};
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
@@ -30,7 +31,6 @@ use super::own_calls::OwnCalls;
 use super::pause::Pause;
 use super::rejoin::Changes;
 use super::synchronous::SyncOption;
-use super::unapplied::Unapplied;
 use super::users::Users;
 use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
@@ -38,12 +38,13 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::volume::from_cache;
 
 /// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
-/// A sweep of a pause may sleep on the page of a waiting program until the pause ends, and no other may queue behind it.
-const SWEEPS_MAX: usize = 1 << 15;
+/// A helper may sleep on a lock of a waiting program, and no other may queue behind it. An inode needs only a few.
+const HELPERS_MAX: usize = 1 << 15;
 
 /// Ends an attempt on the reading thread.
 pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
@@ -51,8 +52,8 @@ pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
 /// How often the daemon looks at a thread whose progress no request would show.
 pub(super) const LOOK: Duration = Duration::from_micros(200);
 
-/// How long the daemon keeps a file or an answer for a thread that sleeps in the kernel, if it cannot tell why. That
-/// thread may be waiting for a file that another node keeps for the same reason.
+/// How long the daemon keeps a file or an answer for a thread that makes no progress in the kernel. That thread may be
+/// waiting for a file that another node keeps for the same reason.
 pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Threads that start on demand and end when idle.
@@ -97,10 +98,8 @@ pub(super) struct Daemon {
     pub(super) abilities: OnceLock<Abilities>,
     /// The id of the thread that reads the requests.
     pub(super) reader: OnceLock<u32>,
-    pub(super) unapplied: Unapplied,
+    pub(super) buffers: Buffers,
     pub(super) own_calls: Arc<OwnCalls>,
-    /// Set once such a call has found that it cannot open the mount's files.
-    pub(super) cannot_call: AtomicBool,
     pub(super) sync_option: OnceLock<Arc<SyncOption>>,
     pub(super) counters: Arc<Counters>,
     pub(super) failure: OnceLock<String>,
@@ -115,11 +114,8 @@ pub(super) struct Daemon {
     pub(super) invalidations: Pool,
     pub(super) recalls: Pool,
     pub(super) freeing: Pool,
-    pub(super) confirming: Pool,
-    pub(super) pausing: Pool,
-    pub(super) sweeps: Pool,
-    /// Directories that wait until the answers with their names are applied.
-    pub(super) to_confirm: Mutex<Vec<Arc<Inode>>>,
+    /// For all that ends the wait of a request: a loan, a timer, the daemon's own calls and their requests.
+    pub(super) helpers: Pool,
     /// Inodes without a name that the kernel has forgotten.
     pub(super) to_free: Mutex<Vec<Inum>>,
     started: Instant,
@@ -162,9 +158,8 @@ impl Daemon {
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
             reader: OnceLock::new(),
-            unapplied: Unapplied::default(),
+            buffers: Buffers::default(),
             own_calls: Arc::default(),
-            cannot_call: AtomicBool::new(false),
             sync_option: OnceLock::new(),
             counters: Arc::default(),
             failure: OnceLock::new(),
@@ -175,10 +170,7 @@ impl Daemon {
             invalidations: Pool::new("mount-inval", THREADS_MAX)?,
             recalls: Pool::new("mount-recall", THREADS_MAX)?,
             freeing: Pool::new("mount-free", 1)?,
-            confirming: Pool::new("mount-confirm", 1)?,
-            pausing: Pool::new("mount-pause", 1)?,
-            sweeps: Pool::new("mount-sweep", SWEEPS_MAX)?,
-            to_confirm: Mutex::default(),
+            helpers: Pool::new("mount-helper", HELPERS_MAX)?,
             to_free: Mutex::default(),
             started: Instant::now(),
             idle_owners: Mutex::default(),
@@ -281,29 +273,32 @@ impl Daemon {
             inode,
             formal,
             caller,
-            owner: Owner(0),
+            task: Task::Reader,
             seen: Cell::new(None),
         }
     }
 
-    /// Takes an inode's glock. The reading thread passes owner 0, and gets [`WOULD_WAIT`] unless it is cached.
-    pub(super) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, Errno> {
-        self.hold_with(owner, number, state, HolderFlags::empty())
+    /// Takes an inode's glock.
+    pub(super) fn hold(&self, task: Task, number: u64, state: State) -> Result<Holder, Errno> {
+        self.hold_with(task, number, state, HolderFlags::empty())
     }
 
     /// Works like [`Self::hold`] in SH, but makes do with DF, under which no attribute changes either.
-    pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
-        self.hold_with(owner, number, State::Sh, HolderFlags::ANY)
+    pub(super) fn hold_attributes(&self, task: Task, number: u64) -> Result<Holder, Errno> {
+        self.hold_with(task, number, State::Sh, HolderFlags::ANY)
     }
 
     fn hold_with(
         &self,
-        owner: Owner,
+        task: Task,
         number: u64,
         state: State,
-        mut flags: HolderFlags,
+        flags: HolderFlags,
     ) -> Result<Holder, Errno> {
-        flags.set(HolderFlags::NOBLOCK, owner == Owner(0));
+        let (owner, flags) = match task {
+            Task::Reader => (Owner::default(), flags | HolderFlags::NOBLOCK),
+            Task::Waiting(owner) => (owner, flags),
+        };
         let held = self.filesystem.glocks.lock(HolderRequest {
             name: GlockName::inode(number),
             state,
@@ -320,6 +315,15 @@ impl Daemon {
 
 type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
 
+/// Who serves a request.
+#[derive(Clone, Copy)]
+pub(super) enum Task {
+    /// The reading thread, which gets [`WOULD_WAIT`] for all that is not cached.
+    Reader,
+    /// A thread that may wait, as this task of the lock graph.
+    Waiting(Owner),
+}
+
 /// One request about one inode.
 #[derive(Clone)]
 pub(super) struct Call {
@@ -328,7 +332,7 @@ pub(super) struct Call {
     /// Which inode the block held when the request arrived.
     pub(super) formal: u64,
     pub(super) caller: Caller,
-    pub(super) owner: Owner,
+    pub(super) task: Task,
     /// From the request's last look, since another one could fetch the glock back from another node.
     seen: Cell<Option<Seen>>,
 }
@@ -347,20 +351,56 @@ impl Call {
     /// Continues on a thread that may wait.
     pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
-        daemon.spawn(&daemon.requests, move |daemon, owner| {
+        let pool = match self.caller.is_own {
+            true => &daemon.helpers,
+            false => &daemon.requests,
+        };
+        daemon.spawn(pool, move |daemon, owner| {
             daemon.users.begin(owner, self.caller.pid);
             work(self.by(owner));
         });
     }
 
+    /// Runs `work` on this thread if its glocks and blocks are cached, which saves waking another. Then calls `then`.
+    pub(super) fn attempt<T>(
+        self,
+        work: impl Fn(&Self) -> Result<T, Errno> + Send + 'static,
+        then: impl FnOnce(Self, Result<T, Errno>) + Send + 'static,
+    ) {
+        match from_cache(|| work(&self)) {
+            (Err(WOULD_WAIT), _) | (Err(_), true) => self.spawn(move |call| {
+                let result = work(&call);
+                then(call, result);
+            }),
+            (result, _) => then(self, result),
+        }
+    }
+
     /// Hands the request to another task.
     pub(super) fn by(self, owner: Owner) -> Self {
-        Self { owner, ..self }
+        let task = Task::Waiting(owner);
+        Self { task, ..self }
+    }
+
+    /// Returns the task in whose name the request may wait.
+    pub(super) const fn owner(&self) -> Result<Owner, Errno> {
+        match self.task {
+            Task::Reader => Err(WOULD_WAIT),
+            Task::Waiting(owner) => Ok(owner),
+        }
     }
 
     /// Returns the same request for another inode that it names.
     pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
-        Ok(self.daemon.call(self.caller, number)?.by(self.owner))
+        let (call, task) = (self.daemon.call(self.caller, number)?, self.task);
+        Ok(Self { task, ..call })
+    }
+
+    /// Returns the same request for an inode that its answer gives to the kernel.
+    pub(super) fn remember(&self, dinode: &Dinode) -> Self {
+        let inode = self.daemon.inodes.remember(dinode.inum);
+        let (call, task) = (self.daemon.call_on(self.caller, inode), self.task);
+        Self { task, ..call }
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
@@ -386,13 +426,12 @@ impl Call {
     /// Works like [`Self::look`], but also returns an inode without links, which may be free.
     pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
-        let holder = self.daemon.hold_attributes(self.owner, number)?;
+        let holder = self.daemon.hold_attributes(self.task, number)?;
         let read = match self.filesystem().inode(number) {
             // Only the bitmap tells a freed inode from a damaged one.
-            Err(IoError::Filesystem(Error::NotFound)) => match self.owner {
-                Owner(0) => return Err(WOULD_WAIT),
-                owner => self.filesystem().inode_for(owner, number),
-            },
+            Err(IoError::Filesystem(Error::NotFound)) => {
+                self.filesystem().inode_for(self.owner()?, number)
+            }
             read => read,
         };
         let dinode = match read {
@@ -418,17 +457,11 @@ impl Call {
     }
 
     pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
-        if self.owner == Owner(0) {
-            return Err(WOULD_WAIT);
-        }
+        let owner = self.owner()?;
         let pin = self.filesystem().open_inode(self.inode.number)?;
         let (_holder, dinode) = self.look_at_any()?;
         // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
-        match dinode.links > 0
-            || self
-                .filesystem()
-                .is_unlinked(self.owner, self.inode.number)?
-        {
+        match dinode.links > 0 || self.filesystem().is_unlinked(owner, self.inode.number)? {
             true => Ok(pin),
             false => Err(self.gone()),
         }
@@ -466,7 +499,7 @@ impl Call {
     ) -> Result<T, Errno> {
         let _pin = self.pin()?;
         let is_synchronous = self.is_synchronous()?;
-        let result = operation(self.filesystem(), self.owner, self.inode.number)?;
+        let result = operation(self.filesystem(), self.owner()?, self.inode.number)?;
         self.inode.state().changed_at = Some(Instant::now());
         if is_synchronous {
             self.sync_changes()?;
@@ -480,7 +513,7 @@ impl Call {
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {
         self.look()?;
-        let result = operation(self.filesystem(), self.owner, self.inode.number);
+        let result = operation(self.filesystem(), self.owner()?, self.inode.number);
         self.look()?;
         Ok(result?)
     }

@@ -1,209 +1,157 @@
-//! The loop around each directory's [`fs_core::name_cache::NameCache`].
+//! The loop around the mount's [`fs_core::kernel_names::KernelNames`].
 
-use std::mem::take;
-use std::sync::{Arc, MutexGuard};
+use std::collections::HashMap;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dlm_locks::{GlockName, State};
-use fs_core::name_cache::{Input, NameCache, Output};
+use dlm_locks::Owner;
+use fs_core::gfs2::directory;
+use fs_core::gfs2::disk::Inum;
+use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 
-use super::daemon::{Call, Daemon, until};
-use super::inodes::{Errno, Inode, InodeState};
-use super::unapplied::Subject;
+use super::caller::{Caller, has_moved_on, is_stuck};
+use super::daemon::{Call, Daemon, LOOK};
+use super::own_calls::{NO_NAME, own_thread};
 use crate::filesystem::locked;
+
+/// How long the kernel may cache a name of a shared volume. A search waits that long if a sweep cannot drop the name.
+pub(super) const NAME_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);
 
-/// How long after a change no name of the directory is cached. The next change would hold the directory's lock in the
-/// kernel during most recalls, and another node would have to wait until the names run out.
+/// How long after a change no name of the directory is cached, since the next change is likely to be that name's.
 const BUSY: Duration = Duration::from_millis(10);
 
+/// The longest pause between two looks at a sweep that is stuck.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+type Waiter = Box<dyn FnOnce(Verdict) + Send>;
+
+/// Lock these after an inode.
+pub(super) struct Names {
+    machine: Mutex<KernelNames>,
+    waiters: Mutex<HashMap<u64, Waiter>>,
+}
+
+impl Default for Names {
+    fn default() -> Self {
+        let lifetime = (NAME_LIFETIME + ROUNDING).as_micros() as u64;
+        Self {
+            machine: Mutex::new(KernelNames::new(lifetime)),
+            waiters: Mutex::default(),
+        }
+    }
+}
+
 impl Daemon {
-    pub(super) fn step_names(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
-        self.step_names_locked(inode, inode.state(), input);
+    pub(super) fn names(&self) -> MutexGuard<'_, KernelNames> {
+        locked(&self.inodes.names.machine)
     }
 
-    fn step_names_locked(
+    /// Steps the machine, if other nodes can change names. The caller has no inode's state locked.
+    pub(super) fn step_names(self: &Arc<Self>, input: Input<'_>) {
+        if self.is_shared {
+            let mut outputs = Vec::new();
+            self.names().step(self.now(), input, &mut outputs);
+            self.act_on_names(outputs);
+        }
+    }
+
+    /// Makes the machine call `waiter` when a directory is ready. That must not wait.
+    pub(super) fn await_names(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        mut state: MutexGuard<'_, InodeState>,
-        input: Input,
+        (directory, need): (u64, Need),
+        waiter: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        if state.names.is_none() && !matches!(input, Input::Cached(_) | Input::Renaming(_)) {
-            return;
-        }
-        let names = state.names.get_or_insert_with(|| {
-            let abilities = self.abilities();
-            let lifetime = (abilities.name_lifetime() + ROUNDING).as_micros() as u64;
-            Box::new(NameCache::new(lifetime, abilities.expires_names))
-        });
-        let mut outputs = Vec::new();
-        names.step(self.now(), input, &mut outputs);
-        // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
-        let (glocks, glock) = (&self.filesystem.glocks, GlockName::inode(inode.number));
-        for output in &outputs {
-            if *output == Output::Lend(true) {
-                locked(&self.inodes.with_names).insert(inode.number, Arc::clone(inode));
-                glocks.lend_to_reader(glock);
-            } else if *output == Output::Lend(false) {
-                locked(&self.inodes.with_names).remove(&inode.number);
-                glocks.lend(glock, State::Un);
-            }
-        }
-        drop(state);
+        let id = self.new_id();
+        locked(&self.inodes.names.waiters).insert(id, Box::new(waiter));
+        self.step_names(Input::Wait(id, directory, need));
+    }
+
+    pub(super) fn act_on_names(self: &Arc<Self>, outputs: Vec<Output>) {
         for output in outputs {
-            self.act_on_names(Arc::clone(inode), output);
-        }
-    }
-
-    fn act_on_names(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
-        match output {
-            Output::Lend(_) => {}
-            Output::Confirm => {
-                locked(&self.to_confirm).push(inode);
-                self.spawn(&self.confirming, |daemon, _| daemon.confirm());
-            }
-            Output::Expire(round, names) => self.spawn(&self.invalidations, move |daemon, _| {
-                daemon.counters.invalidations.count("names");
-                for name in names {
-                    daemon.kernel().expire_name(inode.number, &name);
+            match output {
+                Output::DropAttributes(number) => self.drop_attributes(number),
+                Output::Check(number) => {
+                    self.spawn(&self.helpers, move |it, owner| it.check(owner, number));
                 }
-                daemon.step_names(&inode, Input::Expired(round));
-            }),
+                Output::Sweep(number, names) => {
+                    self.spawn(&self.helpers, move |it, _| it.sweep(number, names));
+                }
+                Output::Release(id, verdict) => {
+                    let waiter = locked(&self.inodes.names.waiters).remove(&id);
+                    waiter.expect("each wait is released once")(verdict);
+                }
+            }
         }
     }
 
-    /// Carries out [`Output::Confirm`] for all directories that have asked so far.
-    fn confirm(self: &Arc<Self>) {
-        let directories = take(&mut *locked(&self.to_confirm));
-        if !directories.is_empty() {
-            self.unapplied.await_applied(Subject::Name);
+    /// Carries out [`Output::Check`]. A name that cannot be read counts as stale.
+    fn check(self: &Arc<Self>, owner: Owner, number: u64) {
+        let call = self.call(Caller::default(), number);
+        let look = call.and_then(|call| call.by(owner).look());
+        if self.check_serving().is_err() {
+            // The names may be right again after a rejoin, and have mounts on them.
+            self.step_names(Input::Checked(number, Vec::new()));
+            return self.step_names(Input::Revoked(number));
         }
-        for inode in directories {
-            self.step_names(&inode, Input::Confirmed);
-        }
-    }
-
-    /// Keeps other nodes from seeing a change of these names while this kernel may still show the old state, which it
-    /// does until the caller's thread has applied the answer. The caller holds the directories and the names' `inodes`
-    /// in EX. Also drops the cached link counts of those inodes.
-    ///
-    /// A loan in EX makes even a reader on another node recall the names, and their expiry waits for that thread.
-    pub(super) fn hide_change(self: &Arc<Self>, names: &[(&Arc<Inode>, &[u8])], inodes: &[u64]) {
-        for &number in inodes {
-            self.drop_link_count(number);
-        }
-        let is_cached = |&(directory, name): &(&Arc<Inode>, &[u8])| {
-            directory.state().has_names(|names| names.may_have(name))
+        let is_stale = |(name, inum): &(Name, Inum)| {
+            let volume = &*self.filesystem.volume;
+            let found = (look.as_ref().ok()).map(|it| directory::look_up(volume, &it.1, name));
+            !matches!(found, Some(Ok(Some(found))) if found.inum == *inum)
         };
-        if !names.iter().any(is_cached) {
-            return;
-        }
-        for &(directory, name) in names {
-            if !directory.state().has_names(NameCache::is_lent) {
-                self.step_names(directory, Input::Cached(name.to_vec()));
-            }
-            let state = directory.state();
-            if state.has_names(NameCache::is_lent) {
-                (self.filesystem.glocks).lend(GlockName::inode(directory.number), State::Ex);
-            }
-        }
+        let cached = self.names().cached(number);
+        let stale = cached.into_iter().filter(is_stale).map(|(name, _)| name);
+        self.step_names(Input::Checked(number, stale.collect()));
     }
 
-    /// Ends a directory's names, and waits until its loan is returned.
-    pub(super) fn recall_names(self: &Arc<Self>, inode: &Arc<Inode>) {
-        self.step_names(inode, Input::Recalled);
-        until(|| {
-            let is_recalled = inode.state().has_names(NameCache::is_recalled);
-            if is_recalled {
-                self.step_names(inode, Input::Tick);
+    /// Carries out [`Output::Sweep`] on another thread, and watches that.
+    fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
+        let (sender, events) = channel();
+        self.spawn(&self.helpers, move |daemon, _| {
+            let _ = sender.send(own_thread());
+            if names.is_empty() {
+                return daemon.kernel().drop_name(number, &NO_NAME);
             }
-            !is_recalled
+            daemon.counters.invalidations.count("names");
+            (names.iter()).for_each(|name| daemon.kernel().drop_name(number, name));
         });
-    }
-
-    /// Returns the loan of a directory that the kernel has forgotten, unless it has looked it up again.
-    pub(super) fn evict_names(self: &Arc<Self>, inode: &Arc<Inode>) {
-        let state = inode.state();
-        if state.lookups == 0 && state.names.is_some() {
-            self.step_names_locked(inode, state, Input::Evicted);
-            self.inodes.remove_if_unused(inode.number);
+        let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
+        let pause = || (since.elapsed() / 2).clamp(LOOK, PAUSE_MAX);
+        while events.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
+            if is_stuck(thread, since) {
+                self.confirm_sleepers();
+                self.step_names(Input::Stuck(number));
+            }
         }
+        self.step_names(Input::Swept(number));
     }
 
-    /// Returns the loans of directories whose names have run out.
-    pub(super) fn tick_names(self: &Arc<Self>) {
-        let directories = Vec::from_iter(locked(&self.inodes.with_names).values().cloned());
-        for inode in directories {
-            self.step_names(&inode, Input::Tick);
+    /// Ends the wait for threads that will send no further request.
+    pub(super) fn confirm_sleepers(self: &Arc<Self>) {
+        let unapplied = self.names().unapplied();
+        for asker in unapplied.into_iter().filter(|it| has_moved_on(it.thread)) {
+            self.step_names(Input::Applied(asker));
         }
     }
 }
 
 impl Call {
-    /// Returns how long the kernel may cache a name of this directory. The caller holds its glock, and answers next.
-    pub(super) fn lend_name(&self, name: &[u8]) -> Duration {
+    /// Notes a lookup's answer, and returns its lifetime. The caller holds the directory's glock, and answers next.
+    pub(super) fn note_found(&self, name: &[u8], inum: Inum) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
-        let is_refused = state.has_names(|names| !names.may_cache(name));
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
-        if is_refused || is_busy || state.is_contended() || !self.caller.is_visible() {
-            return Duration::ZERO;
-        }
-        daemon.unapplied.expect(self.caller, Subject::Name);
-        daemon.step_names_locked(&self.inode, state, Input::Cached(name.to_vec()));
-        daemon.abilities().name_lifetime()
-    }
-
-    /// Runs a rename, and follows the names that the kernel moves. `back` is set for an exchange.
-    pub(super) fn moving_names<T>(
-        &self,
-        from: &[u8],
-        (target, to): (&Self, &[u8]),
-        back: bool,
-        rename: impl FnOnce() -> Result<T, Errno>,
-    ) -> Result<T, Errno> {
-        let daemon = &self.daemon;
-        if !daemon.is_shared {
-            return rename();
-        }
-        let mut begun = Vec::new();
-        let mut begin = |directory: &Self, name: Option<&[u8]>| {
-            daemon.step_names(&directory.inode, Input::Renaming(name.map(<[u8]>::to_vec)));
-            begun.push(Arc::clone(&directory.inode));
-        };
-        begin(self, None);
-        begin(target, None);
-        let moves = [((self, from), (target, to)), ((target, to), (self, from))];
-        let mut moves = moves.into_iter().take(1 + usize::from(back));
-        let mut has_moved = false;
-        let result = moves.try_for_each(|((source, old), (directory, new))| {
-            if source.inode.state().has_names(|names| names.may_have(old)) {
-                let _holder = directory.look()?;
-                begin(directory, Some(new));
-                has_moved = true;
-                // Otherwise a stream of such renames could keep a loan that another node wants.
-                let state = directory.inode.state();
-                let is_wanted = state.is_contended() || state.has_names(NameCache::is_recalled);
-                drop(state);
-                if is_wanted {
-                    source.inode.state().revoked_at = Some(Instant::now());
-                }
-            }
-            Ok(())
-        });
-        let result = result.and_then(|()| rename());
-        if has_moved && self.caller.is_visible() {
-            daemon.unapplied.expect(self.caller, Subject::Name);
-        } else if has_moved {
-            // Nobody can tell when this thread moves the name, so the name has to run out first.
-            for directory in [self, target] {
-                daemon.recall_names(&directory.inode);
-            }
-        }
-        for inode in begun {
-            daemon.step_names(&inode, Input::Renamed);
-        }
-        result
+        let is_calm = daemon.options.name_cache && !is_busy && !state.is_contended();
+        drop(state);
+        let (place, mut names, mut outputs) =
+            ((self.inode.number, name), daemon.names(), Vec::new());
+        let may_cache = is_calm && names.may_cache(place, inum.address);
+        let asker = self.caller.asker().filter(|_| may_cache);
+        names.step(daemon.now(), Input::Found(place, inum, asker), &mut outputs);
+        drop(names);
+        daemon.act_on_names(outputs);
+        asker.map_or(Duration::ZERO, |_| NAME_LIFETIME)
     }
 }

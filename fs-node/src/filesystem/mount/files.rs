@@ -4,16 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_locks::State;
+use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fs_core::kernel_cache::Input;
+use fs_core::kernel_size as size;
 
-use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT, until};
 use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply};
 use super::names::Entry;
-use super::sizes::Patience;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::SetAttributes;
@@ -33,27 +32,37 @@ pub(super) struct Directory(pub(super) u64);
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
     pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
-        if !can_write(flags) {
-            self.prepare_access();
+        if let (false, Ok(owner)) = (can_write(flags), self.owner()) {
+            self.prepare_access(owner);
         }
         let pin = self
             .pin()
             .and_then(|pin| self.check_open(flags).map(|()| pin));
         match pin {
-            Ok(pin) => self.open_pinned(pin, flags, reply),
+            Ok(pin) => self.open_sized(pin, flags, reply),
             Err(errno) => reply(Err(errno)),
         }
     }
 
+    /// Opens the file once the kernel has its size.
+    fn open_sized(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
+        let (daemon, this) = (&self.daemon, self.clone());
+        let look = (self.owner().ok()).and_then(|it| daemon.look_if_outdated(it, &self.inode));
+        daemon.with_size(&self.inode, (self.caller, look), move |sized| match sized {
+            Ok(()) => this.open_pinned(pin, flags, reply),
+            Err(errno) => reply(Err(errno)),
+        });
+    }
+
     /// Sends the try for the access time now, so that the first read does not wait a round trip for it.
-    fn prepare_access(&self) {
+    fn prepare_access(&self, owner: Owner) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
         let shown = state
             .shown
             .as_ref()
             .filter(|_| is_first && self.daemon.options.atime);
-        let request = shown.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
+        let request = shown.and_then(|dinode| filesystem.try_for_access(owner, dinode));
         state.has_tried_for_access = request.is_some();
         drop(state);
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
@@ -82,10 +91,13 @@ impl Call {
         }
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
-        // From here on, no answer changes the kernel's size.
-        self.inode.state().handles += 1;
-        self.daemon
-            .refresh_size(self.owner, &self.inode, Patience::Of(self.caller));
+        let mut state = self.inode.state();
+        if state.handles == 0 {
+            state.opened = self.caller.request;
+            state.step_size(self.daemon.now(), size::Input::Unused);
+        }
+        state.handles += 1;
+        self.daemon.act_on_size(&self.inode, state);
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opened = move |result: Result<(), Errno>| {
             let mut state = inode.state();
@@ -158,20 +170,11 @@ impl Call {
         flags: i32,
         reply: Reply<(Entry, u64)>,
     ) {
-        // The open waits for a glock, so nothing may wait for its answer.
-        let unseen = Caller {
-            pid: 0,
-            ..self.caller
-        };
-        let directory = self
-            .daemon
-            .call_on(unseen, Arc::clone(&self.inode))
-            .by(self.owner);
-        let mut entry = match directory.look_up(name) {
+        let entry = match self.look_up(name) {
             Ok(entry) => entry,
             Err(errno) => return reply(Err(errno)),
         };
-        let Some(dinode) = &mut entry.dinode else {
+        let Some(dinode) = &entry.dinode else {
             return self.create(Some(name), new, umask, flags, reply);
         };
         let number = dinode.inum.address;
@@ -179,10 +182,13 @@ impl Call {
             self.daemon.forget(number, 1);
             return reply(Err(Errno(libc::EISDIR)));
         }
-        let is_allowed = self
-            .look()
-            .is_ok_and(|(_, parent)| self.caller.may_open(&parent, dinode));
-        let (pin, file) = match directory.pin_child(number, Some(name)) {
+        // The kernel would take this answer's size without a lock, and cut the pages of other handles.
+        let is_unused = self
+            .with(number)
+            .is_ok_and(|it| it.inode.state().handles == 0);
+        let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
+        let is_allowed = is_unused && self.look().is_ok_and(may_open);
+        let (pin, file) = match self.pin_child(number, Some(name)) {
             Ok(pinned) if is_allowed => pinned,
             failed => {
                 self.daemon.forget(number, 1);
@@ -193,16 +199,18 @@ impl Call {
             }
         };
         let truncates = flags & libc::O_TRUNC != 0;
-        dinode.size *= u64::from(!truncates);
-        let opened = file.answer_with(entry, reply);
         let this = file.clone();
         let open: Reply<()> = Box::new(move |result| {
-            this.spawn(
-                move |file| match result.and_then(|()| file.check_open(flags)) {
-                    Ok(()) => file.open_pinned(pin, flags, opened),
+            this.spawn(move |file| {
+                let checked = result.and_then(|()| file.check_open(flags));
+                let imposed = checked.and_then(|()| file.impose_attributes());
+                let dinode = imposed.as_ref().ok().cloned();
+                let opened = file.answer_with(Entry { dinode, ..entry }, reply);
+                match imposed {
+                    Ok(_) => file.open_pinned(pin, flags, opened),
                     Err(errno) => opened(Err(errno)),
-                },
-            );
+                }
+            });
         });
         match truncates {
             true => file.resize(Self::empty, open),
@@ -217,10 +225,7 @@ impl Call {
             ..SetAttributes::default()
         };
         self.set_attributes(&set, false, !self.caller.is_root())?;
-        let mut state = self.inode.state();
-        state.size.is_right = false;
-        state.size.offer(0);
-        Ok(())
+        self.impose_attributes().map(drop)
     }
 
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
@@ -256,7 +261,7 @@ impl Call {
         let number = entry.dinode.as_ref().expect("it was made").inum.address;
         let flagged = self
             .pin_child(number, name)
-            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
+            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner()?, number)?));
         match flagged {
             // Another node may have removed it already.
             Ok(()) | Err(ESTALE | ENOENT) => Ok(entry),
@@ -286,7 +291,8 @@ impl Call {
     /// Serves `fsync`, `fdatasync` and `msync`.
     pub(super) fn fsync(&self) -> Result<(), Errno> {
         let _pin = self.pin()?;
-        self.filesystem().sync_file(self.owner, self.inode.number)?;
+        self.filesystem()
+            .sync_file(self.owner()?, self.inode.number)?;
         let error = self.inode.state().write_back_error.take();
         error.map_or(Ok(()), Err)
     }
@@ -313,11 +319,30 @@ impl Call {
         };
         let (daemon, caller, number) = (Arc::clone(&self.daemon), self.caller, self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
-            let result = owner.and_then(|owner| operation(&self.by(owner)));
+            let result = owner.and_then(|owner| {
+                let call = self.by(owner);
+                let result = operation(&call);
+                // An operation may fail halfway.
+                if result.is_err() {
+                    call.daemon.step_size(&call.inode, size::Input::Revoked);
+                }
+                call.note_extension(0);
+                result
+            });
             drop(pin);
             reply(result);
         }));
         daemon.submit_for(caller, number, job);
+    }
+
+    /// Ends a change after which the kernel raises its size to `end`.
+    fn note_extension(&self, end: u64) {
+        let changed = size::Input::Changed {
+            thread: self.caller.thread(),
+            kernel_end: end,
+            file_end: end,
+        };
+        self.daemon.step_size(&self.inode, changed);
     }
 
     pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
@@ -326,7 +351,7 @@ impl Call {
             0 => {
                 let end = if keeps_size { 0 } else { bytes.end };
                 self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
-                self.inode.state().size.extend(self.caller, end);
+                self.note_extension(end);
                 Ok(())
             }
             libc::FALLOC_FL_PUNCH_HOLE => {
@@ -393,14 +418,15 @@ impl Daemon {
         state.unpin(handle);
         state.handles = state.handles.saturating_sub(1);
         if state.handles == 0 {
-            state.size.confirm(None);
+            state.step_size(self.now(), size::Input::Unused);
         }
         state.mappers -= u32::from(handle & MAPS != 0);
         if handle & MAPS != 0 && state.mappers == 0 {
             locked(&self.inodes.mappable).remove(&number);
         }
+        self.act_on_size(&inode, state);
         if handle & WRITES != 0 {
-            self.step_locked(&inode, state, Input::Closed);
+            self.step(&inode, Input::Closed);
         }
     }
 }

@@ -10,22 +10,26 @@ use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
-use fs_core::kernel_cache::{KernelCache, Kind, Timing};
-use fs_core::name_cache::NameCache;
+use fs_core::kernel_cache::{KernelCache, Kind, Request, Timing};
+use fs_core::kernel_size::{self, KernelSize};
 
-use super::caller::{Caller, Progress};
+use super::appends::Overdue;
+use super::buffers::DirtyPages;
+use super::caller::{Caller, is_running};
+use super::directories::Names;
 use super::moved::{Places, Whereabouts};
 use super::own_calls::OwnCall;
 use super::pages::InService;
-use super::sizes::KernelSize;
+use super::sizes::SizeWork;
 use super::users::Link;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::WriteKind;
 
-/// How long a lookup keeps its inode from being freed at least, and how many inodes may be kept so.
+/// How long a lookup keeps its inode from being freed, at least and at most, and how many inodes may be kept so.
 const LINGER: Duration = Duration::from_secs(1);
+const LINGER_MAX: Duration = Duration::from_secs(10);
 const LINGERING_MAX: usize = 1024;
 
 /// How long an inode counts as contended after the node gave up its glock.
@@ -59,19 +63,19 @@ pub(super) enum Job {
     Bypass(Range<u64>, Reply<InService>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
-    /// Drops the pages of overlong reads, as the repair of a write of these bytes that changes nothing.
-    Repair(Range<u64>, Reply<u32>),
+    /// A request that has waited for the kernel's size in vain.
+    Refused(Box<Self>, Errno),
     /// A write that was applied.
     Answer(Result<u32, Errno>, Reply<u32>),
 }
 
 impl Job {
     /// Describes the job to its file's machine.
-    pub(super) fn request(&self) -> (Kind, Range<u64>) {
-        match self {
+    pub(super) fn request(&self, id: u64) -> Request {
+        let (kind, bytes) = match self {
             Self::Open(_) => (Kind::Open, 0..0),
             Self::Resize(_) => (Kind::Resize, 0..0),
-            Self::Keep(_) | Self::Bypass(..) => (Kind::Read, 0..0),
+            Self::Keep(_) | Self::Bypass(..) => return Request::keep(id),
             Self::Read(bytes, _) => (Kind::Read, bytes.clone()),
             Self::Write(write, _) => {
                 let (cached, append) = (write.cached, write.append);
@@ -79,24 +83,22 @@ impl Job {
                     WriteKind::WriteBack => Kind::WriteBack,
                     _ => Kind::Write { cached, append },
                 };
-                (kind, write.offset..write.offset + write.data.len() as u64)
+                (kind, write.bytes())
             }
-            Self::Repair(bytes, _) => {
-                let (cached, append) = (!bytes.is_empty(), false);
-                (Kind::Write { cached, append }, bytes.clone())
-            }
-            Self::Answer(..) => unreachable!("only a write becomes one"),
-        }
+            Self::Refused(..) | Self::Answer(..) => unreachable!("they have been in service"),
+        };
+        Request { id, kind, bytes }
     }
 
     /// Answers without further work, which is a failure for all but an applied write.
-    pub(super) fn end(self) {
+    pub(super) fn end(self, errno: Errno) {
         match self {
-            Self::Open(reply) => reply(Err(EIO)),
-            Self::Resize(reply) => reply(Err(EIO)),
-            Self::Keep(reply) | Self::Bypass(_, reply) => reply(Err(EIO)),
-            Self::Read(_, reply) => reply(Err(EIO)),
-            Self::Write(_, reply) | Self::Repair(_, reply) => reply(Err(EIO)),
+            Self::Open(reply) => reply(Err(errno)),
+            Self::Resize(reply) => reply(Err(errno)),
+            Self::Keep(reply) | Self::Bypass(_, reply) => reply(Err(errno)),
+            Self::Read(_, reply) => reply(Err(errno)),
+            Self::Write(_, reply) => reply(Err(errno)),
+            Self::Refused(job, _) => job.end(errno),
             Self::Answer(result, reply) => reply(result),
         }
     }
@@ -111,12 +113,18 @@ pub(super) struct Write {
     pub(super) cached: bool,
     pub(super) append: bool,
     pub(super) drops_privileges: bool,
+    /// Whether the kernel may have pages that lack it.
+    pub(super) is_suspect: bool,
+}
+
+impl Write {
+    pub(super) const fn bytes(&self) -> Range<u64> {
+        self.offset..self.offset + self.data.len() as u64
+    }
 }
 
 pub(super) struct Inode {
     pub(super) number: u64,
-    /// Held while the kernel's size is corrected, and before the state.
-    pub(super) correcting: Mutex<()>,
     state: Mutex<InodeState>,
 }
 
@@ -129,11 +137,11 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// When this node made the file, if no lookup has found it yet.
-    pub(super) made_at: Option<Instant>,
     /// Open files, and those of them that can be mapped for stores.
     pub(super) handles: u32,
     pub(super) mappers: u32,
+    /// The request that opened the first of them.
+    pub(super) opened: u64,
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
@@ -146,12 +154,20 @@ pub(super) struct InodeState {
     /// The attributes of the last answer.
     pub(super) shown: Option<Dinode>,
     pub(super) size: KernelSize,
+    pub(super) size_work: SizeWork,
+    /// The bounds of the kernel's size before it was raised beside a read.
+    pub(super) raised_from: Option<(u64, u64)>,
+    /// The job of a write past the cache whose pages are not yet dropped. A larger size would show their zeros. The
+    /// kernel sends one write of a file at a time.
+    pub(super) undropped_write: Option<u64>,
+    pub(super) dirty: DirtyPages,
     /// Whether the kernel has ever had a page of it.
     pub(super) had_pages: bool,
     /// Whether the last open has tried for EX, in order to set the access time.
     pub(super) has_tried_for_access: bool,
     /// The last request of an append that is under way in the kernel's cache.
     pub(super) append: Option<u64>,
+    pub(super) overdue: Option<Overdue>,
     /// When a request last changed it.
     pub(super) changed_at: Option<Instant>,
     /// The number of its last change that no `fsync` has covered, or 0.
@@ -176,7 +192,6 @@ pub(super) struct InodeState {
     pub(super) loans: u64,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
-    pub(super) names: Option<Box<NameCache>>,
     pub(super) whereabouts: Whereabouts,
     /// The calls that move directories into this one, each with the thread that needs it.
     pub(super) arrivals: Vec<(u32, Arc<OwnCall>)>,
@@ -198,20 +213,14 @@ impl InodeState {
         self.append.take_if(|request| *request == caller.request);
     }
 
-    pub(super) fn has_names(&self, which: impl FnOnce(&NameCache) -> bool) -> bool {
-        self.names.as_deref().is_some_and(which)
-    }
-
-    /// Returns whether `dinode` gives other permissions than the last answer.
-    pub(super) fn has_other_rights(&self, dinode: &Dinode) -> bool {
-        let rights = |dinode: &Dinode| (dinode.mode, dinode.uid, dinode.gid);
-        let mut shown = self.shown.iter();
-        shown.any(|shown| rights(shown) != rights(dinode))
+    /// Notes that the kernel has no page that lacks the bytes of this job's write.
+    pub(super) fn has_dropped(&mut self, job: u64) {
+        self.undropped_write.take_if(|write| *write == job);
     }
 
     /// Returns whether the glock is not lent, and no machine expects an input.
     pub(super) fn is_idle(&self) -> bool {
-        self.pages.is_idle() && !self.has_names(NameCache::is_lent)
+        self.pages.is_idle() && self.size.is_idle()
     }
 }
 
@@ -225,11 +234,11 @@ impl Inode {
 pub(super) struct Inodes {
     timing: Timing,
     table: Mutex<HashMap<u64, Arc<Inode>>>,
-    /// The directories with a loan, and the files with mappers. Lock these after an inode.
-    pub(super) with_names: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(super) names: Names,
+    /// The files with mappers. Lock this after an inode.
     pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
     pub(super) places: Places,
-    lingering: Mutex<VecDeque<(Instant, Progress, Arc<Inode>)>>,
+    lingering: Mutex<VecDeque<(Instant, Caller, Arc<Inode>)>>,
 }
 
 impl Inodes {
@@ -237,7 +246,7 @@ impl Inodes {
         Self {
             timing,
             table: Mutex::default(),
-            with_names: Mutex::default(),
+            names: Names::default(),
             mappable: Mutex::default(),
             places: Places::default(),
             lingering: Mutex::default(),
@@ -262,26 +271,30 @@ impl Inodes {
         let inode = table.entry(inum.address).or_insert_with(|| {
             Arc::new(Inode {
                 number: inum.address,
-                correcting: Mutex::default(),
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     link: None,
                     thread: 0,
                     lister: 0,
                     lookups: 0,
-                    made_at: None,
                     handles: 0,
                     mappers: 0,
+                    opened: 0,
                     pins: Vec::new(),
                     is_nameless: false,
                     has_attributes: false,
                     attributes_shown: 1,
                     attributes_dropped: 0,
                     shown: None,
-                    size: KernelSize::default(),
+                    size: KernelSize::new(kernel_size::Timing::DEFAULT),
+                    size_work: SizeWork::default(),
+                    raised_from: None,
+                    undropped_write: None,
+                    dirty: DirtyPages::default(),
                     had_pages: false,
                     has_tried_for_access: false,
                     append: None,
+                    overdue: None,
                     first_read: None,
                     changed_at: None,
                     unsynced: 0,
@@ -295,7 +308,6 @@ impl Inodes {
                     passes: 0,
                     loans: 0,
                     repairs: HashMap::new(),
-                    names: None,
                     whereabouts: Whereabouts::default(),
                     arrivals: Vec::new(),
                 }),
@@ -305,9 +317,9 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.shown, state.link, state.size) = (None, None, KernelSize::default());
+            (state.shown, state.link) = (None, None);
             self.places.put(inum.address, &mut state.whereabouts, None);
-            (state.made_at, state.whereabouts) = (None, Whereabouts::default());
+            state.whereabouts = Whereabouts::default();
         }
         Arc::clone(inode)
     }
@@ -328,7 +340,7 @@ impl Inodes {
     pub(super) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
         inode.state().pins.push(pin);
         let mut lingering = locked(&self.lingering);
-        lingering.push_back((Instant::now(), Progress::of(caller.pid), inode));
+        lingering.push_back((Instant::now(), caller, inode));
         if lingering.len() > LINGERING_MAX
             && let Some((.., oldest)) = lingering.pop_front()
         {
@@ -343,17 +355,17 @@ impl Inodes {
         }
     }
 
-    /// Drops the pins of old lookups, unless their threads are starved.
+    /// Drops the pins of old lookups, unless their threads may be starved.
     pub(super) fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
         let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);
         let old = Vec::from_iter(lingering.drain(..old));
         drop(lingering);
-        for (since, mut progress, inode) in old.into_iter().rev() {
-            if progress.has_moved_on() {
-                inode.state().pins.pop();
+        for (since, caller, inode) in old.into_iter().rev() {
+            if is_running(caller.pid) && since.elapsed() < LINGER_MAX {
+                locked(&self.lingering).push_front((since, caller, inode));
             } else {
-                locked(&self.lingering).push_front((since, progress, inode));
+                inode.state().pins.pop();
             }
         }
     }

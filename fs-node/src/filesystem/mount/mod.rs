@@ -7,16 +7,16 @@
 //! | `inodes.rs` | the inodes that the kernel knows, and what it caches of each |
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
-//! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
+//! | `sizes.rs` | the loop around [`fs_core::kernel_size`], which keeps sizes and permissions right |
+//! | `directories.rs` | the loop around [`fs_core::kernel_names`], which keeps names right |
 //! | `walks.rs` | fetches inodes ahead of a program that goes through a listing |
 //! | `moved.rs` | files and directories that another node has moved |
-//! | `sizes.rs`, `truncations.rs` | the kernel's size of a file that another node has changed |
 //! | `appends.rs` | keeps appended records whole |
 //! | `write_backs.rs` | gets stores into mappings out of the kernel |
-//! | `caller.rs`, `unapplied.rs` | the threads behind requests, and whether they have applied their answers |
+//! | `caller.rs` | the threads behind requests |
 //! | `own_calls.rs` | the daemon's system calls on its own mount |
 //! | `transfer.rs` | reads and writes, once that machine allows them |
-//! | `direct.rs` | reads and writes past the kernel's cache |
+//! | `direct.rs`, `buffers.rs` | reads and writes past the kernel's cache, and the pages that they pin |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
 //! | `pause.rs` | what waits while the node has no lease |
 //! | `rejoin.rs` | hands a failed mount to a new node |
@@ -26,6 +26,7 @@
 
 mod appends;
 mod attributes;
+mod buffers;
 mod caller;
 mod counters;
 mod daemon;
@@ -46,8 +47,6 @@ mod rejoin;
 mod sizes;
 mod synchronous;
 mod transfer;
-mod truncations;
-mod unapplied;
 mod users;
 mod walks;
 mod write_backs;
@@ -60,11 +59,12 @@ use std::{io, thread};
 
 use dlm_locks::internal::has_expired;
 use fs_core::kernel_cache::Input;
-use fs_core::name_cache;
+use fs_core::kernel_names;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
 use self::daemon::{Current, Daemon, until};
+use self::directories::NAME_LIFETIME;
 use self::fuse::session::{self, Unmounter};
 pub use self::growth::grow;
 pub use self::options::MountOptions;
@@ -272,6 +272,7 @@ impl Mount {
     /// Pauses and resumes the mount with its lease, and fails it if the node is lost.
     fn watch(&self, daemon: &Arc<Daemon>, runtime: &tokio::runtime::Runtime) {
         let (node, mut look, mut stuck_at) = (&daemon.node, Duration::ZERO, None);
+        let mut ticked_at = Instant::now();
         loop {
             let lost = runtime.block_on(async { timeout(look, node.lost()).await.ok() });
             if self.flags.is_drained.load(Ordering::SeqCst) {
@@ -300,8 +301,11 @@ impl Mount {
                 ));
             }
             daemon.inodes.end_lingering();
-            daemon.unapplied.sweep();
-            daemon.tick_names();
+            if ticked_at.elapsed() > NAME_LIFETIME / 2 {
+                daemon.confirm_sleepers();
+                daemon.step_names(kernel_names::Input::Tick);
+                ticked_at = Instant::now();
+            }
         }
     }
 }
@@ -336,8 +340,7 @@ fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
         inodes.retain(|inode| {
             daemon.step(inode, input.clone());
             // Without its attributes, the kernel has to ask before it searches a directory.
-            daemon.invalidate(inode.number);
-            daemon.step_names(inode, name_cache::Input::Evicted);
+            daemon.revoke(inode);
             !inode.state().is_idle()
         });
         inodes.is_empty()

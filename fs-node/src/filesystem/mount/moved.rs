@@ -1,59 +1,84 @@
 //! Helps the kernel to follow what another node has moved.
 //!
-//! The kernel assumes that no name changes while it has the directory locked. Two things go wrong if one does:
-//!
-//! - A `rename` looks its two names up one after the other. If another node moves the file in between, the kernel finds
-//!   it under both, and reports success without a request.
-//! - The kernel keeps one place for each directory. If a lookup finds it elsewhere, the kernel only tries the locks that
-//!   the move needs, and gives `ESTALE` if it misses one. A `rename` holds one of them itself.
-//!
 //! A call that changes a name needs only the type and the permissions of what it finds there, because its request
-//! carries the name. The daemon answers such a lookup with a *stand-in*: the inode's attributes under a number that is
-//! used once. The kernel takes it for another inode, sends the request, and drops it at the next lookup.
+//! carries the name. If the inode itself could mislead the kernel, such a lookup gets a *stand-in*: the inode's
+//! attributes under a number that is used once. The kernel takes it for another inode, sends the request, and drops it at
+//! the next lookup. The daemon takes a lookup for such a call's if a directory's lock stays taken meanwhile. If it is
+//! wrong, the call gets `ESTALE` when it uses the stand-in, and the kernel repeats it.
 //!
-//! Any other call gets the directory itself. The daemon also looks the new name up on a thread of its own, and holds
-//! the call's retry back until that has worked.
+//! [`fs_core::kernel_names`] asks for a stand-in if a rename could find one inode under both its names.
 //!
-//! After a `rename` the kernel moves what it had looked up, even if another node has put something else there since. A
-//! lookup that only revalidates a name takes no lock, so it can confirm an entry that such a rename is moving away. The
-//! daemon's own lookup therefore waits for renames under way, and begins again if one has overtaken it.
+//! This file asks for one if a directory has a new parent. The kernel keeps one place for each directory, and only tries
+//! the locks that a move needs. If it misses one, as inside a rename, the lookup gives `ESTALE`. So the daemon *fetches*
+//! the directory: it looks the new name up on a thread of its own.
+//!
+//! ```text
+//! program                           daemon                    fetching thread
+//! looks "new/d" up             ──►  starts the fetch     ──►  takes the lock of "new", unless the program has it
+//! gets "d", or else a stand-in ◄──                            looks "new/d" up until the kernel has moved it
+//! after ESTALE, searches "new" ──►  holds that request   ◄──  ends
+//! ```
+//!
+//! After a rename the kernel moves what it had looked up, even if another node has put something else there since. That
+//! is a *blind* rename. A fetch begins again if one has overtaken it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::kernel_names::Need;
 
-use super::caller::may_be_renaming;
-use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{Errno, Inode, InodeState};
-use super::own_calls::{OwnCall, look_up};
+use super::daemon::{Call, LOOK, until};
+use super::inodes::{ESTALE, Errno, Inode};
+use super::names::Entry;
+use super::own_calls::{Errand, OwnCall, look_up};
 use crate::filesystem::locked;
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The same if the daemon's lookup waits for a lock. The retry would then queue behind it.
+/// The same if the fetch waits for a lock. The retry would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
-/// After this many threads have found a file, those that are in no rename are forgotten.
-const FINDS_MAX: usize = 32;
-/// Stands for the kernel's cache of names.
-const ANY_THREAD: u32 = u32::MAX;
-/// Marks the numbers of stand-ins. No volume has that many blocks.
+/// Marks the numbers of stand-ins. Their low bits are the inode's, and those in between count.
 const STAND_IN: u64 = 1 << 63;
+const NUMBER_BITS: u32 = 48;
 
-/// A hash of a directory and a name.
+/// Returns the inode that a number stands in for, if it does.
+pub(super) fn behind_stand_in(number: u64) -> Option<u64> {
+    (number & STAND_IN != 0).then_some(number % (1 << NUMBER_BITS))
+}
+
+/// What a lookup does about the inode that it has found.
+pub(super) enum Way {
+    Clear,
+    StandIn,
+    Blocked(Obstacle),
+}
+
+pub(super) enum Obstacle {
+    /// The inode is in doubt in this directory.
+    Doubt(u64),
+    Fetch(Arc<OwnCall>),
+}
+
+/// What a lookup has learned from its waits.
+#[derive(Default)]
+pub(super) struct Waited {
+    swept: Vec<u64>,
+    /// Whether a fetch has found the directory locked.
+    is_locked: Option<bool>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Place(u64);
-
-impl Place {
-    const fn bit(self) -> u64 {
-        1 << (self.0 % u64::BITS as u64)
-    }
+pub(super) struct Place {
+    directory: u64,
+    name_hash: u64,
 }
 
 /// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere. Lock
@@ -61,7 +86,7 @@ impl Place {
 #[derive(Default)]
 pub(super) struct Places {
     directories: Mutex<HashMap<Place, u64>>,
-    /// Counts this node's renames of a directory that the kernel may have had elsewhere.
+    /// Counts this node's blind renames.
     blind_renames: Arc<AtomicU64>,
 }
 
@@ -81,11 +106,11 @@ impl Places {
 
     /// Returns whether the kernel may have the directory `number` at another place.
     fn is_elsewhere(&self, number: u64, whereabouts: &Whereabouts, place: Place) -> bool {
-        // The name may belong to another inode by the time of the daemon's lookup.
+        // The name may belong to another inode by the time of the fetch.
         let has_arrived =
-            |one: &Move| one.call.has_found(number) || one.is_shown && one.call.has_failed();
+            |one: &Fetch| one.call.has_found(number) || one.is_shown && one.call.has_failed();
         whereabouts.place.is_some() && locked(&self.directories).get(&place) != Some(&number)
-            || !whereabouts.moving.iter().all(has_arrived)
+            || !whereabouts.fetch.iter().all(has_arrived)
     }
 
     fn clear(&self, place: Place) {
@@ -93,97 +118,124 @@ impl Places {
     }
 }
 
-/// Where the kernel has found an inode.
+/// Where the kernel has a directory.
 #[derive(Default)]
 pub(super) struct Whereabouts {
-    /// Each thread's last lookup of a file.
-    finds: Vec<(u32, Place, Instant)>,
-    /// Where the kernel has a directory, or will have it after the move.
+    /// After the fetch, if there is one.
     place: Option<Place>,
-    moving: Option<Move>,
+    fetch: Option<Fetch>,
     /// Whether the next rename may move a stand-in, and leave the directory itself behind.
     has_stand_in: bool,
-    /// A bit for each place from which this node has renamed it. Places that share a bit only lose their caching.
-    left: u64,
 }
 
-/// The daemon's lookup that moves a directory in the kernel.
-struct Move {
+struct Fetch {
     call: Arc<OwnCall>,
     /// Whether a program has got the directory itself, which moves it even if the daemon cannot make such calls.
     is_shown: bool,
 }
 
-impl Whereabouts {
-    fn add_find(&mut self, pid: u32, place: Place) {
-        self.finds.retain(|find| find.0 != pid);
-        if self.finds.len() >= FINDS_MAX {
-            let is_needed = |pid| pid == ANY_THREAD || may_be_renaming(pid);
-            self.finds.retain(|find| is_needed(find.0));
-        }
-        self.finds.push((pid, place, Instant::now()));
-    }
-}
-
-impl InodeState {
-    /// Returns whether a thread may have found this file under another name, before another node had it.
-    fn has_moved_under(&self, thread: u32, here: Place) -> bool {
-        self.whereabouts.finds.iter().any(|&(pid, place, at)| {
-            let is_revoked = self.revoked_at.is_some_and(|revoked| revoked >= at);
-            (pid == thread || pid == ANY_THREAD) && place != here && is_revoked
-        })
-    }
-}
-
 impl Call {
     pub(super) fn place(&self, name: &[u8]) -> Place {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        Place(hasher.hash_one((self.inode.number, name)))
-    }
-
-    /// Returns whether the kernel may have the inode, which a lookup has found here, under a name that it has lost.
-    pub(super) fn has_moved(&self, child: &Inode, name: &[u8], dinode: &Dinode) -> bool {
-        let (state, place) = (child.state(), self.place(name));
-        let places = &self.daemon.inodes.places;
-        let has_moved = match dinode.is_directory() {
-            true => places.is_elsewhere(child.number, &state.whereabouts, place),
-            false => state.has_moved_under(self.caller.pid, place),
-        };
-        has_moved && state.formal == dinode.inum.formal
-    }
-
-    /// Makes the attributes of a stand-in. Any request about it gets `ESTALE`.
-    pub(super) fn stand_in(&self, child: &Inode, name: &[u8], mut dinode: Dinode) -> Dinode {
-        if dinode.is_directory() {
-            child.state().whereabouts.has_stand_in = true;
-            self.found_directory(child, name, false);
+        Place {
+            directory: self.inode.number,
+            name_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(name),
         }
-        dinode.inum.address = STAND_IN | self.daemon.new_id();
-        dinode
+    }
+
+    /// Decides about the inode that a lookup has found under `name`. The caller holds both glocks.
+    pub(super) fn way_to(
+        &self,
+        name: &[u8],
+        dinode: &Dinode,
+        waited: &Waited,
+    ) -> Result<Way, Errno> {
+        let (daemon, number) = (&self.daemon, dinode.inum.address);
+        let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
+        let Some(child) = known.filter(|it| it.state().formal == dinode.inum.formal) else {
+            return Ok(Way::Clear);
+        };
+        // The daemon's own lookups belong to no rename.
+        if self.caller.is_own {
+            return Ok(Way::Clear);
+        }
+        let doubt = daemon.names().doubt((self.inode.number, name), number);
+        if let Some(directory) = doubt {
+            return match waited.swept.contains(&directory) {
+                true => Ok(Way::StandIn),
+                false => self
+                    .owner()
+                    .map(|_| Way::Blocked(Obstacle::Doubt(directory))),
+            };
+        }
+        if !dinode.is_directory() || !self.may_be_new_parent_of(&child) {
+            return Ok(Way::Clear);
+        }
+        Ok(match waited.is_locked {
+            Some(true) => Way::StandIn,
+            Some(false) => Way::Clear,
+            None => {
+                self.owner()?;
+                let fetch = self.found_directory(&child, name, false);
+                fetch.map_or(Way::Clear, |it| Way::Blocked(Obstacle::Fetch(it)))
+            }
+        })
+    }
+
+    fn may_be_new_parent_of(&self, child: &Inode) -> bool {
+        let (places, whereabouts) = (&self.daemon.inodes.places, &child.state().whereabouts);
+        whereabouts.place.is_some_and(|old| {
+            old.directory != self.inode.number
+                || places.is_elsewhere(child.number, whereabouts, old)
+        })
+    }
+
+    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller has no holder.
+    pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
+        match obstacle {
+            Obstacle::Doubt(directory) => {
+                let (done, swept) = channel::<()>();
+                (self.daemon).await_names((directory, Need::Move), move |_| drop(done));
+                let _ = swept.recv();
+                waited.swept.push(directory);
+            }
+            Obstacle::Fetch(call) => waited.is_locked = Some(is_kept_out(&call)),
+        }
+    }
+
+    /// Makes the answer with a stand-in.
+    pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
+        let (daemon, number) = (&self.daemon, dinode.inum.address);
+        if let Some(child) = daemon.inodes.get(number).filter(|_| dinode.is_directory()) {
+            child.state().whereabouts.has_stand_in = true;
+            self.found_directory(&child, name, false);
+        }
+        dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
+        daemon.entry(Some(dinode))
+    }
+
+    /// Returns the attributes for a stand-in of this inode. A rename needs those of a directory, but `chdir` would end up
+    /// in the stand-in. So they are refused unless the fetch still waits for the caller's lock.
+    pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
+        let fetch = (self.inode.state().whereabouts.fetch.as_ref()).map(|it| Arc::clone(&it.call));
+        let dinode = self.daemon.with_times(self.look().map_err(|_| ESTALE)?.1);
+        let may_answer = !dinode.is_directory() || fetch.is_some_and(|it| is_kept_out(&it));
+        may_answer.then_some((dinode, false)).ok_or(ESTALE)
     }
 
     /// Notes that a lookup gives the kernel this inode.
-    pub(super) fn found(&self, child: &Inode, name: &[u8], dinode: &Dinode) {
-        if let Some(call) = self.daemon.own_calls.of(self.caller) {
+    pub(super) fn found(&self, child: &Inode, name: &[u8], is_directory: bool) {
+        if let Some(call) = self
+            .caller
+            .is_own
+            .then(|| self.daemon.own_calls.of(self.caller))
+            .flatten()
+        {
             call.last_found.store(child.number, Ordering::SeqCst);
         }
-        if dinode.is_directory() {
-            return self.found_directory(child, name, true);
+        match is_directory {
+            true => drop(self.found_directory(child, name, true)),
+            false => self.daemon.inodes.places.clear(self.place(name)),
         }
-        let place = self.place(name);
-        self.daemon.inodes.places.clear(place);
-        child.state().whereabouts.add_find(self.caller.pid, place);
-    }
-
-    /// Returns whether this node may have renamed the inode away from here. A lookup that began before that would give
-    /// its lifetime to the new name, because the kernel applies it to the entry that has moved.
-    pub(super) fn has_returned(&self, child: &Inode, name: &[u8]) -> bool {
-        child.state().whereabouts.left & self.place(name).bit() != 0
-    }
-
-    /// Notes that the kernel caches a file's name, which any thread can then find without a lookup.
-    pub(super) fn note_cached(&self, child: &Inode, name: &[u8]) {
-        (child.state().whereabouts).add_find(ANY_THREAD, self.place(name));
     }
 
     /// Follows a rename by this node, which has moved the inode `forth`, and in an exchange `back`. The kernel has both
@@ -193,10 +245,6 @@ impl Call {
         let moves = [(forth, old, new), (back, new, old)].map(|(number, from, to)| {
             let inode = inodes.get(number?)?;
             let whereabouts = &mut inode.state().whereabouts;
-            whereabouts.left |= from.bit();
-            for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
-                (find.1, find.2) = (to, Instant::now());
-            }
             whereabouts.place?;
             let has_stand_in = std::mem::take(&mut whereabouts.has_stand_in);
             if has_stand_in || inodes.places.is_elsewhere(inode.number, whereabouts, from) {
@@ -212,8 +260,8 @@ impl Call {
         }
     }
 
-    /// Makes the kernel move a directory here, if it has it elsewhere.
-    fn found_directory(&self, child: &Inode, name: &[u8], is_shown: bool) {
+    /// Fetches a directory, if the kernel has it elsewhere.
+    fn found_directory(&self, child: &Inode, name: &[u8], is_shown: bool) -> Option<Arc<OwnCall>> {
         let (daemon, place) = (&self.daemon, self.place(name));
         let mut state = child.state();
         let whereabouts = &mut state.whereabouts;
@@ -221,37 +269,36 @@ impl Call {
         let is_elsewhere = places.is_elsewhere(child.number, whereabouts, place);
         let is_same = whereabouts.place == Some(place);
         places.put(child.number, whereabouts, Some(place));
+        let last = whereabouts.fetch.take();
         if !is_elsewhere {
-            whereabouts.moving = None;
-            return;
+            return None;
         }
-        let running = (whereabouts.moving.take()).filter(|one| is_same && !one.call.has_ended());
-        let own = daemon.own_calls.of(self.caller);
-        let is_own = own.is_some();
-        let mut moving = running.unwrap_or_else(|| Move {
-            call: own.unwrap_or_else(|| self.look_up_again(name)),
+        let running = last.filter(|one| is_same && !one.call.has_ended());
+        let mut fetch = running.unwrap_or_else(|| Fetch {
+            call: (daemon.own_calls.of(self.caller)).unwrap_or_else(|| self.fetch(name)),
             is_shown: false,
         });
-        moving.is_shown |= is_shown && !is_own;
-        let call = Arc::clone(&whereabouts.moving.insert(moving).call);
+        fetch.is_shown |= is_shown && !self.caller.is_own;
+        let call = Arc::clone(&whereabouts.fetch.insert(fetch).call);
         drop(state);
-        if !is_own {
+        if !self.caller.is_own {
             let mut state = self.inode.state();
             state.arrivals.retain(|(_, call)| !call.has_ended());
-            state.arrivals.push((self.caller.pid, call));
+            state.arrivals.push((self.caller.pid, Arc::clone(&call)));
             drop(state);
             // The retry then asks for them, before it takes any lock.
             daemon.kernel().drop_attributes(self.inode.number);
         }
+        Some(call)
     }
 
-    fn look_up_again(&self, name: &[u8]) -> Arc<OwnCall> {
+    fn fetch(&self, name: &[u8]) -> Arc<OwnCall> {
         let (formal, address, name) = (self.formal, self.inode.number, name.to_vec());
-        let directory = (address != self.filesystem().root()).then_some(Inum { formal, address });
         let renames = Arc::clone(&self.daemon.inodes.places.blind_renames);
-        let moves =
-            move |root: BorrowedFd<'_>| look_up(root, directory, &name, &renames, RETRY_MAX);
-        self.daemon.call_self(false, moves).0
+        let work = move |root: BorrowedFd<'_>| {
+            look_up(root, Inum { formal, address }, &name, &renames, RETRY_MAX)
+        };
+        self.daemon.call_self(Errand::LookUp, work).0
     }
 
     /// Waits until the directories that the caller has found here have arrived.
@@ -263,21 +310,23 @@ impl Call {
             own.map(|(_, call)| Arc::clone(call))
         };
         if awaited().is_some() {
-            if self.owner == Owner(0) {
-                return Err(WOULD_WAIT);
-            }
+            self.owner()?;
             let since = Instant::now();
-            until(|| {
-                let patience = |call: Arc<OwnCall>| {
-                    if call.is_blocked() {
-                        QUEUED_MAX
-                    } else {
-                        RETRY_MAX
-                    }
-                };
-                awaited().is_none_or(|call| since.elapsed() > patience(call))
-            });
+            let is_queued = |call: &OwnCall| since.elapsed() > QUEUED_MAX && call.is_stuck(since);
+            until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|call| is_queued(&call)));
         }
         Ok(())
     }
+}
+
+/// Waits until a fetch has got its directory's lock, or seems unable to. Returns true for the latter.
+fn is_kept_out(fetch: &OwnCall) -> bool {
+    let since = Instant::now();
+    while !fetch.has_arrived() && !fetch.has_ended() {
+        if fetch.is_stuck(since) {
+            return true;
+        }
+        sleep(LOOK);
+    }
+    false
 }

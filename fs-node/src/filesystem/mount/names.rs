@@ -1,27 +1,24 @@
 //! Requests about names.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dlm_locks::Owner;
 use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
-use fs_core::kernel_cache::Input;
+use fs_core::{kernel_cache, kernel_names, kernel_size};
 
-use super::caller::{Caller, NameUse};
-use super::daemon::{Call, Daemon, WOULD_WAIT};
+use super::caller::Caller;
+use super::daemon::{Call, Daemon};
 use super::inodes::Errno;
-use super::sizes::Patience;
+use super::moved::{Waited, Way};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 
 /// Glocks end all caching, so this only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// How long a file counts as new.
-const NEW: Duration = Duration::from_millis(200);
 
 /// The answer to a request for a name.
 pub(super) struct Entry {
@@ -41,127 +38,82 @@ impl Call {
         self.inode.state().is_contended()
     }
 
-    /// Returns the same request for an inode that its answer gives to the kernel.
-    fn remember(&self, dinode: &Dinode) -> Self {
-        let inode = self.daemon.inodes.remember(dinode.inum);
-        self.daemon.call_on(self.caller, inode).by(self.owner)
-    }
-
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
-        self.look_up_with(name, true, None)
-    }
-
-    /// Looks a name up. If `is_patient`, it begins again after waiting for the kernel's size of the file.
-    /// `name_use` is only found out if the inode has moved.
-    fn look_up_with(
-        &self,
-        name: &[u8],
-        is_patient: bool,
-        name_use: Option<NameUse>,
-    ) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
+            (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
             return Err(Errno(libc::ENAMETOOLONG));
         }
-        let (daemon, filesystem) = (&self.daemon, self.filesystem());
-        let (holder, parent) = self.look()?;
-        let found = directory::look_up(&*filesystem.volume, &parent, name);
-        let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
-            return Ok(daemon.entry(None));
-        };
-        let number = found.inum.address;
-        if name == b".." {
-            // Parents are locked before their children.
-            drop(holder);
-            return match self.owner {
-                Owner(0) => Err(WOULD_WAIT),
-                owner => daemon.look_up_number(self.caller, owner, number),
+        let (daemon, filesystem, mut waited) = (&self.daemon, self.filesystem(), Waited::default());
+        loop {
+            let (holder, parent) = self.look()?;
+            let found = directory::look_up(&*filesystem.volume, &parent, name);
+            let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
+                return Ok(daemon.entry(None));
             };
-        }
-        if self.walks_to(found, false) {
-            if self.owner == Owner(0) {
-                return Err(WOULD_WAIT);
+            let number = found.inum.address;
+            if name == b".." {
+                // Parents are locked before their children.
+                drop(holder);
+                return daemon.look_up_number(self.caller, self.owner()?, number);
             }
-            drop(holder);
-            self.fetch_from(name, found);
-            return self.look_up_with(name, is_patient, name_use);
-        }
-        daemon
-            .users
-            .found(self.owner, number, self.inode.number, name);
-        let pin = match self.is_contended() {
-            true if self.owner == Owner(0) => return Err(WOULD_WAIT),
-            true => Some(filesystem.open_inode(number)?),
-            false => None,
-        };
-        let held = daemon.hold_attributes(self.owner, number)?;
-        let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
-        let known = self.with(number).ok();
-        if let Some(known) = &known
-            && self.follows_moves(name)
-            && self.has_moved(&known.inode, name, &dinode)
-        {
-            match (name_use, dinode.is_directory()) {
-                (None, _) if self.owner == Owner(0) => return Err(WOULD_WAIT),
-                (None, _) => {
-                    // The caller's path may lie in a mapping of this volume.
+            if self.walks_to(found, false) {
+                self.owner()?;
+                drop(holder);
+                self.fetch_from(name, found);
+                continue;
+            }
+            if let Ok(owner) = self.owner() {
+                daemon.users.found(owner, number, self.inode.number, name);
+            }
+            let pin = match self.is_contended() {
+                true => Some(
+                    self.owner()
+                        .and_then(|_| Ok(filesystem.open_inode(number)?))?,
+                ),
+                false => None,
+            };
+            let held = daemon.hold_attributes(self.task, number)?;
+            let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
+            match self.way_to(name, &dinode, &waited)? {
+                Way::Clear => return Ok(self.give(name, dinode, pin)),
+                Way::StandIn => return Ok(self.stand_in(name, dinode)),
+                Way::Blocked(obstacle) => {
                     drop((held, holder));
-                    return self.look_up_with(name, is_patient, Some(self.caller.use_of(name)));
+                    self.wait_for(obstacle, &mut waited);
                 }
-                (Some(NameUse::Rename), _) | (Some(NameUse::MakeOrRemove), true) => {
-                    return Ok(Entry {
-                        may_cache_attributes: true,
-                        ..daemon.entry(Some(self.stand_in(&known.inode, name, dinode)))
-                    });
-                }
-                (Some(_), _) => {}
             }
         }
-        if let Some(known) = known
-            && let Some(obstacle) = known.prepare_answer(&dinode)?.filter(|_| is_patient)
-        {
-            // A call that has the file locked may be waiting for this directory.
-            drop((held, holder));
-            return self.look_up_with(
-                name,
-                daemon.wait_for(&known.inode, &obstacle, Patience::Full),
-                name_use,
-            );
-        }
-        Ok(self.give(name, dinode, pin))
     }
 
     /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
     fn give(&self, name: &[u8], dinode: Dinode, pin: Option<Arc<CachedInode>>) -> Entry {
-        let (daemon, child) = (&self.daemon, self.remember(&dinode));
-        if self.follows_moves(name) {
-            self.found(&child.inode, name, &dinode);
-        }
-        // A new size makes the kernel lock pages before it begins the name's lifetime.
-        let is_news = child.note_answer(&dinode);
-        // A new file's first lookup is often that of its rename, which would take the name to another directory.
-        let mut state = child.inode.state();
-        let made_at = state.made_at.take();
-        state.set_link(self.inode.number, name);
-        drop(state);
-        let is_new = made_at.is_some_and(|at| at.elapsed() < NEW);
+        let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
+        child.offer(&dinode);
+        child.inode.state().set_link(self.inode.number, name);
         if let Some(pin) = pin {
-            daemon
-                .inodes
-                .linger(self.caller, Arc::clone(&child.inode), pin);
+            (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
         }
-        let mut entry = daemon.entry(Some(dinode.clone()));
-        let may_cache = daemon.options.name_cache && !is_new && !is_news;
-        if daemon.is_shared && may_cache && !self.has_returned(&child.inode, name) {
-            entry.name_lifetime = self.lend_name(name);
-            if !entry.name_lifetime.is_zero() && !dinode.is_directory() {
-                self.note_cached(&child.inode, name);
-            }
+        let is_directory = dinode.is_directory();
+        let mut entry = daemon.entry(Some(dinode));
+        if daemon.is_shared {
+            self.found(&child.inode, name, is_directory);
+            entry.name_lifetime = self.note_found(name, inum);
         }
         entry
     }
 
-    fn follows_moves(&self, name: &[u8]) -> bool {
-        self.daemon.is_shared && name != b"."
+    /// Notes that the caller's thread has this directory locked in the kernel.
+    fn note_lock(&self) {
+        (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
+    }
+
+    /// Follows a change of names, before another node can see it. The kernel drops the link count only of the inode that
+    /// it has looked up, which may be a stand-in, or the name's inode before another node replaced it.
+    fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
+        if self.daemon.is_shared {
+            (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
+            self.daemon.step_names(input);
+        }
     }
 
     /// Creates an inode in this directory, without a name for `O_TMPFILE`.
@@ -171,6 +123,7 @@ impl Call {
         new: &New<'_>,
         umask: u32,
     ) -> Result<Entry, Errno> {
+        name.inspect(|_| self.note_lock());
         let (dinode, pin) =
             self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
         let child = self.remember(&dinode);
@@ -181,9 +134,12 @@ impl Call {
             let (places, place) = (&self.daemon.inodes.places, self.place(name));
             places.put(child.inode.number, &mut state.whereabouts, Some(place));
         }
-        state.made_at = (!dinode.is_directory()).then(Instant::now);
-        state.size.offer(dinode.size);
-        state.shown = Some(dinode.clone());
+        if state.shown.is_none() {
+            state.see(self.daemon.now(), &dinode);
+            // Another node may have had it already.
+            state.step_size(self.daemon.now(), kernel_size::Input::Revoked);
+        }
+        self.daemon.act_on_size(&child.inode, state);
         Ok(Entry {
             pin,
             ..self.daemon.entry(Some(dinode))
@@ -191,27 +147,31 @@ impl Call {
     }
 
     pub(super) fn link(&self, number: u64, name: &[u8]) -> Result<Entry, Errno> {
+        self.note_lock();
         let target = self.with(number)?;
         let _pin = target.pin()?;
         self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
         target.inode.state().is_nameless = false;
-        let (_holder, dinode) = target.show(Self::look_at_any)?;
+        let dinode = target.impose_attributes()?;
+        target.inode.state().has_attributes = true;
         self.remember(&dinode);
         Ok(self.daemon.entry(Some(dinode)))
     }
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
+        self.note_lock();
         if self.is_walking()
             && let Ok(found) = self
                 .filesystem()
-                .look_up(self.owner, self.inode.number, name)
+                .look_up(self.owner()?, self.inode.number, name)
             && self.walks_to(found, true)
         {
             self.fetch_from(name, found);
         }
-        let hide = |inodes: &[u64]| self.daemon.hide_change(&[(&self.inode, name)], inodes);
+        let removed = kernel_names::Input::Removed((self.inode.number, name), self.caller.asker());
+        let note = |inode| self.note_changed(removed.clone(), [inode, None]);
         let gone = self
-            .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &hide))?;
+            .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
         self.daemon.lost_last_name(gone);
         Ok(())
     }
@@ -225,25 +185,32 @@ impl Call {
     ) -> Result<(), Errno> {
         let target = self.with(to.0)?;
         let _pin = target.pin()?;
-        let names = [(&self.inode, from), (&target.inode, to.1)];
-        let hide = |inodes: &[u64]| self.daemon.hide_change(&names, inodes);
-        self.moving_names(from, (&target, to.1), mode == RenameMode::Exchange, || {
-            let moved = self.change(|fs, owner, old| {
-                fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &hide)
-            })?;
-            self.daemon.note_change(to.0);
-            let places = (self.place(from), target.place(to.1));
-            self.note_renamed(places, [moved.forth, moved.back]);
-            for (number, (directory, name)) in
-                [(moved.forth, to), (moved.back, (self.inode.number, from))]
-            {
-                if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
-                    inode.state().set_link(directory, name);
-                }
+        self.note_lock();
+        target.note_lock();
+        let note = |[inode, other]: [Option<u64>; 2]| {
+            let renamed = kernel_names::Input::Renamed {
+                from: (self.inode.number, from),
+                to,
+                forth: inode.expect("it was moved"),
+                back: other.filter(|_| mode == RenameMode::Exchange),
+                asker: self.caller.asker(),
+            };
+            self.note_changed(renamed, [inode, other]);
+        };
+        let moved = self.change(|fs, owner, old| {
+            fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &note)
+        })?;
+        self.daemon.note_change(to.0);
+        let places = (self.place(from), target.place(to.1));
+        self.note_renamed(places, [moved.forth, moved.back]);
+        let links = [(moved.forth, to), (moved.back, (self.inode.number, from))];
+        for (number, (directory, name)) in links {
+            if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
+                inode.state().set_link(directory, name);
             }
-            self.daemon.lost_last_name(moved.gone);
-            Ok(())
-        })
+        }
+        self.daemon.lost_last_name(moved.gone);
+        Ok(())
     }
 
     /// Lists up to `names_max` names from `cookie` on. An empty list is the end.
@@ -263,7 +230,7 @@ impl Call {
         if self.daemon.options.atime && names.is_empty() && !self.is_contended() {
             // A removed directory can be listed but not changed.
             if let Ok(_pin) = self.pin() {
-                filesystem.accessed(self.owner, &dinode);
+                filesystem.accessed(self.owner()?, &dinode);
             }
         }
         Ok(names)
@@ -272,7 +239,7 @@ impl Call {
 
 impl Daemon {
     /// Makes an answer whose name the kernel may cache only if there are no other nodes.
-    fn entry(&self, dinode: Option<Dinode>) -> Entry {
+    pub(super) fn entry(&self, dinode: Option<Dinode>) -> Entry {
         let is_root = dinode
             .iter()
             .any(|one| one.inum.address == self.filesystem.root());
@@ -299,7 +266,7 @@ impl Daemon {
         let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
         let dinode = self.with_times(dinode);
         let call = self.call_on(caller, self.inodes.remember(dinode.inum));
-        call.note_answer(&dinode);
+        call.offer(&dinode);
         Ok(self.entry(Some(dinode)))
     }
 
@@ -339,8 +306,11 @@ impl Daemon {
             formal: state.formal,
             address: number,
         });
-        self.step_locked(&inode, state, Input::Evicted);
-        self.evict_names(&inode);
+        // Under the inode's mutex, so that no new lookup of it comes first.
+        let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
+        self.names().step(self.now(), forgotten, &mut outputs);
+        self.step_locked(&inode, state, kernel_cache::Input::Evicted);
+        self.act_on_names(outputs);
         if let Some(inum) = nameless {
             locked(&self.to_free).push(inum);
             self.spawn(&self.freeing, |daemon, _| daemon.free_forgotten());

@@ -28,7 +28,7 @@ pub struct MountOptions {
     /// Whether the kernel may cache names.
     pub name_cache: bool,
     /// Whether direct I/O runs at any depth, on several nodes at once, and caches nothing. In return, a direct read is
-    /// refused if its buffer may be a shared mapping of the volume, an asynchronous one does not ask for the size, and
+    /// refused if its buffer may be a mapped file that another node uses, an asynchronous one does not ask for the size, and
     /// a modification time can be a second too old.
     pub async_direct_io: bool,
     /// How long a file's pages stay in the kernel at least, before another node gets the file. A directory stays that

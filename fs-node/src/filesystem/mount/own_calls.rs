@@ -12,20 +12,31 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
-use fs_core::gfs2::disk::Inum;
+use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
+use fs_core::kernel_size;
 use rustix::fs::{
-    AtFlags, Mode, OFlags, StatxFlags, Timespec, Timestamps, UTIME_OMIT, openat, statx, utimensat,
+    AtFlags, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW, openat, statx,
+    utimensat,
 };
 use rustix::io::Errno;
+use rustix::process::geteuid;
 use rustix::thread::gettid;
 
-use super::caller::{Caller, Progress, is_asleep_in};
+use super::caller::{Caller, is_stuck};
 use super::daemon::{Daemon, LOOK};
+use super::names::{CACHED, Entry};
 use crate::filesystem::locked;
 
 /// The handle of a file that the daemon has opened itself. Those of programs are greater.
 pub(super) const OWN_HANDLE: u64 = 0;
+
+/// No entry can have this name, so the kernel takes the directory's lock to ask for it.
+pub(super) const NO_NAME: [u8; NAME_BYTES_MAX + 1] = [b'x'; NAME_BYTES_MAX + 1];
+
+/// A directory in the root that only the daemon sees, with a name for each file that it is opening.
+const OWN_NAME: [u8; NAME_BYTES_MAX + 1] = [b'y'; NAME_BYTES_MAX + 1];
+const OWN_DIRECTORY: u64 = 1 << 62;
 
 /// One read names at most 2 GiB.
 const PROBE_BYTES: u64 = 1 << 30;
@@ -34,14 +45,26 @@ const PROBE_BYTES: u64 = 1 << 30;
 #[derive(Default)]
 pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
 
+/// What a call is for, as far as that matters to its requests.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Errand {
+    /// Gives the kernel the attributes of this inode.
+    Correct(u64, kernel_size::Call),
+    /// Waits for the kernel's lock on a file.
+    Queue,
+    /// Looks a name up as a program does.
+    LookUp,
+    #[default]
+    Other,
+}
+
 #[derive(Default)]
 pub(super) struct OwnCall {
+    pub(super) errand: Errand,
     thread: OnceLock<u32>,
-    /// Whether it is to lower a size, and whether its request for that is answered.
-    pub(super) lowers: bool,
-    pub(super) is_answered: AtomicBool,
     /// The inode that its last lookup gave the kernel.
     pub(super) last_found: AtomicU64,
+    has_arrived: AtomicBool,
     has_ended: AtomicBool,
     has_worked: AtomicBool,
 }
@@ -66,29 +89,19 @@ impl OwnCall {
         self.has_ended() && !self.has_worked.load(Ordering::SeqCst)
     }
 
-    pub(super) fn is_answered(&self) -> bool {
-        self.is_answered.load(Ordering::SeqCst)
+    /// Notes the request that its errand is about. Returns whether that is the first.
+    pub(super) fn arrive(&self) -> bool {
+        !self.has_arrived.swap(true, Ordering::SeqCst)
     }
 
-    /// Returns whether it waits for the kernel's lock on its file.
-    pub(super) fn waits_for_file(&self) -> bool {
-        let is_in_call = |&thread: &u32| is_asleep_in(thread, libc::SYS_utimensat);
-        self.is_blocked() && self.thread.get().is_some_and(is_in_call) && !self.is_answered()
+    /// Returns whether that request has come, so that the call has got the kernel's lock if it needs one.
+    pub(super) fn has_arrived(&self) -> bool {
+        self.has_arrived.load(Ordering::SeqCst)
     }
 
-    /// Returns whether it waits for a lock in the kernel, and not for an answer.
-    pub(super) fn is_blocked(&self) -> bool {
-        let is_blocked = |&thread: &u32| Progress::of(thread).is_blocked();
-        self.thread.get().is_some_and(is_blocked)
-    }
-
-    /// Waits until the kernel has taken the size from the answer that was just sent.
-    pub(super) fn await_applied(&self) {
-        let calls = [libc::SYS_utimensat, libc::SYS_statx];
-        let is_asleep = |&thread: &u32| calls.iter().any(|&call| is_asleep_in(thread, call));
-        while !self.has_ended() && !self.thread.get().is_some_and(is_asleep) {
-            thread::sleep(LOOK);
-        }
+    /// Returns whether it seems to have been waiting for a lock in the kernel since then.
+    pub(super) fn is_stuck(&self, since: Instant) -> bool {
+        (self.thread.get()).is_some_and(|&thread| is_stuck(thread, since))
     }
 }
 
@@ -96,11 +109,11 @@ impl Daemon {
     /// Starts `work` with the mount's root directory.
     pub(super) fn call_self<T: Send + 'static>(
         self: &Arc<Self>,
-        lowers: bool,
+        errand: Errand,
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
         let call = Arc::new(OwnCall {
-            lowers,
+            errand,
             ..OwnCall::default()
         });
         let (done, result) = channel();
@@ -122,6 +135,46 @@ impl Daemon {
             call.has_ended.store(true, Ordering::SeqCst);
         }
         (call, result)
+    }
+
+    /// Returns an inode's last attributes for one of the daemon's own requests, and makes the kernel discard them.
+    /// Without the root's, it would let nobody in.
+    pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
+        let shown = self.inodes.get(number)?.state().shown.clone();
+        if number != self.filesystem.root() {
+            self.kernel().drop_attributes(number);
+        }
+        shown
+    }
+
+    /// Answers a lookup of [`open_by_name`]. Returns `None` for any other.
+    pub(super) fn look_up_own(&self, caller: Caller, directory: u64, name: &[u8]) -> Option<Entry> {
+        let (call, root) = (self.own_calls.of(caller)?, self.filesystem.root());
+        if (directory, name) == (root, &OWN_NAME) {
+            let mut own = self.last_attributes(root)?;
+            (own.inum.address, own.uid) = (OWN_DIRECTORY, geteuid().as_raw());
+            own.mode = libc::S_IFDIR | 0o700;
+            return Some(Entry {
+                name_lifetime: CACHED,
+                may_cache_attributes: true,
+                ..self.entry(Some(own))
+            });
+        }
+        let file = || {
+            let (number, _thread) = str::from_utf8(name).ok()?.split_once(' ')?;
+            let number = number.parse().ok()?;
+            let is_first = call.last_found.swap(number, Ordering::SeqCst) != number;
+            // The kernel would move a directory here.
+            let file = self
+                .last_attributes(number)
+                .filter(|it| is_first && !it.is_directory());
+            file.inspect(|dinode| drop(self.inodes.remember(dinode.inum)))
+        };
+        (directory == OWN_DIRECTORY).then(|| Entry {
+            name_lifetime: Duration::ZERO,
+            may_cache_attributes: false,
+            ..self.entry(file())
+        })
     }
 }
 
@@ -146,68 +199,81 @@ fn leave_descriptors() -> io::Result<()> {
     checked(status).map(drop)
 }
 
-/// Opens an inode without a name, which needs `CAP_DAC_READ_SEARCH`.
-fn open(root: BorrowedFd<'_>, inum: Inum, flags: i32) -> io::Result<OwnedFd> {
+/// Opens an inode that the kernel has, whatever its names are.
+fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
     /// FUSE's type of handle: the node's number in two halves, and its generation.
     const INO64_GEN: u32 = 0x81;
+    if inum.address == statx(root, "", KNOWN, StatxFlags::INO)?.stx_ino {
+        return Ok(openat(root, ".", flags, Mode::empty())?);
+    }
     let (high, low) = ((inum.address >> 32) as u32, inum.address as u32);
     let handle = [12, INO64_GEN, high, low, inum.formal as u32];
     let (call, at) = (libc::SYS_open_by_handle_at, root.as_raw_fd());
     // SAFETY: `handle` is a `struct file_handle` with the 12 bytes that it announces.
-    let file = checked(unsafe { libc::syscall(call, at, handle.as_ptr(), flags) })?;
-    // SAFETY: the descriptor is new.
-    Ok(unsafe { OwnedFd::from_raw_fd(file as i32) })
+    match checked(unsafe { libc::syscall(call, at, handle.as_ptr(), flags.bits()) }) {
+        // SAFETY: the descriptor is new.
+        Ok(file) => Ok(unsafe { OwnedFd::from_raw_fd(file as i32) }),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) => {
+            open_by_name(root, inum, flags)
+        }
+        Err(error) => Err(error),
+    }
 }
 
-/// Makes the kernel lock a file and ask for its attributes. The daemon ignores the time that this sets.
-pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
-    let file = open(root, inum, libc::O_PATH)?;
+/// Opens a file without `CAP_DAC_READ_SEARCH`, through the daemon's own directory.
+fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
+    let directory = openat(root, &OWN_NAME[..], OFlags::PATH, Mode::empty())?;
+    let name = format!("{} {}", inum.address, own_thread());
+    let open = |flags| openat(&directory, &name, flags | OFlags::NOFOLLOW, Mode::empty());
+    let file = open(flags);
+    // The second lookup finds nothing, so the kernel drops the name, which would keep a removed file alive.
+    let _ = open(OFlags::PATH);
+    Ok(file?)
+}
+
+/// Makes `statx` send no request.
+const KNOWN: AtFlags = AtFlags::EMPTY_PATH.union(AtFlags::STATX_DONT_SYNC);
+
+/// Makes the kernel lock a file and send a request for it. The daemon ignores the times that this sets.
+pub(super) fn touch(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
+    let file = open(root, inum, OFlags::PATH)?;
     let [last_access, last_modification] =
-        [0, UTIME_OMIT].map(|tv_nsec| Timespec { tv_sec: 0, tv_nsec });
+        [UTIME_NOW; 2].map(|tv_nsec| Timespec { tv_sec: 0, tv_nsec });
     let times = Timestamps {
         last_access,
         last_modification,
     };
-    match utimensat(&file, "", &times, AtFlags::EMPTY_PATH) {
-        // There are no writers to keep out.
-        Err(Errno::ROFS) => ask_for_size(root, inum),
-        set => Ok(set?),
-    }
+    Ok(utimensat(&file, "", &times, AtFlags::EMPTY_PATH)?)
 }
 
-/// Makes the kernel ask for a file's attributes without locking it, until it has accepted the size in an answer.
-pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
-    let file = open(root, inum, libc::O_PATH)?;
-    let size = |how| statx(&file, "", AtFlags::EMPTY_PATH | how, StatxFlags::SIZE);
-    while size(AtFlags::STATX_FORCE_SYNC)?.stx_size < size(AtFlags::STATX_DONT_SYNC)?.stx_size {}
-    Ok(())
+/// Makes the kernel ask for an inode's attributes without locking it. Returns whether it has taken the answer's.
+pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<bool> {
+    let file = open(root, inum, OFlags::PATH)?;
+    let brief = |it: Statx| (it.stx_size, it.stx_mode, it.stx_uid, it.stx_gid);
+    let ask = |how| statx(&file, "", how, StatxFlags::BASIC_STATS).map(brief);
+    Ok(ask(AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC)? == ask(KNOWN)?)
 }
 
-/// Looks a name up in a directory, or in the root, until the kernel has accepted an answer and `renames` has stood
-/// still meanwhile.
+/// Returns the kernel's size of a file.
+pub(super) fn read_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
+    let file = open(root, inum, OFlags::PATH)?;
+    Ok(statx(&file, "", KNOWN, StatxFlags::SIZE)?.stx_size)
+}
+
+/// Looks a name up in a directory, until the kernel has accepted an answer and `renames` has stood still meanwhile.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
-    directory: Option<Inum>,
+    directory: Inum,
     name: &[u8],
     renames: &AtomicU64,
     patience: Duration,
 ) -> io::Result<()> {
-    let opened = directory
-        .map(|inum| open(root, inum, libc::O_PATH))
-        .transpose()?;
-    let (directory, since) = (opened.as_ref().map_or(root, AsFd::as_fd), Instant::now());
-    let open = |name: &[u8]| {
-        openat(
-            directory,
-            name,
-            OFlags::PATH | OFlags::NOFOLLOW,
-            Mode::empty(),
-        )
-    };
+    let (directory, since) = (open(root, directory, OFlags::PATH)?, Instant::now());
+    let flags = OFlags::PATH | OFlags::NOFOLLOW;
+    let open = |name: &[u8]| openat(&directory, name, flags, Mode::empty());
     loop {
         let before = renames.load(Ordering::SeqCst);
-        // No entry can have this name, so the kernel takes the directory's lock to ask for it.
-        let _ = open(&[b'x'; NAME_BYTES_MAX + 1]);
+        let _ = open(&NO_NAME);
         let found = match open(name) {
             Ok(_) if renames.load(Ordering::SeqCst) != before => Err(Errno::STALE),
             found => found,
@@ -222,7 +288,7 @@ pub(super) fn look_up(
 /// Waits until no write-back of a file's first `bytes` is under way. A direct read does that before it looks at its
 /// buffer, and takes the kernel's lock on the file only if there is one.
 pub(super) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) -> io::Result<()> {
-    let file = open(root, inum, libc::O_RDONLY)?;
+    let file = open(root, inum, OFlags::RDONLY)?;
     for offset in (0..bytes).step_by(PROBE_BYTES as usize) {
         let (fd, len) = (file.as_raw_fd(), PROBE_BYTES.min(bytes - offset) as usize);
         // SAFETY: nothing is mapped at address 0, so the read fails before it stores a byte.

@@ -8,12 +8,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::{Description, User};
-use dlm_locks::{GlockName, Owner, State};
+use dlm_locks::{GlockName, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
+use fs_core::{kernel_names, kernel_size};
 
-use super::caller::{Caller, is_asleep_in};
-use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
+use super::caller::{Caller, is_asleep_in, is_running};
+use super::daemon::{ASLEEP_MAX, Daemon, LOOK, Task};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
 use crate::filesystem::vfs::KernelCaches;
@@ -46,19 +47,27 @@ impl Daemon {
     }
 
     /// Works like [`Self::submit`] for the one job of a program's request.
-    pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, job: Job) {
-        let (kind, bytes) = job.request();
+    pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, mut job: Job) {
         let Some(inode) = self.inodes.get(number) else {
-            return job.end();
+            return job.end(EIO);
         };
         let mut state = inode.state();
+        if let Job::Write(write, _) = &mut job {
+            // A request does not show `RWF_NOAPPEND`.
+            write.append &= state.size.may_append_at(write.offset);
+        }
+        let id = match caller.request {
+            0 => self.new_id(),
+            request => job_of(request),
+        };
+        let Request { kind, bytes, .. } = job.request(id);
         if caller.pid != 0 {
             state.thread = caller.pid;
         }
         let is_lent = state.pages.loan() == State::Ex;
         if self.check_serving().is_err() && !(kind == Kind::WriteBack && is_lent) {
             drop(state);
-            return job.end();
+            return job.end(EIO);
         }
         // A write that waits for the loan has made its pages valid, and a pause's sweep saves stores into those.
         let has_filled = |job: &Job| match job {
@@ -77,7 +86,7 @@ impl Daemon {
                 inode = number,
                 "the kernel wrote a page back after the file had gone to another node, so its stores are lost and msync reports EIO; mount as root, or use Linux 6.16"
             );
-            return job.end();
+            return job.end(EIO);
         }
         if let Job::Write(write, _) = &job
             && write.cached
@@ -89,10 +98,6 @@ impl Daemon {
         }
         let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
         state.had_pages |= fills && !bytes.is_empty();
-        let id = match caller.request {
-            0 => self.new_id(),
-            request => job_of(request),
-        };
         let input = match &job {
             Job::Bypass(bytes, _) => {
                 state.pages.bypass(id, bytes);
@@ -150,7 +155,7 @@ impl Daemon {
     fn act(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
         let job = |id: u64| {
             let mut state = inode.state();
-            state.size.has_dropped(id);
+            state.has_dropped(id);
             state.jobs.remove(&id).expect("each request has its job")
         };
         match output {
@@ -176,18 +181,18 @@ impl Daemon {
             },
             Output::Answer(id) if inode.state().repairs.contains_key(&id) => {
                 let job = job(id);
-                self.spawn(&self.transfers, move |daemon, _| {
+                self.spawn(&self.helpers, move |daemon, _| {
                     daemon.await_repair(&inode, id);
-                    job.end();
+                    job.end(EIO);
                 });
             }
-            Output::Answer(id) => job(id).end(),
+            Output::Answer(id) => job(id).end(EIO),
             Output::Fail(id) => {
                 let job = job(id);
                 if let Job::Write(write, _) = &job {
                     inode.state().end_append(write.caller);
                 }
-                job.end();
+                job.end(EIO);
             }
             Output::Invalidate(purpose, pages) => {
                 let repair = match purpose {
@@ -196,7 +201,7 @@ impl Daemon {
                 };
                 inode.state().repairs.extend(repair.map(|id| (id, None)));
                 let pool = match self.pause.is_on() {
-                    true => &self.sweeps,
+                    true => &self.helpers,
                     false => &self.invalidations,
                 };
                 self.spawn(pool, move |daemon, _| {
@@ -208,7 +213,7 @@ impl Daemon {
                 })
             }
             // tokio's timers count whole milliseconds, which is longer than most of these.
-            Output::ArmTimer(at) => self.spawn(&self.transfers, move |daemon, _| {
+            Output::ArmTimer(at) => self.spawn(&self.helpers, move |daemon, _| {
                 let passes = inode.state().passes;
                 sleep(Duration::from_micros(at.since(daemon.now())) + back_off(passes));
                 daemon.step(&inode, Input::Timer);
@@ -221,10 +226,10 @@ impl Daemon {
             let known = inode.state();
             !known.is_contended() && known.jobs.values().any(|job| matches!(job, Job::Read(..)))
         };
-        if !is_access && let Ok(_holder) = self.hold(Owner(0), inode.number, state) {
+        if !is_access && let Ok(_holder) = self.hold(Task::Reader, inode.number, state) {
             return self.step(&inode, Input::Granted);
         }
-        self.spawn(&self.requests, move |daemon, owner| {
+        self.spawn(&self.helpers, move |daemon, owner| {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
             daemon.users.begin(owner, inode.state().thread);
             let held = daemon.counters.waits.time("glock", || {
@@ -236,7 +241,7 @@ impl Daemon {
                         filesystem.accessed(owner, &dinode);
                     }
                 }
-                daemon.hold(owner, number, state)
+                daemon.hold(Task::Waiting(owner), number, state)
             });
             match held {
                 Ok(_holder) => daemon.step(&inode, Input::Granted),
@@ -254,7 +259,8 @@ impl Daemon {
                 return;
             };
             let is_asleep = || thread.is_some_and(|it| is_asleep_in(it, libc::SYS_writev));
-            asleep_at = is_asleep().then(|| asleep_at.unwrap_or_else(Instant::now));
+            let may_sleep = thread.is_some_and(|it| !is_running(it));
+            asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
             let is_stuck =
                 || self.has_read_all() && !inode.state().pages.has_requests() && is_asleep();
             if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
@@ -268,7 +274,6 @@ impl Daemon {
     pub(super) fn drop_attributes(&self, number: u64) {
         let inode = self.inodes.get(number);
         if inode.is_some_and(|inode| take(&mut inode.state().has_attributes)) {
-            self.await_attributes(number);
             self.counters.invalidations.count("attributes");
             self.kernel().drop_attributes(number);
         }
@@ -278,8 +283,31 @@ impl Daemon {
     pub(super) fn refresh(self: &Arc<Self>) {
         for inode in self.inodes.all() {
             self.step(&inode, Input::Recalled);
-            self.recall_names(&inode);
-            self.invalidate(inode.number);
+            self.revoke(&inode);
+        }
+    }
+
+    /// Drops the kernel's attributes of an inode that another node may change from now on. This waits for nothing.
+    pub(super) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let mut state = inode.state();
+        state.revoked_at = self.is_shared.then(Instant::now);
+        state.is_revoked = state.pages.loan() != State::Ex;
+        let is_directory = state.shown.iter().all(Dinode::is_directory);
+        let has_attributes = take(&mut state.has_attributes);
+        state.step_size(self.now(), kernel_size::Input::Revoked);
+        self.act_on_size(inode, state);
+        if is_directory {
+            self.step_names(kernel_names::Input::Revoked(inode.number));
+        }
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
+        // would discard an answer.
+        if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
+            return;
+        }
+        self.counters.invalidations.count("attributes");
+        match is_directory && !self.is_shared {
+            true => self.kernel().drop_pages(inode.number, 0..u64::MAX),
+            false => self.kernel().drop_attributes(inode.number),
         }
     }
 
@@ -290,19 +318,19 @@ impl Daemon {
         });
         let duties = &self.filesystem.retirement.duties;
         let _duty = duties.begin("taking pages back from the kernel");
-        self.counters.waits.time("invalidation", || {
-            self.await_attributes(inode.number);
+        let work = || {
             for run in pages {
                 self.kernel().drop_pages(inode.number, run.clone());
             }
             let mut state = inode.state();
             state.pages.drain(purpose);
             if let Purpose::Repair(job) = purpose {
-                state.size.has_dropped(job);
+                state.has_dropped(job);
             }
             self.step_locked(inode, state, Input::Timer);
             self.await_overtaken(inode);
-        });
+        };
+        (self.counters.waits).time("invalidation", || self.dropping_pages(inode, work));
     }
 }
 
@@ -319,29 +347,9 @@ fn back_off(passes: u32) -> Duration {
 }
 
 impl KernelCaches for Daemon {
-    fn invalidate(&self, number: u64) {
-        let Some(inode) = self.inodes.get(number) else {
-            return;
-        };
-        let mut state = inode.state();
-        state.revoked_at = self.is_shared.then(Instant::now);
-        (state.is_revoked, state.size.is_right) = (state.pages.loan() != State::Ex, false);
-        let has_listing = !self.is_shared && state.shown.iter().all(Dinode::is_directory);
-        let has_attributes = take(&mut state.has_attributes);
-        drop(state);
-        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
-        // would discard the answer that `lseek` is waiting for.
-        let is_serving = self.check_serving().is_ok();
-        if is_serving && !(self.is_shared && has_attributes) {
-            return;
-        }
-        if is_serving {
-            self.await_attributes(number);
-        }
-        self.counters.invalidations.count("attributes");
-        match has_listing {
-            true => self.kernel().drop_pages(number, 0..u64::MAX),
-            false => self.kernel().drop_attributes(number),
+    fn invalidate(self: Arc<Self>, number: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            self.revoke(&inode);
         }
     }
 
@@ -357,7 +365,6 @@ impl KernelCaches for Daemon {
         self.spawn(&self.recalls, move |daemon, _| {
             if let Some(inode) = daemon.inodes.get(number) {
                 daemon.step(&inode, Input::Recalled);
-                daemon.recall_names(&inode);
             }
         });
     }

@@ -192,14 +192,9 @@ impl Daemon {
         }
         self.step_all();
         pause.is_dropping.store(true, Ordering::SeqCst);
-        // An inode waits here if a thread has yet to apply an answer about it, and must not hold up the others.
-        self.spawn(&self.pausing, |daemon, _| {
+        self.spawn(&self.helpers, |daemon, _| {
             for inode in daemon.inodes.all() {
-                let number = inode.number;
-                match daemon.unapplied.has_attributes_of(number) {
-                    true => daemon.spawn(&daemon.recalls, move |it, _| it.drop_attributes(number)),
-                    false => daemon.drop_attributes(number),
-                }
+                daemon.drop_attributes(inode.number);
             }
             daemon.pause.is_dropping.store(false, Ordering::SeqCst);
         });

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::caller::{Caller, program_of};
 use super::daemon::Daemon;
 use super::inodes::{EIO, Errno, Inode};
-use crate::filesystem::locked;
 
 /// Numbers the answered changes.
 #[derive(Default)]
@@ -84,7 +83,6 @@ impl Daemon {
         let owner = self.filesystem.glocks.task("rejoin");
         let saved = old.changes.saved.load(Ordering::SeqCst);
         self.inodes.end_lingering_now();
-        locked(&self.inodes.with_names).clear();
         for inode in self.inodes.all() {
             let had_lock = old.locks.believed().had_lock(inode.number);
             let mut state = inode.state();

@@ -1,412 +1,317 @@
-//! Keeps the kernel's size of an open file right.
+//! The loop around each inode's [`fs_core::kernel_size::KernelSize`].
 //!
-//! Page faults, `sendfile` and `RWF_APPEND` use that size without a request. An answer cannot be trusted to change it:
-//! the kernel discards the answer if anything else touched the inode meanwhile, and a starved thread may cut the cache
-//! to that size much later. So once another node has had the file, the daemon sets the size itself, under the glock,
-//! before it answers an open, a lock, a read or a request for attributes.
-//!
-//! A notification raises the size, and `truncations.rs` lowers it.
+//! A request that waits for the kernel's size takes no thread, and all that ends the wait runs on the helpers.
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
+use std::io;
 use std::mem::take;
-use std::ops::Range;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Arc, OnceLock};
+use std::os::fd::BorrowedFd;
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, MutexGuard, Once};
 use std::thread::sleep;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 use dlm_locks::glocks::Holder;
-use fs_core::gfs2::disk::{Dinode, FileType};
-use fs_core::kernel_cache::Patch;
+use fs_core::gfs2::disk::{Dinode, FileType, Inum};
+use fs_core::kernel_cache::Tick;
+use fs_core::kernel_size::{self as size, Attributes, Input, Need, Outcome, Output, Verdict};
 
-use super::caller::{Caller, is_asleep_in};
-use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
-use super::inodes::{Errno, Inode, Job, Reply, Write};
-use super::own_calls::{OwnCall, own_thread};
-use super::truncations::LOCKED_MAX;
-use super::unapplied::Subject;
-use crate::filesystem::locked;
+use super::caller::{Caller, is_running};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK, Task};
+use super::inodes::{Errno, Inode, InodeState, Job, Reply};
+use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
+use super::pages::InService;
 
-const PAGE: u64 = fs_core::limits::PAGE_BYTES as u64;
+/// How long the daemon's own call may take to reach a file. Only without `CAP_DAC_READ_SEARCH` does it need a lock.
+const REACH_MAX: Duration = Duration::from_secs(10);
 
-/// What the daemon knows of the kernel's size of a file.
+/// The daemon's error for a call of its own that the machine has refused.
+pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
+
+type Waiter = Box<dyn FnOnce(Verdict) + Send>;
+
+/// What the machine's numbers and outputs refer to.
 #[derive(Default)]
-pub(super) struct KernelSize {
-    /// The least and the most that it can be, from the first answer on.
-    bounds: Option<(u64, u64)>,
-    /// Whether it is the file's size, and follows this node's changes.
-    pub(super) is_right: bool,
-    /// Whether it may be too large all the same, because the daemon could not lower it.
-    is_doubtful: bool,
-    /// The thread that will raise it once it gets a processor, and to what.
-    coming: Option<(u32, u64)>,
-    /// Counts the changes of the bounds.
-    changes: u64,
-    /// Its bounds before it was raised beside a read.
-    raised_from: Option<(u64, u64)>,
-    /// The last calls that were to lower it, with the kernel's lock on the file and under a program's.
-    pub(super) lowering: Option<Arc<OwnCall>>,
-    pub(super) lowering_under_lock: Option<Arc<OwnCall>>,
-    /// The offsets of the pages that were read while it was too large.
-    pub(super) overlong: BTreeSet<u64>,
-    /// The calls that will drop those pages before their answers.
-    pub(super) repairers: u32,
-    /// The job of a write past the cache whose pages are not yet dropped. A larger size would show their zeros. The
-    /// kernel sends one write of a file at a time.
-    pub(super) undropped_write: Option<u64>,
+pub(super) struct SizeWork {
+    outputs: Vec<Output>,
+    waiters: HashMap<u64, Waiter>,
+    /// By [`size::Call`].
+    calls: [Option<Asked>; 2],
+    is_hidden: bool,
 }
 
-impl KernelSize {
-    /// Notes an answer that the kernel may discard. Returns whether it can change the size.
-    pub(super) fn offer(&mut self, size: u64) -> bool {
-        let (least, most) = *self.bounds.get_or_insert((size, size));
-        let is_new = !self.is_right && (least, most) != (size, size);
-        if is_new {
-            self.set(least.min(size), most.max(size));
+/// The request of one of the daemon's own calls.
+struct Asked {
+    reply: Option<Reply<(Dinode, bool)>>,
+    dinode: Dinode,
+    /// Otherwise the cut could hit what another node has appended by then.
+    _loan: InService,
+}
+
+impl InodeState {
+    /// Steps the machine. The caller then passes the state to [`Daemon::act_on_size`].
+    pub(super) fn step_size(&mut self, now: Tick, input: Input) {
+        let is_hidden = self.append.is_some() || self.undropped_write.is_some();
+        let outputs = &mut self.size_work.outputs;
+        if is_hidden != std::mem::replace(&mut self.size_work.is_hidden, is_hidden) {
+            self.size.step(now, Input::Hidden(is_hidden), outputs);
         }
-        take(&mut self.is_doubtful) || is_new
-    }
-
-    /// Notes an answer from which the kernel will take this size.
-    pub(super) fn impose(&mut self, caller: Caller, size: u64) {
-        let (least, _) = self.bounds.unwrap_or_default();
-        self.set(least.min(size), size);
-        self.coming = Some((caller.pid, size));
-    }
-
-    /// Notes a write or an allocation, after which the kernel raises its size to `end`.
-    pub(super) fn extend(&mut self, caller: Caller, end: u64) {
-        let (least, most) = self.bounds.unwrap_or_default();
-        let end = self.coming.map_or(end, |(_, earlier)| end.max(earlier));
-        self.set(least, most.max(end));
-        self.coming = Some((caller.pid, end));
-    }
-
-    /// Notes a direct write up to `end` before it lands. It has no loan, so another node may truncate the file before
-    /// the kernel takes that for its size.
-    pub(super) fn announce(&mut self, end: u64) {
-        if let Some((least, _)) = self.bounds.filter(|&(_, most)| most < end) {
-            self.set(least, end);
-        }
-    }
-
-    /// Notes that such a write has landed. The kernel may or may not take its end for the size.
-    pub(super) fn may_extend(&mut self, end: u64) {
-        if let Some((least, most)) = self.bounds.filter(|&(least, _)| least < end) {
-            self.set(least, most.max(end));
-            self.is_right = false;
-        }
-    }
-
-    /// Notes a change whose answer the kernel has not got. Its size was at most `most` before.
-    pub(super) fn doubt(&mut self, most: u64) {
-        self.set(0, self.most().max(most));
-        self.is_right = false;
-    }
-
-    /// Notes that a thread has left its last call. `None` stands for all threads.
-    pub(super) fn confirm(&mut self, pid: Option<u32>) {
-        let is_done = |(by, _): &mut (u32, u64)| pid.is_none_or(|pid| pid == *by && pid != 0);
-        if let (Some((_, end)), Some((least, _))) = (self.coming.take_if(is_done), &mut self.bounds)
+        let (bounds, known) = (self.size.bounds(), outputs.len());
+        self.size.step(now, input, outputs);
+        let raises = |it: &Output| matches!(*it, Output::Raise(size) if size != bounds.1);
+        let is_read = |job: &Job| matches!(job, Job::Read(..));
+        if outputs[known..].iter().any(raises)
+            && (self.first_read.is_some() || self.jobs.values().any(is_read))
         {
-            *least = end.max(*least);
+            self.raised_from = Some(bounds);
         }
     }
 
-    /// Returns patches that only make the kernel drop the pages that it may have zeroed for this write.
-    ///
-    /// A write beyond the size first zeroes the gap. If it waits for a read's page to do so, the size is outdated by
-    /// then. The patches change no byte, because such zeros cannot be told from a program's stores.
-    pub(super) fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
-        let old = self.raised_from.take_if(|_| write.cached);
-        let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
-            return Vec::new();
+    /// Tells the machine of attributes that the caller has read under its holder.
+    pub(super) fn see(&mut self, now: Tick, dinode: &Dinode) {
+        let is_regular = dinode.file_type() == Some(FileType::Regular);
+        let attributes = Attributes {
+            size: if is_regular { dinode.size } else { 0 },
+            rights: [dinode.mode, dinode.uid, dinode.gid],
         };
-        let places = [least, most.min(write.offset), write.offset].into_iter();
-        let partial = places.filter(|place| !place.is_multiple_of(PAGE));
-        partial.map(|at| Patch::new(at, vec![0], vec![0])).collect()
+        self.step_size(now, Input::Seen(attributes));
+        if self.shown.is_none() {
+            self.shown = Some(dinode.clone());
+            self.step_size(now, Input::Assumed);
+        }
     }
 
-    /// Notes that the kernel has the file's size.
-    pub(super) fn settle(&mut self, size: u64) {
-        self.set(size, size);
-        self.overlong.clear();
-        self.is_right = true;
+    /// Notes an answer with attributes.
+    pub(super) fn show(&mut self, dinode: &Dinode) {
+        self.shown = Some(dinode.clone());
+        self.attributes_shown += 1;
     }
 
-    /// Notes that the kernel has no page that lacks the bytes of this job's write.
-    pub(super) fn has_dropped(&mut self, job: u64) {
-        self.undropped_write.take_if(|write| *write == job);
+    /// Makes the machine call `waiter` with its verdict. That must not wait.
+    pub(super) fn await_size(
+        &mut self,
+        daemon: &Daemon,
+        (caller, need): (Caller, Need),
+        waiter: impl FnOnce(Verdict) + Send + 'static,
+    ) {
+        let id = daemon.new_id();
+        self.size_work.waiters.insert(id, Box::new(waiter));
+        self.step_size(daemon.now(), Input::Wait(id, caller.thread(), need));
     }
-
-    pub(super) fn most(&self) -> u64 {
-        self.bounds.map_or(0, |(_, most)| most)
-    }
-
-    const fn set(&mut self, least: u64, most: u64) {
-        (self.bounds, self.coming) = (Some((least, most)), None);
-        self.changes += 1;
-    }
-}
-
-impl Inode {
-    fn has_right_size(&self) -> bool {
-        self.state().size.is_right
-    }
-}
-
-/// What has to end before a size can be right. A caller waits for it without any holder.
-pub(super) enum Obstacle {
-    Append,
-    /// This job's write. Its thread has the file locked, so any other can wait for it unless it has a page locked.
-    UndroppedWrite(u64),
-    Lowering(Arc<OwnCall>),
-}
-
-/// How long a request can wait for an [`Obstacle`].
-#[derive(Clone, Copy)]
-pub(super) enum Patience<'a> {
-    /// Its thread holds no lock of the file in the kernel.
-    Full,
-    /// It has the pages of these bytes locked.
-    Short(&'a Range<u64>),
-    /// It has the file locked.
-    None,
-    /// It depends on its thread's system call.
-    Of(Caller),
 }
 
 impl Daemon {
-    /// Gives the kernel a file's size, if it may lack it. The caller has no holder. If the inode cannot be read, the
-    /// caller's request fails by itself.
-    pub(super) fn refresh_size(
+    pub(super) fn step_size(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
+        let mut state = inode.state();
+        state.step_size(self.now(), input);
+        self.act_on_size(inode, state);
+    }
+
+    /// Carries out the outputs of the steps so far.
+    pub(super) fn act_on_size(
         self: &Arc<Self>,
-        owner: Owner,
         inode: &Arc<Inode>,
-        patience: Patience<'_>,
+        mut state: MutexGuard<'_, InodeState>,
     ) {
-        while !inode.has_right_size() {
-            let look = self.look(owner, inode.number);
-            let obstacle = look.map(|(_holder, dinode)| self.correct_size(inode, &dinode));
-            match obstacle {
-                Ok(Some(obstacle)) if self.wait_for(inode, &obstacle, patience) => {}
-                // The recall of this read's pages would discard the answer that lowers the size.
-                Ok(Some(Obstacle::Lowering(call))) if matches!(patience, Patience::Short(_)) => {
-                    return self.keep_until(inode.number, call);
-                }
-                _ => return,
-            }
+        let outputs = take(&mut state.size_work.outputs);
+        let (address, formal) = (inode.number, state.formal);
+        drop(state);
+        for output in outputs {
+            self.act_on(Arc::clone(inode), Inum { formal, address }, output);
         }
     }
 
-    pub(super) fn look(&self, owner: Owner, number: u64) -> Result<(Holder, Dinode), Errno> {
-        let holder = self.hold_attributes(owner, number)?;
-        Ok((holder, self.with_times(self.filesystem.inode(number)?)))
+    fn act_on(self: &Arc<Self>, inode: Arc<Inode>, inum: Inum, output: Output) {
+        match output {
+            Output::Release(id, verdict) => {
+                let waiter = inode.state().size_work.waiters.remove(&id);
+                waiter.expect("each wait is released once")(verdict);
+            }
+            Output::Answer(call) | Output::Refuse(call) => {
+                let mut state = inode.state();
+                let asked = state.size_work.calls[call as usize].as_mut();
+                let asked = asked.and_then(|it| Some((it.reply.take()?, it.dinode.clone())));
+                let Some((reply, dinode)) = asked else { return };
+                state.show(&dinode);
+                drop(state);
+                let is_answer = output == Output::Answer(call);
+                reply(is_answer.then_some((dinode, false)).ok_or(REFUSED));
+            }
+            Output::Raise(size) => self.spawn(&self.helpers, move |daemon, _| {
+                daemon.counters.invalidations.count("size");
+                daemon.kernel().raise_size(inode.number, size);
+                daemon.step_size(&inode, Input::Raised(size));
+            }),
+            Output::Start(call) => self.spawn(&self.helpers, move |daemon, _| {
+                daemon.counters.invalidations.count("size");
+                let since = Instant::now();
+                let changer = || inode.state().size.changer();
+                let is_starved = || changer().is_some_and(is_running);
+                while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
+                    sleep(LOOK);
+                }
+                let outcome = daemon.make_call(inum, call);
+                let mut state = inode.state();
+                let _asked = state.size_work.calls[call as usize].take();
+                state.step_size(daemon.now(), Input::Ended(call, outcome));
+                daemon.act_on_size(&inode, state);
+                daemon.inodes.remove_if_unused(inode.number);
+            }),
+            Output::Probe => self.spawn(&self.helpers, move |daemon, _| {
+                let probe = move |root: BorrowedFd<'_>| read_size(root, inum);
+                let (_, result) = daemon.call_self(Errand::Other, probe);
+                let size = result.recv_timeout(REACH_MAX).ok().and_then(Result::ok);
+                daemon.step_size(&inode, Input::Probed(size));
+            }),
+            Output::ArmTimer(at) => self.spawn(&self.helpers, move |daemon, _| {
+                sleep(Duration::from_micros(at.since(daemon.now())));
+                daemon.step_size(&inode, Input::Timer);
+            }),
+        }
     }
 
-    /// Gives the kernel the size in `dinode`, which the caller has read under its holder, or begins to.
-    fn correct_size(self: &Arc<Self>, inode: &Arc<Inode>, dinode: &Dinode) -> Option<Obstacle> {
-        let _turn = locked(&inode.correcting);
-        if inode.has_right_size() || dinode.file_type() != Some(FileType::Regular) {
+    fn make_call(self: &Arc<Self>, inum: Inum, call: size::Call) -> Outcome {
+        let work = move |root: BorrowedFd<'_>| match call {
+            size::Call::Locked => touch(root, inum).map(|()| true),
+            size::Call::Unlocked => ask_for_attributes(root, inum),
+        };
+        let (own, result) = self.call_self(Errand::Correct(inum.address, call), work);
+        loop {
+            return match result.recv_timeout(REACH_MAX) {
+                Ok(Ok(true)) => Outcome::Applied,
+                Ok(Ok(false)) => Outcome::Discarded,
+                Ok(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Outcome::Discarded,
+                // From then on its request is not the machine's.
+                Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
+                    continue;
+                }
+                _ => Outcome::Failed,
+            };
+        }
+    }
+
+    /// Reads an inode if another node may have changed it. If that fails, so does the request that needs the size.
+    pub(super) fn look_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
+        if inode.state().size.is_current() {
             return None;
         }
-        self.await_attributes(inode.number);
-        let mut state = inode.state();
-        let (changes, size) = (state.size.changes, dinode.size);
-        let (least, most) = state.size.bounds.unwrap_or((size, size));
-        if least < size && state.append.is_some() {
-            return Some(Obstacle::Append);
-        }
-        if let Some(job) = state.size.undropped_write.filter(|_| least < size) {
-            return Some(Obstacle::UndroppedWrite(job));
-        }
-        // Raising the size discards the answers on their way, so new permissions have to come with it.
-        let needs_call = most > size || least < size && state.has_other_rights(dinode);
-        let is_read = |job: &Job| matches!(job, Job::Read(..));
-        let has_reads = state.first_read.is_some() || state.jobs.values().any(is_read);
-        if least < size && most != size && has_reads {
-            state.size.raised_from = Some((least, most));
-        }
-        drop(state);
-        let is_raised = least >= size || self.raise_size(inode.number, size);
-        let now = &mut inode.state();
-        if is_raised && now.size.changes == changes {
-            if !needs_call || self.cannot_call.load(Ordering::SeqCst) {
-                now.size.settle(size);
-                now.size.is_doubtful = needs_call;
-                return None;
-            }
-            now.size.set(size, most.max(size));
-        } else {
-            now.size.offer(size);
-        }
-        needs_call.then(|| Obstacle::Lowering(self.lowering(now, dinode.inum)))
+        let holder = self.hold_attributes(Task::Waiting(owner), inode.number);
+        let holder = holder.ok()?;
+        let dinode = self.filesystem.inode(inode.number).ok()?;
+        Some((holder, dinode)).filter(|it| it.1.inum.formal == inode.state().formal)
     }
 
-    /// Waits until an obstacle has gone. Returns false if the caller has to go on without the right size.
-    pub(super) fn wait_for(
-        &self,
-        inode: &Inode,
-        obstacle: &Obstacle,
-        patience: Patience<'_>,
-    ) -> bool {
-        let mut locked_at = None;
-        while !inode.has_right_size() {
-            let is_locked = match obstacle {
-                Obstacle::Append if inode.state().append.is_none() => break,
-                Obstacle::Append => true,
-                Obstacle::UndroppedWrite(job) => {
-                    if inode.state().size.undropped_write != Some(*job) {
-                        break;
-                    }
-                    matches!(patience, Patience::Short(_))
-                }
-                Obstacle::Lowering(call) if call.has_ended() => return call.is_answered(),
-                Obstacle::Lowering(call) => call.waits_for_file(),
-            };
-            locked_at = is_locked.then(|| locked_at.unwrap_or_else(Instant::now));
-            let gives_up = match patience {
-                Patience::Full => false,
-                Patience::Short(bytes) => locked_at.is_some_and(|at| match obstacle {
-                    Obstacle::Lowering(_) => inode.gives_way(bytes, at.elapsed()),
-                    _ => at.elapsed() > LOCKED_MAX,
-                }),
-                Patience::None => true,
-                Patience::Of(caller) => is_locked && caller.may_have_file_locked(),
-            };
-            if gives_up || self.check_serving().is_err() {
-                return false;
-            }
-            sleep(LOOK);
-        }
-        true
-    }
-
-    /// Waits for the answers that change an inode's size or permissions. A notification would discard them, or they it.
-    pub(super) fn await_attributes(&self, number: u64) {
-        self.unapplied.await_applied(Subject::Attributes(number));
-    }
-
-    fn raise_size(self: &Arc<Self>, number: u64, size: u64) -> bool {
-        self.counters.invalidations.count("size");
-        let (thread, (done, result)) = (Arc::new(OnceLock::new()), channel());
-        let sender = Arc::clone(&thread);
-        self.spawn(&self.invalidations, move |daemon, _| {
-            sender.get_or_init(own_thread);
-            let _ = done.send(daemon.kernel().raise_size(number, size));
-        });
-        // The last page may be locked for a request that waits for this call. The size is set by then.
-        let is_asleep = |&thread: &u32| is_asleep_in(thread, libc::SYS_writev);
-        loop {
-            match result.recv_timeout(LOOK) {
-                Err(RecvTimeoutError::Timeout) if !thread.get().is_some_and(is_asleep) => {}
-                ended => return ended.or_else(|_| result.try_recv()).unwrap_or(true),
-            }
-        }
-    }
-
-    /// Returns the function that answers a write, and follows the size that the kernel takes from it. That is wrong if
-    /// an append has landed elsewhere than at the kernel's offset.
-    pub(super) fn follow_write(
+    /// Calls `then` once the kernel has a file's size, before an answer with a handle or a lock. `look` is from
+    /// [`Self::look_if_outdated`].
+    pub(super) fn with_size(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
-        write: &Write,
-        landed: Option<&Range<u64>>,
-        reply: Reply<u32>,
-    ) -> Reply<u32> {
-        let (caller, is_append) = (write.caller, write.cached && write.append);
-        let Some(landed) = landed else {
-            inode.state().end_append(caller);
-            return reply;
-        };
-        let (len, true_end) = (landed.end - landed.start, landed.end);
-        let end = write.offset + len;
+        (caller, look): (Caller, Option<(Holder, Dinode)>),
+        then: impl FnOnce(Result<(), Errno>) + Send + 'static,
+    ) {
         let mut state = inode.state();
-        state.size.extend(caller, end);
-        state.size.is_right &= end == true_end;
-        // The kernel ends a request after a partial page that it does not have.
-        let may_continue = self.is_shared && is_append && end.is_multiple_of(PAGE) && len < PAGE;
-        if end == true_end && !may_continue {
-            state.end_append(caller);
-            return reply;
+        state.step_size(self.now(), Input::Heard(caller.thread()));
+        if let Some((_holder, dinode)) = &look {
+            state.see(self.now(), dinode);
         }
-        drop(state);
-        let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
-        if may_continue {
-            let loan = self.keep(inode.number).ok();
-            return self.until_next_part(caller, inode, loan, reply);
-        }
-        // By the time of the answer, the misplaced copy is gone from the kernel's pages.
-        Box::new(move |result| {
-            daemon.spawn(&daemon.requests, move |daemon, owner| {
-                inode.state().end_append(caller);
-                daemon.refresh_size(owner, &inode, Patience::None);
-                reply(result);
-            });
+        state.await_size(self, (caller, Need::Answer), |it| then(result_of(it)));
+        self.act_on_size(inode, state);
+    }
+
+    /// Makes the answer to a lock request wait until the kernel has the size that the last holder left. The lock is
+    /// granted by then, so only later calls can report that this has failed.
+    pub(super) fn after_size(
+        self: &Arc<Self>,
+        (caller, number): (Caller, u64),
+        reply: Reply<()>,
+    ) -> Reply<()> {
+        let daemon = Arc::clone(self);
+        Box::new(move |result| match daemon.inodes.get(number) {
+            Some(inode) if result.is_ok() && inode.state().size.is_current() => {
+                daemon.grant(&inode, (caller, None), reply);
+            }
+            Some(inode) if result.is_ok() => daemon.spawn(&daemon.requests, move |it, owner| {
+                it.grant(&inode, (caller, it.look_if_outdated(owner, &inode)), reply);
+            }),
+            _ => reply(result),
         })
     }
 
-    /// Makes the answer to a lock request wait until the kernel has the size that the last holder left.
-    pub(super) fn after_size(self: &Arc<Self>, number: u64, reply: Reply<()>) -> Reply<()> {
-        let daemon = Arc::clone(self);
-        Box::new(move |result| match daemon.inodes.get(number) {
-            Some(inode) if result.is_ok() && !inode.has_right_size() => {
-                daemon.spawn(&daemon.requests, move |daemon, owner| {
-                    daemon.refresh_size(owner, &inode, Patience::Full);
-                    reply(Ok(()));
-                });
-            }
-            _ => reply(result),
-        })
+    fn grant(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        (caller, look): (Caller, Option<(Holder, Dinode)>),
+        reply: Reply<()>,
+    ) {
+        let (daemon, file) = (Arc::clone(self), Arc::clone(inode));
+        self.with_size(inode, (caller, look), move |_| {
+            let mut state = file.state();
+            state.await_size(&daemon, (caller, Need::Grant), |_| reply(Ok(())));
+            daemon.act_on_size(&file, state);
+        });
     }
 }
 
 impl Call {
-    /// Begins the hold time of a file that a program is following, so that its `stat` and its read share one turn.
-    pub(super) fn begin_turn(&self) -> Result<(), Errno> {
-        let state = self.inode.state();
-        let is_followed = state.handles > 0 && !state.pages.has_writers() && !state.size.is_right;
-        drop(state);
-        match self.owner {
-            _ if !is_followed => Ok(()),
-            Owner(0) => Err(WOULD_WAIT),
-            _ => self.daemon.keep(self.inode.number).map(drop),
-        }
+    /// Hands the request of one of the daemon's own calls to the machine.
+    pub(super) fn correct(&self, call: size::Call, reply: Reply<(Dinode, bool)>) {
+        let daemon = &self.daemon;
+        let kept = daemon.keep(self.inode.number);
+        let (loan, (_holder, dinode)) = match kept.and_then(|it| Ok((it, self.look_at_any()?))) {
+            Ok(read) => read,
+            Err(errno) => return reply(Err(errno)),
+        };
+        let dinode = daemon.with_times(dinode);
+        let mut state = self.inode.state();
+        state.see(daemon.now(), &dinode);
+        state.size_work.calls[call as usize] = Some(Asked {
+            reply: Some(reply),
+            dinode,
+            _loan: loan,
+        });
+        state.step_size(daemon.now(), Input::Asked(call));
+        daemon.act_on_size(&self.inode, state);
     }
 
-    /// Gives the kernel the size of an open file, before an answer with it. The caller has read it under its holder.
-    pub(super) fn prepare_answer(&self, dinode: &Dinode) -> Result<Option<Obstacle>, Errno> {
-        let mut state = self.inode.state();
-        if state.handles == 0 {
-            return Ok(None);
-        }
-        state.size.confirm(Some(self.caller.pid));
-        // A program must not hear of a write's new size before the writer has given it to the kernel.
-        let is_behind = |(least, _)| least < dinode.size;
-        state.size.is_right &= !state.size.bounds.is_some_and(is_behind);
-        let is_right = state.size.is_right;
-        drop(state);
-        match self.owner {
-            _ if is_right => Ok(None),
-            Owner(0) => Err(WOULD_WAIT),
-            _ => Ok(self.daemon.correct_size(&self.inode, dinode)),
-        }
+    /// Notes an answer whose attributes the kernel takes whatever has happened since. The caller has read them under its
+    /// holder, for a thread that has the inode locked.
+    pub(super) fn impose(&self, dinode: &Dinode) {
+        let (daemon, mut state) = (&self.daemon, self.inode.state());
+        state.step_size(daemon.now(), Input::Locked);
+        state.see(daemon.now(), dinode);
+        state.step_size(daemon.now(), Input::Imposed(self.caller.thread()));
+        state.show(dinode);
+        daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes an answer with these attributes, under the same holder. Returns whether it changes size or permissions.
-    pub(super) fn note_answer(&self, dinode: &Dinode) -> bool {
-        let mut state = self.inode.state();
-        let has_other_size =
-            dinode.file_type() == Some(FileType::Regular) && state.size.offer(dinode.size);
-        let is_news = self.daemon.is_shared && (has_other_size || state.has_other_rights(dinode));
-        (state.shown, state.has_attributes) = (Some(dinode.clone()), true);
-        state.attributes_shown += 1;
+    /// Notes a lookup's answer, under the inode's holder. If its attributes are news, the kernel must discard them.
+    pub(super) fn offer(&self, dinode: &Dinode) {
+        let (daemon, mut state) = (&self.daemon, self.inode.state());
+        state.see(daemon.now(), dinode);
+        state.step_size(daemon.now(), Input::Heard(self.caller.thread()));
+        let is_news = !state.size.is_exact();
+        state.step_size(daemon.now(), Input::Offered);
+        state.show(dinode);
+        state.has_attributes = true;
+        daemon.act_on_size(&self.inode, state);
         if is_news {
-            let subject = Subject::Attributes(self.inode.number);
-            self.daemon.unapplied.expect(self.caller, subject);
+            daemon.kernel().drop_attributes(self.inode.number);
         }
-        is_news
+    }
+}
+
+/// Returns the error that a program gets for a verdict.
+pub(super) fn result_of(verdict: Verdict) -> Result<(), Errno> {
+    static WARNING: Once = Once::new();
+    match verdict {
+        Verdict::Go => Ok(()),
+        Verdict::Retry => Err(Errno(libc::EINTR)),
+        Verdict::Unreachable => {
+            WARNING.call_once(|| tracing::warn!(
+                "the daemon cannot reach a file through its own mount, so calls on it fail with ESTALE until it is closed; do not move, cover or detach the mount"
+            ));
+            Err(Errno(libc::ESTALE))
+        }
     }
 }

@@ -6,13 +6,58 @@ use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
 use fs_core::kernel_cache::{Input, Patch};
+use fs_core::kernel_size::{self as size, Need, Verdict};
 use fs_core::limits::PAGE_BYTES;
 
+use super::caller::Caller;
 use super::daemon::Daemon;
-use super::inodes::{DataReply, EIO, Errno, Inode, Job, Write};
-use super::sizes::Patience;
+use super::inodes::{DataReply, EIO, Errno, Inode, InodeState, Job, Reply, Write};
+use super::sizes::result_of;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
+
+const PAGE: u64 = PAGE_BYTES as u64;
+
+impl InodeState {
+    /// Returns what a job needs of the kernel's size, if anything.
+    fn need_of(&self, job: &Job) -> Option<Need> {
+        let cuts = self.size.cuts();
+        match job {
+            Job::Read(..) => Some(Need::Pages),
+            Job::Resize(_) => Some(Need::Change),
+            Job::Write(write, _) if write.cached => Some(Need::Write {
+                end: write.bytes().end,
+                has_zeros: cuts.is_some_and(|cuts| self.may_be_zeroed(write, cuts)),
+            }),
+            _ => cuts.map(|_| Need::Change),
+        }
+    }
+
+    /// Returns whether a write has zeros between a cut and the end of its page, which were open to the cut. The kernel
+    /// keeps a page locked until the answer if it has neither read it nor filled it whole.
+    fn may_be_zeroed(&self, write: &Write, (cut, last): (u64, u64)) -> bool {
+        let (bytes, page_end) = (write.bytes(), last.next_multiple_of(PAGE));
+        let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
+        let whole = bytes.start.next_multiple_of(PAGE).max(cut - cut % PAGE);
+        let is_whole = whole + PAGE <= bytes.end.min(page_end);
+        (self.first_read.is_some() || is_whole)
+            && write.data[index(cut)..index(page_end)].contains(&0)
+    }
+
+    /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
+    ///
+    /// A write beyond the size first zeroes the gap. If it waits for a read's page to do so, the size is outdated by
+    /// then. The patches change no byte, because such zeros cannot be told from a program's stores.
+    fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
+        let old = self.raised_from.take_if(|_| write.cached);
+        let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
+            return Vec::new();
+        };
+        let places = [least, most.min(write.offset), write.offset].into_iter();
+        let partial = places.filter(|place| !place.is_multiple_of(PAGE));
+        partial.map(|at| Patch::dropping(at..at + 1)).collect()
+    }
+}
 
 impl Daemon {
     /// Carries out [`fs_core::kernel_cache::Output::Serve`].
@@ -20,64 +65,155 @@ impl Daemon {
         self: &Arc<Self>,
         owner: Owner,
         inode: &Arc<Inode>,
-        (id, job): (u64, Job),
-        suspect: bool,
+        (id, mut job): (u64, Job),
+        is_suspect: bool,
         patches: &[Patch],
     ) {
         let file = inode.state().pins.last().cloned().ok_or(EIO);
-        match &job {
-            Job::Read(bytes, _) => {
-                inode.state().first_read.get_or_insert(id);
-                self.refresh_size(owner, inode, Patience::Short(bytes));
-            }
-            Job::Write(write, _) if write.kind == WriteKind::WriteBack || !write.cached => {}
-            Job::Repair(..) => {}
-            // The kernel zeroes its pages from the size that it knows, when a call extends the file.
-            _ => self.refresh_size(owner, inode, Patience::None),
+        if let Job::Write(write, _) = &mut job {
+            write.is_suspect |= is_suspect;
+            (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
         }
+        let Some(job) = self.defer_for_size(owner, inode, id, job) else {
+            return;
+        };
         let answer_after = |patches, result, reply| {
             let mut state = inode.state();
             state.jobs.insert(id, Job::Answer(result, reply));
             self.step_locked(inode, state, Input::Written { id, patches });
         };
+        let mut patches = Vec::new();
         match job {
             Job::Resize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {
                 Ok(file) => self.read(owner, inode, &file, bytes, reply),
                 Err(errno) => reply(Err(errno)),
             },
-            Job::Write(mut write, reply) => {
-                for patch in patches {
-                    patch.apply(write.offset, &mut write.data);
+            Job::Write(write, reply) if write.kind == WriteKind::WriteBack => {
+                let saved = file.and_then(|it| self.write_back(owner, &it, &write, &mut patches));
+                return answer_after(patches, saved, reply);
+            }
+            Job::Write(write, reply) => {
+                let landed =
+                    file.and_then(|it| self.write(owner, inode, &it, &write, &mut patches));
+                patches.extend(inode.state().zeroed_by(&write));
+                let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
+                return answer_after(patches, landed.map(|at| (at.end - at.start) as u32), reply);
+            }
+            Job::Refused(job, errno) => match *job {
+                // An error makes the kernel forget the stores in the write's pages, so they are saved first.
+                Job::Write(write, reply) => {
+                    inode.state().end_append(write.caller);
+                    return answer_after(vec![Patch::dropping(write.bytes())], Err(errno), reply);
                 }
-                let mut patches = Vec::new();
-                let (result, reply) = if write.kind == WriteKind::WriteBack {
-                    let saved = |file: Arc<_>| self.write_back(owner, &file, &write, &mut patches);
-                    (file.and_then(saved), reply)
-                } else {
-                    if !write.cached {
-                        let mut state = inode.state();
-                        state.size.undropped_write = state.had_pages.then_some(id);
-                    }
-                    let landed = file
-                        .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
-                    patches.extend(inode.state().size.zeroed_by(&write));
-                    let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
-                    let end = write.offset + write.data.len() as u64;
-                    let last_byte = if write.cached { end - 1..end } else { 0..0 };
-                    let reply = self.after_overlong_reads(inode, last_byte, reply);
-                    (landed.map(|at| (at.end - at.start) as u32), reply)
-                };
-                return answer_after(patches, result, reply);
-            }
-            Job::Repair(_, reply) => {
-                return answer_after(inode.take_overlong_reads(), Ok(0), reply);
-            }
+                job => job.end(errno),
+            },
             Job::Open(_) | Job::Keep(_) | Job::Bypass(..) | Job::Answer(..) => {
                 unreachable!("they need no thread")
             }
         }
         self.step(inode, Input::Served(id));
+    }
+
+    /// Returns a job if it can be served or refused now. Otherwise it is served again once the kernel has the size.
+    fn defer_for_size(
+        self: &Arc<Self>,
+        owner: Owner,
+        inode: &Arc<Inode>,
+        id: u64,
+        mut job: Job,
+    ) -> Option<Job> {
+        let caller = match &job {
+            Job::Write(write, _) if write.kind != WriteKind::WriteBack => write.caller,
+            Job::Read(..) | Job::Resize(_) => Caller::default(),
+            _ => return Some(job),
+        };
+        let (look, is_read) = (
+            self.look_if_outdated(owner, inode),
+            matches!(job, Job::Read(..)),
+        );
+        let (mut state, now) = (inode.state(), self.now());
+        if is_read {
+            state.first_read.get_or_insert(id);
+        } else {
+            state.step_size(now, size::Input::Locked);
+        }
+        if let Some((_holder, dinode)) = &look {
+            state.see(now, dinode);
+        }
+        let need = state.need_of(&job);
+        let judge = |need| state.size.verdict(now, caller.thread(), need);
+        if let Some(verdict) = need.map_or(Some(Verdict::Go), judge) {
+            if let (Job::Write(write, _), Verdict::Go) = (&mut job, verdict) {
+                write.is_suspect |= state.size.cuts().is_some();
+                state.undropped_write = (state.had_pages && !write.cached).then_some(id);
+            }
+            if !is_read && verdict == Verdict::Go {
+                state.step_size(now, size::Input::Changing);
+            }
+            self.act_on_size(inode, state);
+            return Some(job.judged(verdict));
+        }
+        state.jobs.insert(id, job);
+        state.pages.defer(id);
+        let (daemon, file) = (Arc::clone(self), Arc::clone(inode));
+        state.await_size(self, (caller, need?), move |verdict| {
+            let mut state = file.state();
+            let job = state.jobs.remove(&id);
+            state.jobs.extend(job.map(|job| (id, job.judged(verdict))));
+            state.pages.resume(id);
+            daemon.step_locked(&file, state, Input::Timer);
+        });
+        self.act_on_size(inode, state);
+        self.step(inode, Input::Timer);
+        None
+    }
+
+    /// Returns the function that answers a write, and follows the size that the kernel takes from it. That is wrong if
+    /// an append has landed elsewhere than at the kernel's offset.
+    fn follow_write(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        write: &Write,
+        landed: Option<&Range<u64>>,
+        reply: Reply<u32>,
+    ) -> Reply<u32> {
+        let (caller, is_append) = (write.caller, write.cached && write.append);
+        let len = landed.map_or(0, |it| it.end - it.start);
+        let (kernel_end, file_end) = landed.map_or((0, 0), |it| (write.offset + len, it.end));
+        // The kernel ends a request after a partial page that it does not have.
+        let is_partial = (1..PAGE).contains(&len) && kernel_end.is_multiple_of(PAGE);
+        let may_continue = self.is_shared && is_append && is_partial;
+        let mut state = inode.state();
+        let changed = size::Input::Changed {
+            thread: caller.thread(),
+            kernel_end,
+            file_end,
+        };
+        state.step_size(self.now(), changed);
+        if kernel_end == file_end && !may_continue {
+            state.end_append(caller);
+        }
+        self.act_on_size(inode, state);
+        let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
+        if may_continue {
+            let (loan, ends) = (self.keep(inode.number).ok(), (kernel_end, file_end));
+            return self.until_next_part((caller, ends), inode, loan, reply);
+        }
+        if kernel_end == file_end {
+            return reply;
+        }
+        // By the time of the answer, the misplaced copy is gone from the kernel's pages.
+        Box::new(move |result| {
+            let mut state = inode.state();
+            state.end_append(caller);
+            state.await_size(&daemon, (caller, Need::Change), move |_| reply(result));
+            // Otherwise every further append would be misplaced too.
+            if kernel_end > file_end {
+                state.await_size(&daemon, (Caller::default(), Need::Answer), drop);
+            }
+            daemon.act_on_size(&inode, state);
+        })
     }
 
     fn read(
@@ -155,9 +291,9 @@ impl Daemon {
     fn write(
         &self,
         owner: Owner,
+        inode: &Inode,
         file: &CachedInode,
         write: &Write,
-        suspect: bool,
         patches: &mut Vec<Patch>,
     ) -> Result<Range<u64>, Errno> {
         let (filesystem, number) = (&self.filesystem, file.number());
@@ -169,12 +305,19 @@ impl Daemon {
             append,
             ..
         } = write;
+        let overdue = inode.state().overdue.take().filter(|_| append);
+        if let Some(overdue) = overdue
+            && overdue.is_torn_by(write, filesystem.attributes(owner, number)?.size)
+        {
+            patches.push(Patch::dropping(write.bytes()));
+            return Err(Errno(libc::EINTR));
+        }
         if write.drops_privileges && filesystem.drop_privileges(owner, number)? {
             self.kernel().drop_attributes(number);
         }
         let contents = |len: usize| self.contents(owner, file, offset, len);
         // Before O_DIRECT the kernel drops the pages itself, so only a later read makes that write suspect.
-        let may_be_missed = suspect || (!cached && kind != WriteKind::Direct);
+        let may_be_missed = write.is_suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
             true => (WritePosition::End, Vec::new()),
             false if may_be_missed => (WritePosition::At(offset), contents(data.len())?),
@@ -192,5 +335,14 @@ impl Daemon {
             patches.push(Patch::new(landed.start, old, data[..count].to_vec()));
         }
         Ok(landed)
+    }
+}
+
+impl Job {
+    fn judged(self, verdict: Verdict) -> Self {
+        match result_of(verdict) {
+            Ok(()) => self,
+            Err(errno) => Self::Refused(Box::new(self), errno),
+        }
     }
 }

@@ -50,9 +50,7 @@ impl Users {
 
     /// Notes the name of an inode that a task is about to lock.
     pub(super) fn found(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
-        if owner != Owner(0)
-            && let Some(served) = locked(&self.tasks).get_mut(&owner)
-        {
+        if let Some(served) = locked(&self.tasks).get_mut(&owner) {
             served.found = Some((number, (directory, name.into())));
         }
     }
@@ -89,7 +87,7 @@ impl Daemon {
         let mut users = Vec::from_iter(
             users
                 .iter()
-                .filter(|user| user.owner != Owner(0) || !user.granted),
+                .filter(|user| user.owner != Owner::default() || !user.granted),
         );
         users.sort_by_key(|user| user.granted);
         for user in users.into_iter().take(DESCRIBED_MAX) {

@@ -12,7 +12,7 @@ use rustix::fs::{fstatfs, syncfs};
 
 use super::daemon::{Daemon, until};
 use super::inodes::Inode;
-use super::own_calls::await_write_backs;
+use super::own_calls::{Errand, await_write_backs};
 use crate::filesystem::locked;
 
 /// How long the first probe for write-backs may take before the next one starts.
@@ -25,7 +25,7 @@ impl Daemon {
     /// further probes follow, and any that ends will do.
     pub(super) fn await_overtaken(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
-        let (address, formal, bytes) = (inode.number, state.formal, state.size.most());
+        let (address, formal, bytes) = (inode.number, state.formal, state.size.bounds().1);
         let may_be_dirty = state.pages.loan() == State::Ex && state.mappers > 0;
         drop(state);
         if !self.is_shared || self.abilities().awaits_write_backs || !may_be_dirty {
@@ -36,7 +36,7 @@ impl Daemon {
         loop {
             until(|| !inode.state().pages.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
-            let (call, result) = self.call_self(false, probe);
+            let (call, result) = self.call_self(Errand::Other, probe);
             probes.push(call);
             if result.recv_timeout(patience).is_ok() || probes.iter().any(|call| call.has_ended()) {
                 return;
@@ -52,7 +52,7 @@ impl Daemon {
         if !files.is_empty() {
             // The kernel only starts the write-backs. The second call's request is queued behind them.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
-            if !matches!(self.call_self(false, start).1.recv(), Ok(Ok(_))) {
+            if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
                 // An invalidation needs no way to the mount, but costs the cache.
                 let recall = |inode: &Arc<Inode>| {
                     let loans = inode.state().loans;

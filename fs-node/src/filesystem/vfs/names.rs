@@ -258,7 +258,7 @@ impl Filesystem {
         parent: u64,
         name: &[u8],
         is_directory: bool,
-        changed: &dyn Fn(&[u64]),
+        changed: &dyn Fn(Option<u64>),
     ) -> Result<Option<Inum>, IoError> {
         let _inside = self.volume.valves().removals.enter();
         let gone = again(|| {
@@ -276,7 +276,7 @@ impl Filesystem {
                 true => namespace::remove_directory(transaction, &dentry).map(Some),
                 false => namespace::unlink(transaction, &dentry),
             })
-            .inspect(|_| changed(inode.as_slice()))
+            .inspect(|_| changed(inode))
         })?;
         Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address, &self.glocks)))
     }
@@ -343,7 +343,7 @@ impl Filesystem {
         (new, to): (u64, &[u8]),
         mode: RenameMode,
         whiteout: Option<(u32, u32)>,
-        changed: &dyn Fn(&[u64]),
+        changed: &dyn Fn([Option<u64>; 2]),
     ) -> Result<Moved, IoError> {
         let _inside = self.volume.valves().removals.enter();
         // No directory moves without this glock, so ancestry stays stable.
@@ -373,7 +373,7 @@ impl Filesystem {
                 None => namespace::rename(transaction, &from, &to, mode),
                 Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
             })?;
-            changed(&inodes);
+            changed([inode, target]);
             Ok(Moved {
                 forth: inode,
                 back: target.filter(|_| mode == RenameMode::Exchange),

@@ -30,8 +30,8 @@ pub(crate) struct Retirement {
 
 /// What the kernel caches above a mount.
 pub(crate) trait KernelCaches: Send + Sync {
-    /// Drops the attributes and names that are cached under an inode's glock.
-    fn invalidate(&self, inode: u64);
+    /// Drops the attributes that are cached under an inode's glock.
+    fn invalidate(self: Arc<Self>, inode: u64);
 
     /// Begins to drop an inode's pages, in order to return the loan of its glock.
     fn recall(self: Arc<Self>, inode: u64);

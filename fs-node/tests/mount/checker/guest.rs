@@ -1,13 +1,16 @@
 //! The checker in an emulated machine with an old kernel, which lacks some of the ways to take a cache back.
+//! With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client.
 
 use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use glockwork_testing::effort::is_long;
 use glockwork_testing::emulator::Emulator;
 use glockwork_testing::needs::{has, has_gfs2_utils, installed};
 use glockwork_testing::programs::program;
 
+use super::nfs::{self, Export};
 use super::round::Game;
 use super::series::{Series, first_seed, number, plan};
 use crate::direct::read_past_a_store;
@@ -15,6 +18,7 @@ use crate::site::Site;
 use crate::stage::{Plan, Stage};
 
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
+const WITH_NFS: &str = "GLOCKWORK_TEST_NFS";
 /// How long the programs play. Booting, mounting and starting them take about as long again.
 const SECONDS: u64 = 40;
 
@@ -44,14 +48,25 @@ fn two_mounts_pass_on_an_old_kernel() {
             .into_iter()
             .filter(|file| file.exists()),
     );
+    let mut nfs = String::new();
+    if is_long() {
+        let needed = nfs::MODULES.map(|name| modules.join(format!("{name}.ko")));
+        for module in needed.into_iter().filter(|module| module.exists()) {
+            nfs += &format!("insmod {module:?}; ");
+            files.push(module);
+        }
+        nfs += &format!("export {WITH_NFS}=1");
+    }
     let (links, seed) = (links.join(" "), first_seed());
-    let seconds = number("GLOCKWORK_SECONDS").unwrap_or(SECONDS);
+    let seconds =
+        number("GLOCKWORK_SECONDS").unwrap_or_else(|| if is_long() { 600 } else { SECONDS });
     let game = env::var("GLOCKWORK_GAME").unwrap_or_default();
     let script = format!(
         "uname -r
         grep -q fuse /proc/filesystems || insmod {fuse:?}
+        {nfs}
         ln -sf {links} /applets
-        export GLOCKWORK_REQUIRE=fuse,gfs2-utils GLOCKWORK_PROGRAMS=/applets {INSIDE}=1
+        export GLOCKWORK_REQUIRE=fuse,gfs2-utils GLOCKWORK_PROGRAMS=/applets {INSIDE}=1 GLOCKWORK_THREADS=30
         export GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}
         {tests:?} --nocapture checker::guest:: | cat"
     );
@@ -73,6 +88,7 @@ fn check_inside() {
     ];
     read_past_a_store(&Site::new(&stage, &mounts, "site"));
     let mut series = Series::on(&stage, &mounts);
+    let nfs = env::var_os(WITH_NFS).map(|_| Export::start(&stage, &mounts));
     let passes = time.as_secs().div_ceil(SECONDS);
     let part = time / passes as u32 / 10;
     for _ in 0..passes {
@@ -85,11 +101,13 @@ fn check_inside() {
             Game::Appends,
             Game::Words,
             Game::Names,
+            Game::Crowd,
         ] {
             let starves = series.seed.is_multiple_of(2);
             series.play(game, part, starves);
         }
     }
     series.finish();
+    nfs.into_iter().for_each(Export::finish);
     stage.finish(mounts);
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags};
-use rustix::fs::{openat, renameat_with, unlinkat};
+use rustix::fs::{openat, unlinkat};
 use rustix::io::Errno;
 
 use super::order::{self, Call, Entry, Event, NAMES, Names};
@@ -230,7 +230,8 @@ impl Player<'_> {
             .program
             .dir
             .join(format!("linked{}", self.program.number));
-        let rename = |flags| Ok(renameat_with(CWD, &path, CWD, &target, flags)?);
+        let caller = self.program.caller;
+        let rename = |flags| caller.rename(&path, &target, flags);
         let finding = |call: fn(usize, Entry) -> Call, found: io::Result<Entry>| {
             let entry = *found.as_ref().unwrap_or(&Entry::Absent);
             (call(name, entry), found.map(drop))
@@ -245,12 +246,18 @@ impl Player<'_> {
                 };
                 finding(call, self.keep(file).map(|found| Entry::File(found.ino())))
             }
-            Verb::Mkdir => (Call::Make(name, Entry::Directory), fs::create_dir(&path)),
+            Verb::Mkdir => (
+                Call::Make(name, Entry::Directory),
+                caller.make_directory(&path),
+            ),
             Verb::Link => (Call::Make(name, new), fs::hard_link(linked, &path)),
-            Verb::Replace => (Call::Replace(name, new), fs::rename(fresh, &path)),
-            Verb::Unlink => (Call::Unlink(name), fs::remove_file(&path)),
-            Verb::Rmdir => (Call::Rmdir(name), fs::remove_dir(&path)),
-            Verb::Rename => (Call::Rename(name, to), fs::rename(&path, &target)),
+            Verb::Replace => (
+                Call::Replace(name, new),
+                caller.rename(fresh, &path, RenameFlags::empty()),
+            ),
+            Verb::Unlink => (Call::Unlink(name), caller.remove(&path, AtFlags::empty())),
+            Verb::Rmdir => (Call::Rmdir(name), caller.remove(&path, AtFlags::REMOVEDIR)),
+            Verb::Rename => (Call::Rename(name, to), rename(RenameFlags::empty())),
             Verb::RenameNoReplace => (
                 Call::RenameNoReplace(name, to),
                 rename(RenameFlags::NOREPLACE),

@@ -18,6 +18,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use super::calls::Mapping;
+use crate::caller::Caller;
 
 /// Even programs run on the mount `one`, odd programs on `other`.
 pub(super) const PROGRAMS: usize = 6;
@@ -130,6 +131,7 @@ pub(super) struct Program {
     /// The round's directory, through this program's mount.
     pub(super) dir: PathBuf,
     pub(super) board: Board,
+    pub(super) caller: Caller,
     pub(super) diary: RefCell<Diary>,
     /// Gives all programs of a round the same answers, if they ask the same questions in the same order.
     rules: RefCell<SmallRng>,
@@ -140,14 +142,18 @@ pub(super) struct Program {
 impl Program {
     pub(super) fn new(seed: u64, number: usize, dir: PathBuf, board: Board) -> Self {
         let own_seed = seed ^ ((number as u64 + 1) << 48);
+        let mut random = SmallRng::seed_from_u64(own_seed);
         Self {
             number,
+            caller: *Caller::available()
+                .choose(&mut random)
+                .expect("the native one"),
             dir,
             board,
             diary: RefCell::default(),
             noted_at: Instant::now().into(),
             rules: SmallRng::seed_from_u64(seed).into(),
-            random: SmallRng::seed_from_u64(own_seed).into(),
+            random: random.into(),
         }
     }
 
@@ -235,7 +241,7 @@ impl Program {
             began,
             ended: self.board.tick(),
             program: self.number,
-            text,
+            text: format!("{:?}: {text}", self.caller),
         }
     }
 }

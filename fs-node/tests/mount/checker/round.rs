@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::program::{Board, Checked, Diary, Line, PROGRAMS, Program, require};
 use super::starver::starve;
-use super::{appends, names, turns, words};
+use super::{appends, crowd, names, turns, words};
 use crate::stage::Stage;
 
 const VARIABLE: &str = "GLOCKWORK_CHECKED_PROGRAM";
@@ -20,6 +20,8 @@ const VARIABLE: &str = "GLOCKWORK_CHECKED_PROGRAM";
 const ENTRY: &str = "checker::a_local_directory_passes";
 /// How many of each program's last calls a violation shows.
 const SHOWN: usize = 5;
+/// A call can wait for several stalls of up to 5 s each, and for other programs' turns.
+const CALL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Game {
@@ -29,6 +31,7 @@ pub(super) enum Game {
     Stores,
     Words,
     Names,
+    Crowd,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,9 +59,16 @@ pub(super) fn play_if_asked() {
         Game::Stores => words::play(&program, true),
         Game::Words => words::play(&program, false),
         Game::Names => names::play(&program),
+        Game::Crowd => crowd::play(&program),
     };
     let mut diary = program.diary.take();
-    if let Err(why) = played {
+    let waited = diary.wait_max;
+    let is_prompt = || {
+        require(waited < CALL_MAX, || {
+            format!("a call has taken {waited:.1?}")
+        })
+    };
+    if let Err(why) = played.and_then(|()| is_prompt()) {
         program.board.end();
         let began = diary.last.back().map_or(0, |line| line.ended);
         diary.violation = Some(program.line(began, why));
@@ -126,6 +136,7 @@ impl Round {
             Game::Appends => appends::prepare(dir),
             Game::Stores | Game::Words => words::prepare(dir),
             Game::Names => names::prepare(board, dir),
+            Game::Crowd => crowd::prepare(dir),
         }
     }
 
@@ -135,6 +146,7 @@ impl Round {
             Game::Appends => appends::judge,
             Game::Stores | Game::Words => words::judge,
             Game::Names => return names::judge(board, &self.dirs),
+            Game::Crowd => return Ok(()),
         };
         let wrong = |dir: &PathBuf| Some(format!("in {dir:?}, {}", judge(board, dir).err()?));
         let wrong: Vec<String> = self.dirs.iter().filter_map(wrong).collect();

@@ -67,7 +67,7 @@ impl<'a> Series<'a> {
 
     pub(super) fn on(stage: &'a Stage, mounts: &[Mounted; 2]) -> Self {
         let dirs = mounts.each_ref().map(|mount| mount.dir.clone());
-        Self::new(stage, dirs, mounts.iter().map(Mounted::pid).collect())
+        Self::new(stage, dirs, mounts.iter().map(Mounted::inner_pid).collect())
     }
 
     /// Plays one round. With `starves`, stalls the programs and the daemons.

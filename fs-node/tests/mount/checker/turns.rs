@@ -12,6 +12,7 @@ use super::calls;
 use super::program::{Board, Checked, Program, open_or_create, require};
 use super::versions::{COUNTERS, FILE_BYTES_MAX, Versions, Written};
 use super::ways::{Flush, Get, Lock, Measure, Opened, PIECE_BYTES_MAX, Put};
+use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 
 const NAME: &str = "file";
@@ -94,7 +95,10 @@ pub(super) fn play(program: &Program, locks: bool) -> Checked {
     // ext4 keeps direct and cached I/O coherent only if they do not overlap.
     if !has_readers && program.rule(&[true, false]) {
         player.changes.push(Change::Put(Put::Direct));
-        player.gets.push(Get::Direct);
+        // With `--async-direct-io`, a process that has a ring and maps the file may be refused such reads.
+        if program.caller != Caller::Ring {
+            player.gets.push(Get::Direct);
+        }
     }
     let writes = program.number < WRITERS;
     let kept = player.open(writes && !reopens)?;
@@ -310,6 +314,7 @@ impl Player<'_> {
         let (mut file, bytes) = (self.versions.newest(), self.program.bytes(range.len()));
         file.resize(file.len().max(range.end), 0);
         file[range.clone()].copy_from_slice(&bytes);
+        opened.may_be_refused.set(self.lock.is_none());
         let put = || opened.put(self.program, way, range.start, &bytes);
         let is_append = matches!(way, Put::Append | Put::AppendReadable);
         let written = Written {

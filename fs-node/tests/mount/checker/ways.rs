@@ -1,6 +1,7 @@
 //! The many ways to read, write, measure, flush and lock one file.
 
-use std::fs::{self, File};
+use std::cell::Cell;
+use std::fs::File;
 use std::io::{self, IoSlice, PipeReader, PipeWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -11,6 +12,7 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::calls::{self, Mapping};
 use super::program::{Checked, Program, open_or_create};
+use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 
 /// No more than this goes through a pipe at once, so that it never fills.
@@ -112,6 +114,9 @@ pub(super) struct Opened {
     /// The other end of a copy. `copy_file_range` needs it on the same mount.
     scratch: File,
     pipe: (PipeReader, PipeWriter),
+    caller: Caller,
+    /// Whether a write may be refused, because its program has no lock while the other mount changes the size.
+    pub(super) may_be_refused: Cell<bool>,
 }
 
 impl Opened {
@@ -130,6 +135,8 @@ impl Opened {
                 appenders: appenders.collect::<io::Result<_>>()?,
                 scratch: open_or_create(&scratch)?,
                 pipe: io::pipe()?,
+                caller: program.caller,
+                may_be_refused: Cell::new(false),
                 path: path.clone(),
             })
         };
@@ -161,7 +168,7 @@ impl Opened {
         let mut bytes = vec![0; length];
         let count = match way {
             Get::Load => return self.mapping.load(range),
-            Get::Pread => file.read_at(&mut bytes, at as u64)?,
+            Get::Pread => self.caller.read_at(file, &mut bytes, at as u64)?,
             Get::Direct => {
                 let (skipped, mut room) = (at % PAGE_BYTES, Vec::new());
                 let pages = aligned(&mut room, skipped + length);
@@ -194,17 +201,37 @@ impl Opened {
     pub(super) fn put(&self, by: &Program, way: Put, at: usize, bytes: &[u8]) -> Checked {
         let (range, first) = (at..at + bytes.len(), &bytes[..bytes.len().min(8)]);
         let what = format!("put by {way:?} {range:?} {first:02x?}");
+        let mut done = 0;
+        while self.may_be_refused.get() && done < bytes.len() {
+            let began = by.board.tick();
+            match self.write(way, at + done, &bytes[done..]) {
+                Ok(count @ 1..) => done += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => self.empty_pipe(),
+                failed => return Err(format!("{what} failed: {failed:?}")),
+            }
+            by.note(began, format!("{what} has written {done}"));
+        }
+        if done == bytes.len() {
+            return Ok(());
+        }
         match by.call(what, || self.write(way, at, bytes))? {
             count if count == bytes.len() => Ok(()),
             count => Err(format!("{way:?} wrote {count} of {} bytes", bytes.len())),
         }
     }
 
+    fn empty_pipe(&self) {
+        let left = rustix::io::ioctl_fionread(&self.pipe.0).expect("a pipe");
+        (&self.pipe.0)
+            .read_exact(&mut vec![0; left as usize])
+            .expect("they are there");
+    }
+
     fn write(&self, way: Put, at: usize, bytes: &[u8]) -> io::Result<usize> {
         let (mut file, length) = (&self.file, bytes.len());
         match way {
             Put::Store => self.mapping.store(at, bytes).map(|()| length),
-            Put::Pwrite => file.write_at(bytes, at as u64),
+            Put::Pwrite => self.caller.write_at(file, bytes, at as u64),
             Put::Append => (&self.appenders[0]).write(bytes),
             Put::AppendReadable => (&self.appenders[1]).write(bytes),
             Put::RwfAppend => {
@@ -237,9 +264,9 @@ impl Opened {
 
     pub(super) fn measure(&self, by: &Program, way: Measure) -> Checked<usize> {
         let size = by.call(format_args!("{way:?}"), || match way {
-            Measure::SeekEnd => (&self.file).seek(SeekFrom::End(0)),
+            Measure::SeekEnd => self.caller.seek_end(&self.file),
             Measure::Fstat => Ok(self.file.metadata()?.len()),
-            Measure::Stat => Ok(fs::metadata(&self.path)?.len()),
+            Measure::Stat => self.caller.size_of(&self.path),
         });
         Ok(size? as usize)
     }

@@ -12,8 +12,10 @@ use crate::master::Masters;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// The kernel would use a name that a completed call has changed.
+    /// A call has used a name that was changed before it began.
     StaleName,
+    /// A rename has reported success, and has moved nothing.
+    FalseRename,
     /// The kernel has dropped a name with a mount on it.
     DetachedMount,
     /// A write at the end has landed on another record.

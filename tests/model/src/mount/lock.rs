@@ -1,4 +1,5 @@
-//! One real glock on two nodes, with its lock table, for the models of names and sizes.
+//! One real glock on two nodes, with its lock table, for the models of names and sizes. An invalidation lasts until
+//! [`Lock::end_invalidation`].
 
 use glock_core::{GlockName, HolderFlags, HolderId, Input, State};
 
@@ -12,13 +13,9 @@ pub(super) struct Lock {
     sites: [Shared<Site>; 2],
     master: Master,
     /// A bit for each thread whose holder is granted.
-    granted: u8,
-    /// Whether a node's glock has recalled its loan, and the driver has not heard of it yet.
-    pub(super) recalls: [bool; 2],
+    granted: u16,
     /// Whether messages take time to reach a glock.
     pub(super) is_remote: bool,
-    /// Whether an invalidation lasts until [`Self::end_invalidation`].
-    pub(super) has_hook: bool,
 }
 
 impl Lock {
@@ -27,9 +24,7 @@ impl Lock {
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(number), false))),
             master: Master::NEW,
             granted: 0,
-            recalls: [false; 2],
             is_remote: false,
-            has_hook: false,
         }
     }
 
@@ -55,21 +50,10 @@ impl Lock {
         self.call(masters, node, Call::Release(HolderId(thread as u64)));
     }
 
-    /// Begins or ends a reader's loan.
-    pub(super) fn lend(&mut self, masters: &Masters, node: usize, is_lent: bool) {
+    /// Begins a loan under the caller's holder, or ends it with UN.
+    pub(super) fn lend(&mut self, masters: &Masters, node: usize, state: State) {
         self.step(masters, node, |site, answers| {
-            match is_lent {
-                true => site.glock.lend_to_reader(),
-                false => site.glock.lend(State::Un),
-            }
-            site.step(Input::Timer, answers);
-        });
-    }
-
-    /// Raises a loan to EX. The caller has a holder.
-    pub(super) fn raise_loan(&mut self, masters: &Masters, node: usize) {
-        self.step(masters, node, |site, answers| {
-            site.glock.lend(State::Ex);
+            site.glock.lend(state);
             site.step(Input::Timer, answers);
         });
     }
@@ -112,7 +96,7 @@ impl Lock {
     ) {
         let (site, mut answers) = (self.sites[node].edit(), Vec::new());
         step(site, &mut answers);
-        while site.syncing().is_some() || site.invalidating().is_some() && !self.has_hook {
+        while site.syncing().is_some() {
             site.step(Input::HookDone, &mut answers);
         }
         assert_eq!(site.violation, None);
@@ -120,7 +104,7 @@ impl Lock {
             assert_eq!(result, Ok(()));
             self.granted |= 1 << holder.0;
         }
-        self.recalls[node] |= site.glock.take_recall();
+        site.glock.take_recall();
         for message in std::mem::take(&mut site.up) {
             let (master, news) = masters.step(self.master, node, message);
             self.master = master;

@@ -14,8 +14,8 @@
 //! Node 0 can pause. Its jobs may then still end from memory, or wait at the door. The other node gets its lock only
 //! once its driver has nothing else left to do, so no property rests on the length of a lease.
 //!
-//! [`names`] and [`sizes`] are smaller models beside it, in which a thread may apply its answer late. They share
-//! `lock.rs` and `faults.rs`.
+//! [`names`] and [`sizes`] are smaller models beside it, for the two other machines. There a thread may apply its
+//! answer late. They share `lock.rs` and `faults.rs`.
 //!
 //! # Abstractions
 //!

@@ -1,17 +1,22 @@
 //! A model of the names of two directories under the mounts of two nodes.
 //!
-//! [`NameCache`], the glocks and the lock table are the real ones. The driver follows
-//! `fs-node/src/filesystem/mount/directories.rs`. A thread applies its answer at any later step, to the entry that
-//! it asked about, wherever a rename has moved that since.
+//! [`KernelNames`], the glocks and the lock table are the real ones. The daemon has two threads for requests, and learns
+//! nothing about a caller but what its requests say.
+//!
+//! The kernel checks a directory's permissions before it uses a name there, and again under the directory's lock before
+//! it changes one. A thread applies its answer at any later step, to the entry that it asked about, wherever a rename has
+//! moved that since.
 //!
 //! # Abstractions
 //!
-//! A lifetime is two ticks of a node's clock, so that one name can outlive another. The clock may tick at any moment.
-//! The driver caches every name that the machine allows, whereas the real one declines some. The driver can see every
-//! thread's progress. Files have no glock and one name, and no rename is an exchange. No program changes a name with a
-//! mount on it.
+//! A lifetime is one tick of a node's clock, which may tick at any moment. The driver caches every name that the machine
+//! allows, whereas the real one declines some. Files have no glock and one name, and no rename is an exchange. No
+//! program changes a name with a mount on it.
 
-use fs_core::name_cache::{Input, NameCache, Output};
+use std::mem::take;
+
+use fs_core::gfs2::disk::Inum;
+use fs_core::kernel_names::{Asker, Input, KernelNames, Need, Output, Place, Verdict};
 use glock_core::{State, Tick};
 
 use super::faults::{Fault, Found, World, search};
@@ -20,14 +25,21 @@ use super::lock::Lock;
 use crate::master::Masters;
 use crate::shared::Shared;
 
-const NOW: Tick = Tick(0);
-const LIFETIME: u8 = 2;
+const NOW: Tick = Tick(2);
+const POOL: usize = 2;
+/// The first threads check the directories: two for each node.
+const HELPERS: usize = 4;
+const NAMES: [Name; 6] = [0, 1, 2, 3, 4, 5];
 
 /// Names 0 to 2 are in the first directory, and 3 to 5 in the second.
 pub type Name = u8;
 
 const fn directory_of(name: Name) -> usize {
     name as usize / 3
+}
+
+fn place(name: Name) -> Place<'static> {
+    (directory_of(name) as u64, &NAMES[name.into()..=name.into()])
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,31 +51,24 @@ pub enum Op {
     Rename(Name, Name),
 }
 
-/// How the kernel expires a name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Expiry {
-    /// It cannot, as in Linux 6.1.
-    Never,
-    #[default]
-    UnderLock,
-    /// It finds the entry before it locks the directory, as from Linux 6.19 on.
-    FindsFirst,
-}
-
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Answers a recall by making the kernel distrust all its names, in every directory.
-    AllAtOnce,
-    /// Confirms without waiting for any thread.
-    NoConfirm,
+    /// Gives a lookup the inode itself, as if it knew that the caller is in no rename.
+    NoStandIn,
+    /// Takes every cached name for stale.
+    DropsAll,
+    /// Ends a stale name's lifetime, and leaves the entry.
+    OnlyExpires,
+    /// Takes an answer for applied once it is sent.
+    TrustsAnswers,
     /// Gives names that never run out.
     NoLifetime,
-    /// Tells the machine of no rename.
+    /// Tells the machine of a rename as of a removal.
     HiddenRename,
     /// Caches a name from which this node has once renamed the same file.
     CachesReturned,
-    /// Lets the other node read a change that this node's kernel has not applied.
+    /// Leaves the kernel a directory's attributes when this node changes a cached name.
     ShowsEarly,
 }
 
@@ -75,9 +80,8 @@ pub struct Scene {
     /// Programs that run one after the other before the search, each with its node.
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
-    pub expiry: Expiry,
-    /// Whether node 1 caches names too, which multiplies the states.
-    pub is_mutual: bool,
+    /// Whether each node's requests name their threads. Without that it caches no name.
+    pub has_ids: [bool; 2],
     /// Whether replies and callbacks take time to reach a glock.
     pub is_remote: bool,
     /// Whether a directory has a hold time after each change.
@@ -88,32 +92,29 @@ pub struct Scene {
 /// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
 pub fn check(scene: &Scene) -> Result<usize, Found> {
     let masters = Masters::new();
-    let directory = Directory {
-        cache: NameCache::new(LIFETIME.into(), scene.expiry != Expiry::Never),
-        awaited: None,
-    };
     let node = Node {
-        entries: Vec::new(),
-        directories: [directory.clone(), directory],
-        expiries: Vec::new(),
-        left: [0; 6],
+        machine: KernelNames::new(1),
+        ..Node::default()
     };
+    let helper = |id| Thread::new(&(id / 2, Vec::new()));
     let mut pair = Pair {
-        stored: [0, 1, 2, 3, 4, 5].map(|name| scene.names.contains(&name).then_some(name)),
+        stored: NAMES.map(|name| scene.names.contains(&name).then_some(name)),
         nodes: [(); 2].map(|()| Shared::new(node.clone())),
-        threads: Vec::new(),
+        threads: (0..HELPERS).map(helper).collect(),
         locks: [1, 2].map(Lock::new),
-        expiry: scene.expiry,
-        is_mutual: scene.is_mutual,
+        has_ids: scene.has_ids,
         lingers: scene.lingers,
         sabotage: scene.sabotage,
-        has_detached: false,
+        fault: None,
     };
     for program in &scene.before {
-        pair.threads = vec![Thread::new(program)];
+        pair.threads.push(Thread::new(program));
         pair.finish(&masters);
+        pair.step_machine(program.0, Input::Heard(HELPERS as u32));
+        pair.threads.pop();
+        pair.tidy(program.0);
     }
-    pair.threads = scene.programs.iter().map(Thread::new).collect();
+    pair.threads.extend(scene.programs.iter().map(Thread::new));
     for lock in &mut pair.locks {
         lock.is_remote = scene.is_remote;
     }
@@ -125,98 +126,86 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
 struct Entry {
     name: Name,
     inode: u8,
-    /// For how many ticks the kernel uses it without a request.
-    life: u8,
+    is_stand_in: bool,
+    /// Whether the kernel uses it without a request.
+    is_alive: bool,
     /// False once it is dropped. A thread may still refer to it, and a rename brings it back.
     is_listed: bool,
-    /// Whether its next use drops it.
-    is_distrusted: bool,
     has_mount: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Directory {
-    cache: NameCache,
-    /// A bit for each thread that an [`Output::Confirm`] still waits for.
-    awaited: Option<u8>,
-}
-
-/// An [`Output::Expire`] that is under way.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Expiring {
-    directory: usize,
-    round: u32,
-    names: Vec<Name>,
-    /// The entry for which it waits for the directory's lock.
-    found: Option<usize>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
-    entries: Vec<Option<Entry>>,
-    directories: [Directory; 2],
-    expiries: Vec<Expiring>,
-    /// For each inode, a bit for each name from which this node has renamed it.
-    left: [u8; 6],
+    entries: Vec<Entry>,
+    /// For each directory, whether the kernel has its attributes.
+    has_attributes: [bool; 2],
+    machine: KernelNames,
+    /// For each directory, the names that its sweep has yet to drop. It has ended once `None` is gone too.
+    sweeps: [Option<Vec<Option<Name>>>; 2],
 }
 
 impl Node {
     fn find(&self, name: Name) -> Option<usize> {
-        let is_it = |entry: Entry| entry.is_listed && entry.name == name;
-        self.entries.iter().position(|it| it.is_some_and(is_it))
+        (self.entries.iter()).position(|it| it.is_listed && it.name == name)
     }
+}
 
-    fn entry(&mut self, at: usize) -> &mut Entry {
-        self.entries[at].as_mut().expect("somebody refers to it")
-    }
+/// What the daemon does for a request, under its holders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Work {
+    /// Answers with a directory's attributes. The flag says that it has waited for the machine.
+    Search(usize, bool),
+    /// The bits are the directories for which it has waited.
+    LookUp(Name, u8),
+    /// Removes the first name, and gives its file the second.
+    Change(Name, Option<Name>),
+    Check(usize),
+}
 
-    fn insert(&mut self, name: Name, inode: u8) -> usize {
-        let free = self.entries.iter().position(Option::is_none);
-        let at = free.unwrap_or_else(|| {
-            self.entries.push(None);
-            self.entries.len() - 1
-        });
-        self.entries[at] = Some(Entry {
-            name,
-            inode,
-            life: 0,
-            is_listed: true,
-            is_distrusted: false,
-            has_mount: false,
-        });
-        at
+impl Work {
+    /// Lists its directories, in the order in which they are locked.
+    fn directories(self) -> std::ops::RangeInclusive<usize> {
+        match self {
+            Self::Search(directory, _) | Self::Check(directory) => directory..=directory,
+            Self::LookUp(name, _) | Self::Change(name, None) => {
+                directory_of(name)..=directory_of(name)
+            }
+            Self::Change(from, Some(to)) => directory_of(from.min(to))..=directory_of(from.max(to)),
+        }
     }
 }
 
 /// A step of a system call, in the kernel or in the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Step {
-    /// Takes the kernel's lock on the directories of these names, for writing.
-    Lock(Name, Name),
+    /// Begins a call whose answer about this name is checked.
+    Begin(Name),
+    /// Checks a directory's permissions.
+    Search(usize),
+    /// Takes the kernel's lock on the directories of this change, for writing.
+    Lock(Work),
     /// Finds a name's entry. A rename's target is asked for even if it is cached.
     Walk {
         name: Name,
         is_target: bool,
     },
-    Mount,
+    /// Ends a change without a request if the source is missing, or is the target.
+    Decide(Work),
+    Take(Work),
     Hold(usize, State),
-    Answer(Name),
+    Serve(Work),
+    Parked(Work),
+    ApplyAttributes(usize),
     Apply {
         name: Name,
-        inode: Option<u8>,
-        life: u8,
+        found: Option<Entry>,
     },
-    BeginRename(Name, Name),
-    /// Tells the target's directory of the name that may come.
-    Bring(Name),
-    /// Removes the first name, and gives its file the second.
-    Change(Name, Option<Name>),
-    EndRename(Name, Name),
     ApplyChange {
-        from: Name,
         to: Option<Name>,
         is_done: bool,
     },
+    Mount,
+    End,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -228,37 +217,49 @@ struct Thread {
     locked: u8,
     /// The name for which it makes a new entry, with the directory locked for reading at least.
     fills: Option<Name>,
-    /// The entry of its last walk.
+    /// The entry of its last walk, and the one that its rename moves.
     entry: Option<usize>,
-    /// The entry that its rename moves.
     source: Option<usize>,
-    /// Whether its rename may move a lifetime.
-    brings: bool,
-    /// Whether it has an answer that begins or moves a lifetime.
-    is_expected: bool,
+    /// The directory whose attributes it has asked for, unless they were dropped since.
+    asks: Option<usize>,
+    has_thread: bool,
+    /// The name that its call is about, with a bit for each inode that it may find there. The last bit is for none.
+    allowed: Option<(Name, u8)>,
+    /// What its change has replaced. Calls may see that until it returns, or until the other node has seen it.
+    replaced: Vec<(Name, Option<u8>)>,
+}
+
+const fn bit(inode: Option<u8>) -> u8 {
+    match inode {
+        Some(inode) => 1 << inode,
+        None => 1 << 7,
+    }
 }
 
 impl Thread {
     fn new((node, ops): &(usize, Vec<Op>)) -> Self {
         let walk = |name, is_target| Step::Walk { name, is_target };
+        let search = |name| Step::Search(directory_of(name));
         let mut steps = Vec::new();
         for &op in ops {
             match op {
-                Op::Stat(name) => steps.push(walk(name, false)),
-                Op::Mount(name) => steps.extend([walk(name, false), Step::Mount]),
-                Op::Unlink(name) => steps.extend([
-                    Step::Lock(name, name),
-                    walk(name, false),
-                    Step::Hold(directory_of(name), State::Ex),
-                    Step::Change(name, None),
-                ]),
+                Op::Stat(name) => {
+                    steps.extend([Step::Begin(name), search(name), walk(name, false)])
+                }
+                Op::Mount(name) => steps.extend([search(name), walk(name, false), Step::Mount]),
+                Op::Unlink(name) => {
+                    let work = Work::Change(name, None);
+                    steps.extend([search(name), Step::Lock(work), walk(name, false)]);
+                    steps.extend([Step::Decide(work), search(name), Step::Take(work)]);
+                }
                 Op::Rename(from, to) => {
-                    steps.extend([Step::Lock(from, to), walk(from, false), walk(to, true)]);
-                    steps.push(Step::BeginRename(from, to));
-                    steps.extend(directories(from, to).map(|it| Step::Hold(it, State::Ex)));
-                    steps.push(Step::Change(from, Some(to)));
+                    let work = Work::Change(from, Some(to));
+                    steps.extend(work.directories().map(Step::Search));
+                    steps.extend([Step::Lock(work), walk(from, false), walk(to, true)]);
+                    steps.extend([Step::Decide(work), search(from), Step::Take(work)]);
                 }
             }
+            steps.push(Step::End);
         }
         steps.reverse();
         Self {
@@ -272,34 +273,27 @@ impl Thread {
         self.locked >> directory & 1 == 1
     }
 
-    /// Returns whether the daemon has changed this name for it, and its call has not returned.
-    fn is_changing(&self, name: Name) -> bool {
-        match self.steps[..] {
-            [.., Step::ApplyChange { from, to, .. }]
-            | [.., Step::ApplyChange { from, to, .. }, Step::EndRename(..)] => {
-                from == name || to == Some(name)
-            }
-            _ => false,
-        }
+    fn then(&mut self, steps: &[Step]) {
+        self.steps.extend(steps.iter().rev());
+    }
+
+    /// Ends its call with an error.
+    fn fail(&mut self) {
+        while self.steps.pop_if(|step| *step != Step::End).is_some() {}
+        self.allowed = None;
     }
 }
 
-/// Lists the directories of two names, in the order in which they are locked.
-fn directories(one: Name, other: Name) -> impl Iterator<Item = usize> {
-    directory_of(one.min(other))..=directory_of(one.max(other))
-}
-
-/// The first number is a thread or a node. The second is a directory, or an expiry's position.
+/// The first number is a thread or a node. The second is a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Thread(usize),
     Hear(usize, usize),
     EndHoldTime(usize, usize),
-    Recall(usize, usize),
-    Confirm(usize, usize),
-    Expire(usize, usize),
+    /// Runs the hook, before the glock goes.
+    Invalidate(usize, usize),
+    Sweep(usize, usize),
     Clock(usize),
-    Tick(usize, usize),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -309,14 +303,13 @@ struct Pair {
     nodes: [Shared<Node>; 2],
     threads: Vec<Thread>,
     locks: [Lock; 2],
-    expiry: Expiry,
-    is_mutual: bool,
+    has_ids: [bool; 2],
     lingers: bool,
     sabotage: Option<Sabotage>,
-    has_detached: bool,
+    fault: Option<Fault>,
 }
 
-/// The kernel.
+/// The kernel, and what programs may see.
 impl Pair {
     fn threads_of(&self, node: usize) -> impl Iterator<Item = &Thread> {
         self.threads.iter().filter(move |it| it.node == node)
@@ -328,18 +321,23 @@ impl Pair {
     }
 
     fn drop_entry(&mut self, node: usize, at: usize) {
-        let entry = self.nodes[node].edit().entry(at);
+        let entry = &mut self.nodes[node].edit().entries[at];
         entry.is_listed = false;
-        self.has_detached |= entry.has_mount;
+        if entry.has_mount {
+            self.fault.get_or_insert(Fault::DetachedMount);
+        }
+    }
+
+    fn drop_attributes(&mut self, node: usize, directory: usize) {
+        self.nodes[node].edit().has_attributes[directory] = false;
+        for thread in self.threads.iter_mut().filter(|it| it.node == node) {
+            thread.asks.take_if(|it| *it == directory);
+        }
     }
 
     fn walk(&mut self, id: usize, name: Name, is_target: bool) -> Option<()> {
         let (node, directory) = (self.threads[id].node, directory_of(name));
-        let mut found = self.nodes[node].find(name);
-        let entry = found.and_then(|at| self.nodes[node].entries[at]);
-        if let Some(at) = found.take_if(|_| entry.is_some_and(|it| it.is_distrusted)) {
-            self.drop_entry(node, at);
-        }
+        let found = self.nodes[node].find(name);
         if found.is_none() {
             let is_in_the_way = |it: &Thread| it.writes(directory) || it.fills == Some(name);
             only_if(
@@ -347,307 +345,378 @@ impl Pair {
             )?;
             self.threads[id].fills = Some(name);
         }
+        let is_alive = found.is_some_and(|at| self.nodes[node].entries[at].is_alive);
         let thread = &mut self.threads[id];
-        if is_target {
+        if is_target && thread.source.is_none() {
             thread.source = thread.entry;
+            if thread.source.is_none() {
+                thread.fail();
+                return Some(());
+            }
         }
         thread.entry = found;
-        if is_target || found.is_none() || entry.is_some_and(|it| it.life == 0) {
-            let request = [Step::Answer(name), Step::Hold(directory, State::Sh)];
-            thread.steps.extend(request);
+        if is_target || !is_alive {
+            thread.then(&[Step::Take(Work::LookUp(name, 0))]);
         }
         Some(())
     }
 
-    fn apply(&mut self, id: usize, name: Name, inode: Option<u8>, life: u8) {
+    fn apply(&mut self, id: usize, name: Name, found: Option<Entry>) {
         let thread = &mut self.threads[id];
-        let (node, kernel) = (thread.node, self.nodes[thread.node].edit());
+        let (node, entries) = (thread.node, &mut self.nodes[thread.node].edit().entries);
         if thread.fills.take().is_some() {
-            thread.entry = inode.map(|inode| kernel.insert(name, inode));
+            thread.entry = found.map(|_| entries.len());
+            return entries.extend(found);
         }
-        let Some(at) = thread.entry else { return };
-        if Some(kernel.entry(at).inode) == inode {
-            kernel.entry(at).life = life;
+        let at = thread.entry.expect("it has asked about an entry");
+        let is_real = |it: &Entry| !it.is_stand_in && !entries[at].is_stand_in;
+        if let Some(found) = found.filter(|it| it.inode == entries[at].inode && is_real(it)) {
+            entries[at].is_alive = found.is_alive;
             return;
         }
+        let is_target = thread.source.is_some();
+        thread.then(&[Step::Walk { name, is_target }]);
         thread.entry = None;
-        let is_target = false;
-        thread
-            .steps
-            .extend(inode.map(|_| Step::Walk { name, is_target }));
         self.drop_entry(node, at);
     }
 
     fn apply_change(&mut self, id: usize, to: Option<Name>, is_done: bool) {
-        let thread = &mut self.threads[id];
-        let (node, source, last) = (thread.node, thread.source.take(), thread.entry.take());
-        thread.locked = 0;
-        for at in source.into_iter().chain(last) {
+        let Thread {
+            node,
+            source,
+            entry,
+            locked,
+            ..
+        } = self.threads[id];
+        for at in source.into_iter().chain(entry) {
             self.drop_entry(node, at);
         }
         if let (Some(at), Some(to), true) = (source, to, is_done) {
-            let entry = self.nodes[node].edit().entry(at);
+            let entry = &mut self.nodes[node].edit().entries[at];
             (entry.name, entry.is_listed) = (to, true);
         }
-    }
-
-    /// Takes the next step of an expiry.
-    fn expire(&mut self, masters: &Masters, node: usize, which: usize) -> Option<()> {
-        let mut expiring = self.nodes[node].edit().expiries.remove(which);
-        let (directory, round) = (expiring.directory, expiring.round);
-        let locks = self.expiry == Expiry::UnderLock || expiring.found.is_some();
-        if expiring.found.is_none() {
-            let Some(name) = expiring.names.pop() else {
-                self.tell(masters, node, directory, Input::Expired(round));
-                return Some(());
-            };
-            expiring.found = self.nodes[node].find(name);
-        }
-        only_if(!locks || self.is_unlocked(node, directory))?;
-        let kernel = self.nodes[node].edit();
-        if let Some(at) = expiring.found.take_if(|_| locks) {
-            kernel.entry(at).life = 0;
-        }
-        kernel.expiries.insert(which, expiring);
-        Some(())
-    }
-
-    fn pass_time(&mut self, node: usize) {
-        let node = self.nodes[node].edit();
-        for entry in node.entries.iter_mut().flatten() {
-            entry.life = entry.life.saturating_sub(1);
-        }
-        for directory in &mut node.directories {
-            directory.cache.rebase(|at| Tick(at.0.saturating_sub(1)));
+        for directory in (0..2).filter(|it| locked >> it & 1 == 1 && is_done) {
+            self.nodes[node].edit().has_attributes[directory] = false;
         }
     }
 
-    /// Frees the dropped entries to which nobody refers, so that equal states look equal.
-    fn free_entries(&mut self, node: usize) {
-        for at in 0..self.nodes[node].entries.len() {
-            let (kernel, it) = (&self.nodes[node], Some(at));
-            if kernel.entries[at].is_some_and(|entry| !entry.is_listed)
-                && kernel.expiries.iter().all(|one| one.found != it)
-                && self
-                    .threads_of(node)
-                    .all(|one| one.entry != it && one.source != it)
-            {
-                self.nodes[node].edit().entries[at] = None;
+    fn decide(&mut self, id: usize, work: Work) {
+        let thread = &mut self.threads[id];
+        let entries = &self.nodes[thread.node].entries;
+        let real = |at: Option<usize>| at.map(|at| entries[at]).filter(|it| !it.is_stand_in);
+        let is_same = real(thread.source)
+            .zip(real(thread.entry))
+            .is_some_and(|(a, b)| a.inode == b.inode);
+        if is_same {
+            self.fault.get_or_insert(Fault::FalseRename);
+        } else if matches!(work, Work::Change(_, None)) && thread.entry.is_none() {
+            thread.fail();
+        }
+    }
+
+    fn end(&mut self, id: usize) {
+        let thread = &mut self.threads[id];
+        let found = thread
+            .entry
+            .map(|at| self.nodes[thread.node].entries[at].inode);
+        if thread
+            .allowed
+            .is_some_and(|(_, allowed)| allowed & bit(found) == 0)
+        {
+            self.fault.get_or_insert(Fault::StaleName);
+        }
+        *thread = Thread {
+            node: thread.node,
+            steps: take(&mut thread.steps),
+            ..Thread::default()
+        };
+    }
+
+    fn step_kernel(&mut self, id: usize, step: Step) -> Option<()> {
+        let node = self.threads[id].node;
+        match step {
+            Step::Begin(name) => {
+                let replaced = self.threads.iter().flat_map(|it| &it.replaced);
+                let old = replaced.filter(|it| it.0 == name).map(|it| bit(it.1));
+                let allowed = old.fold(bit(self.stored[usize::from(name)]), |all, one| all | one);
+                self.threads[id].allowed = Some((name, allowed));
             }
+            Step::Search(directory) if self.nodes[node].has_attributes[directory] => {}
+            Step::Search(directory) => {
+                self.threads[id].asks = Some(directory);
+                self.threads[id].then(&[Step::Take(Work::Search(directory, false))]);
+            }
+            Step::ApplyAttributes(directory) => {
+                self.nodes[node].edit().has_attributes[directory] |=
+                    self.threads[id].asks.take().is_some();
+            }
+            Step::Lock(work) => {
+                only_if(work.directories().all(|it| self.is_unlocked(node, it)))?;
+                self.threads[id].locked = work.directories().map(|it| 1 << it).sum();
+            }
+            Step::Walk { name, is_target } => self.walk(id, name, is_target)?,
+            Step::Decide(work) => self.decide(id, work),
+            Step::Apply { name, found } => self.apply(id, name, found),
+            Step::ApplyChange { to, is_done } => self.apply_change(id, to, is_done),
+            Step::Mount => {
+                let at = self.threads[id].entry.expect("the name exists");
+                self.nodes[node].edit().entries[at].has_mount = true;
+            }
+            Step::End => self.end(id),
+            _ => return None,
         }
+        Some(())
     }
 }
 
 /// The daemon.
 impl Pair {
-    /// Steps a directory's machine, and acts on its outputs.
-    fn tell(&mut self, masters: &Masters, node: usize, directory: usize, input: Input) {
-        let (here, mut outputs) = (self.nodes[node].edit(), Vec::new());
-        here.directories[directory]
-            .cache
+    fn asker(&self, id: usize) -> Option<Asker> {
+        let (thread, request) = (id as u32, 0);
+        self.has_ids[self.threads[id].node].then_some(Asker { thread, request })
+    }
+
+    fn step_machine(&mut self, node: usize, input: Input<'_>) {
+        let mut outputs = Vec::new();
+        self.nodes[node]
+            .edit()
+            .machine
             .step(NOW, input, &mut outputs);
         for output in outputs {
             match output {
-                Output::Lend(is_lent) => self.locks[directory].lend(masters, node, is_lent),
-                Output::Confirm => {
-                    let waits = self.sabotage != Some(Sabotage::NoConfirm);
-                    let bit = |(id, it): (usize, &Thread)| {
-                        u8::from(waits && it.node == node && it.is_expected) << id
-                    };
-                    let awaited = self.threads.iter().enumerate().map(bit).sum();
-                    here.directories[directory].awaited = Some(awaited);
+                Output::DropAttributes(_) if self.sabotage == Some(Sabotage::ShowsEarly) => {}
+                Output::DropAttributes(directory) => self.drop_attributes(node, directory as usize),
+                Output::Check(directory) => {
+                    let (directory, helpers) = (directory as usize, &mut self.threads[2 * node..]);
+                    helpers[directory].then(&[Step::Take(Work::Check(directory))]);
                 }
-                Output::Expire(round, names) => here.expiries.push(Expiring {
-                    directory,
-                    round,
-                    names: names.iter().map(|name| name[0]).collect(),
-                    found: None,
-                }),
+                Output::Sweep(directory, names) => {
+                    let names = names.iter().map(|name| Some(name[0]));
+                    let left = Vec::from_iter(names.chain([None]));
+                    self.nodes[node].edit().sweeps[directory as usize] = Some(left);
+                }
+                Output::Release(id, verdict) => {
+                    let thread = &mut self.threads[id as usize];
+                    match (thread.steps.pop(), verdict) {
+                        (Some(Step::Parked(work)), Verdict::Go) => thread.then(&[Step::Take(work)]),
+                        (Some(Step::Parked(_)), Verdict::Fail) => thread.fail(),
+                        _ => panic!("only a waiting request is released"),
+                    }
+                }
             }
         }
     }
 
-    fn recall(&mut self, masters: &Masters, node: usize, directory: usize) {
-        self.locks[directory].recalls[node] = false;
-        if self.sabotage != Some(Sabotage::AllAtOnce) {
-            return self.tell(masters, node, directory, Input::Recalled);
-        }
-        for entry in self.nodes[node].edit().entries.iter_mut().flatten() {
-            entry.is_distrusted = true;
-        }
-        self.tell(masters, node, directory, Input::Evicted);
+    fn park(&mut self, id: usize, work: Work, directory: usize, need: Need) {
+        self.threads[id].then(&[Step::Parked(work)]);
+        let wait = Input::Wait(id as u64, directory as u64, need);
+        self.step_machine(self.threads[id].node, wait);
     }
 
-    fn answer(&mut self, masters: &Masters, id: usize, name: Name) {
-        let (node, directory) = (self.threads[id].node, directory_of(name));
-        let inode = self.stored[usize::from(name)];
-        let cache = &self.nodes[node].directories[directory].cache;
-        let has_returned = |inode: u8| {
-            self.nodes[node].left[usize::from(inode)] >> name & 1 == 1
-                && self.sabotage != Some(Sabotage::CachesReturned)
+    fn look_up(&mut self, id: usize, name: Name, waited: u8) {
+        let (node, inode) = (self.threads[id].node, self.stored[usize::from(name)]);
+        for other in self.threads.iter_mut().filter(|it| it.node != node) {
+            if other.replaced.iter().any(|it| it.0 == name) {
+                other.replaced.clear();
+            }
+        }
+        let Some(inode) = inode else {
+            return self.threads[id].then(&[Step::Apply { name, found: None }]);
         };
-        let is_cached = inode.is_some_and(|inode| !has_returned(inode))
-            && (node == 0 || self.is_mutual)
-            && cache.may_cache(&[name]);
-        if is_cached {
-            self.threads[id].is_expected = true;
-            self.tell(masters, node, directory, Input::Cached(vec![name]));
+        let (machine, address) = (&self.nodes[node].machine, u64::from(inode) + 2);
+        let doubt = machine.doubt(place(name), address);
+        let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoStandIn));
+        if let Some(directory) = doubt.filter(|it| waited >> it & 1 == 0) {
+            // This wait keeps its thread.
+            self.threads[id].has_thread = true;
+            let work = Work::LookUp(name, waited | 1 << directory);
+            return self.park(id, work, directory as usize, Need::Move);
         }
-        let life = if is_cached { LIFETIME } else { 0 };
-        self.threads[id]
-            .steps
-            .push(Step::Apply { name, inode, life });
-        self.locks[directory].release(masters, node, id);
+        let may_cache = machine.may_cache(place(name), address)
+            || self.sabotage == Some(Sabotage::CachesReturned) && machine.may_cache(place(name), 0);
+        let asker = self.asker(id).filter(|_| may_cache && doubt.is_none());
+        if doubt.is_none() {
+            let inum = Inum { formal: 0, address };
+            self.step_machine(node, Input::Found(place(name), inum, asker));
+        }
+        if self.sabotage == Some(Sabotage::TrustsAnswers) {
+            self.step_machine(node, Input::Heard(id as u32));
+        }
+        let found = Some(Entry {
+            name,
+            inode,
+            is_stand_in: doubt.is_some(),
+            is_alive: asker.is_some(),
+            is_listed: true,
+            has_mount: false,
+        });
+        self.threads[id].then(&[Step::Apply { name, found }]);
     }
 
-    fn begin_rename(&mut self, masters: &Masters, id: usize, from: Name, to: Name) {
-        if self.sabotage == Some(Sabotage::HiddenRename) {
-            return;
-        }
-        let node = self.threads[id].node;
-        for name in [from, to] {
-            self.tell(masters, node, directory_of(name), Input::Renaming(None));
-        }
-        let source = &self.nodes[node].directories[directory_of(from)];
-        if source.cache.may_have(&[from]) {
-            let steps = [Step::Bring(to), Step::Hold(directory_of(to), State::Sh)];
-            self.threads[id].steps.extend(steps);
-        }
+    fn store(&mut self, id: usize, name: Name, inode: Option<u8>) {
+        let old = std::mem::replace(&mut self.stored[usize::from(name)], inode);
+        self.threads[id].replaced.push((name, old));
+        let calls = self.threads.iter_mut().filter_map(|it| it.allowed.as_mut());
+        calls
+            .filter(|it| it.0 == name)
+            .for_each(|it| it.1 |= bit(inode));
     }
 
-    fn end_rename(&mut self, masters: &Masters, id: usize, from: Name, to: Name) {
-        let thread = &mut self.threads[id];
-        let (node, brings) = (thread.node, std::mem::take(&mut thread.brings));
-        thread.is_expected = brings;
-        for name in [from, to].into_iter().chain(brings.then_some(to)) {
-            self.tell(masters, node, directory_of(name), Input::Renamed);
-        }
-    }
-
-    fn change(&mut self, masters: &Masters, id: usize, from: Name, to: Option<Name>) {
-        let (thread, inode) = (&mut self.threads[id], self.stored[usize::from(from)].take());
-        let is_done = inode.is_some();
-        thread.steps.push(Step::ApplyChange { from, to, is_done });
-        if let Some(to) = to {
-            let target = &mut self.stored[usize::from(to)];
-            *target = inode.or(*target);
-            if let Some(inode) = inode {
-                self.nodes[thread.node].edit().left[usize::from(inode)] |= 1 << from;
-            }
-            let is_followed = self.sabotage != Some(Sabotage::HiddenRename);
-            thread
-                .steps
-                .extend(is_followed.then_some(Step::EndRename(from, to)));
-        }
-        let node = thread.node;
-        let shows = matches!(
-            self.sabotage,
-            Some(Sabotage::ShowsEarly | Sabotage::HiddenRename)
+    fn change(&mut self, id: usize, from: Name, to: Option<Name>) {
+        let (node, inode, asker) = (
+            self.threads[id].node,
+            self.stored[usize::from(from)],
+            self.asker(id),
         );
-        if is_done && !shows {
-            self.hide_change(masters, node, [from, to.unwrap_or(from)]);
-        }
-        for directory in directories(from, to.unwrap_or(from)) {
-            if self.lingers {
-                self.locks[directory].linger(masters, node);
-            }
-            self.locks[directory].release(masters, node, id);
-        }
-    }
-
-    fn hide_change(&mut self, masters: &Masters, node: usize, names: [Name; 2]) {
-        let cache = |pair: &Self, name| {
-            pair.nodes[node].directories[directory_of(name)]
-                .cache
-                .clone()
+        let is_done = inode.is_some();
+        self.threads[id].then(&[Step::ApplyChange { to, is_done }]);
+        let Some(inode) = inode else { return };
+        self.store(id, from, None);
+        to.inspect(|&to| self.store(id, to, Some(inode)));
+        let input = match to.filter(|_| self.sabotage != Some(Sabotage::HiddenRename)) {
+            None => Input::Removed(place(from), asker),
+            Some(to) => Input::Renamed {
+                from: place(from),
+                to: place(to),
+                forth: u64::from(inode) + 2,
+                back: None,
+                asker,
+            },
         };
-        if !names
-            .iter()
-            .any(|&name| cache(self, name).may_have(&[name]))
-        {
-            return;
-        }
-        for name in names {
-            if !cache(self, name).is_lent() {
-                self.tell(masters, node, directory_of(name), Input::Cached(vec![name]));
+        self.step_machine(node, input);
+    }
+
+    fn serve(&mut self, id: usize, work: Work) {
+        let node = self.threads[id].node;
+        let machine = &self.nodes[node].machine;
+        match work {
+            Work::Search(directory, _) if machine.is_searchable(directory as u64) => {
+                self.threads[id].then(&[Step::ApplyAttributes(directory)]);
             }
-            self.locks[directory_of(name)].raise_loan(masters, node);
+            Work::Search(_, true) => self.threads[id].asks = None,
+            Work::Search(directory, false) => {
+                self.park(id, Work::Search(directory, true), directory, Need::Search);
+            }
+            Work::LookUp(name, waited) => self.look_up(id, name, waited),
+            Work::Change(from, to) => self.change(id, from, to),
+            Work::Check(directory) => {
+                let mut names = machine.cached(directory as u64);
+                names.retain(|(name, inum)| {
+                    let inode = self.stored[usize::from(name[0])].map(|it| u64::from(it) + 2);
+                    inode != Some(inum.address) || self.sabotage == Some(Sabotage::DropsAll)
+                });
+                let stale = names.into_iter().map(|(name, _)| name).collect();
+                self.step_machine(node, Input::Checked(directory as u64, stale));
+            }
         }
     }
-}
 
-/// The threads, which pass through both.
-impl Pair {
-    fn advance(&mut self, masters: &Masters, id: usize) -> Option<()> {
-        let (node, step) = (self.threads[id].node, self.threads[id].steps.pop()?);
-        let holds = |directory: usize| self.locks[directory].is_held_by(id);
-        match step {
-            Step::Lock(one, other) => {
-                only_if(directories(one, other).all(|it| self.is_unlocked(node, it)))?;
-                self.threads[id].locked = directories(one, other).map(|it| 1 << it).sum();
-            }
-            Step::Walk { name, is_target } => self.walk(id, name, is_target)?,
-            Step::Mount => {
-                let at = self.threads[id].entry.expect("the name exists");
-                self.nodes[node].edit().entry(at).has_mount = true;
-            }
-            Step::Hold(directory, state) => {
-                // A rename asks for its second directory once it has the first.
-                only_if(
-                    (0..directory)
-                        .all(|it| state == State::Sh || !self.threads[id].writes(it) || holds(it)),
-                )?;
-                self.locks[directory].hold(masters, node, id, state);
-            }
-            Step::Answer(name) => {
-                only_if(holds(directory_of(name)))?;
-                self.answer(masters, id, name);
-            }
-            Step::Apply { name, inode, life } => {
-                self.apply(id, name, inode, life);
-                self.note_applied(id);
-            }
-            Step::BeginRename(from, to) => self.begin_rename(masters, id, from, to),
-            Step::Bring(to) => {
-                only_if(holds(directory_of(to)))?;
-                self.threads[id].brings = true;
-                let input = Input::Renaming(Some(vec![to]));
-                self.tell(masters, node, directory_of(to), input);
-                self.locks[directory_of(to)].release(masters, node, id);
-            }
-            Step::Change(from, to) => {
-                only_if(directories(from, to.unwrap_or(from)).all(holds))?;
-                self.change(masters, id, from, to);
-            }
-            Step::EndRename(from, to) => self.end_rename(masters, id, from, to),
-            Step::ApplyChange { to, is_done, .. } => {
-                self.apply_change(id, to, is_done);
-                self.note_applied(id);
+    fn take(&mut self, id: usize, work: Work) -> Option<()> {
+        let node = self.threads[id].node;
+        let taken = self.threads_of(node).filter(|it| it.has_thread).count();
+        only_if(id < HELPERS || self.threads[id].has_thread || taken < POOL)?;
+        self.threads[id].has_thread = id >= HELPERS;
+        if let Some(asker) = self.asker(id) {
+            self.step_machine(node, Input::Heard(asker.thread));
+        }
+        let changes = matches!(work, Work::Change(..));
+        let state = if changes { State::Ex } else { State::Sh };
+        self.threads[id].then(&[Step::Serve(work)]);
+        for directory in work.directories().rev() {
+            self.threads[id].then(&[Step::Hold(directory, state)]);
+            if changes {
+                self.step_machine(node, Input::Locked(directory as u64));
             }
         }
-        let thread = &mut self.threads[id];
-        thread.entry.take_if(|_| thread.steps.is_empty());
         Some(())
     }
 
-    /// Returns whether nothing else can see or delay a thread's next step, so that the search need try no other order.
-    fn is_unobserved(&self, id: usize) -> bool {
-        let Thread { node, steps, .. } = &self.threads[id];
-        let uses_glock = |step: &Step| {
-            matches!(
-                step,
-                Step::Hold(..) | Step::Answer(_) | Step::Bring(_) | Step::Change(..)
-            )
-        };
-        (*node == 1 && !self.is_mutual && self.threads_of(1).count() == 1)
-            && steps.last().is_some_and(|step| !uses_glock(step))
+    fn advance(&mut self, masters: &Masters, id: usize) -> Option<()> {
+        let node = self.threads[id].node;
+        match self.threads[id].steps.pop()? {
+            Step::Take(work) => self.take(id, work)?,
+            Step::Hold(directory, state) => {
+                only_if(!self.waits_for_first(id, directory))?;
+                self.locks[directory].hold(masters, node, id, state);
+            }
+            Step::Serve(work) => {
+                only_if(work.directories().all(|it| self.locks[it].is_held_by(id)))?;
+                self.threads[id].has_thread = false;
+                self.serve(id, work);
+                for directory in work.directories() {
+                    if self.lingers && matches!(work, Work::Change(..)) {
+                        self.locks[directory].linger(masters, node);
+                    }
+                    self.locks[directory].release(masters, node, id);
+                }
+            }
+            step => self.step_kernel(id, step)?,
+        }
+        Some(())
     }
 
-    fn note_applied(&mut self, id: usize) {
-        self.threads[id].is_expected = false;
-        for directory in &mut self.nodes[self.threads[id].node].edit().directories {
-            directory.awaited = directory.awaited.map(|bits| bits & !(1 << id));
+    /// Returns whether a thread's next step needs no state of its own, because a delay before it would show nothing new.
+    fn goes_on_at_once(&self, id: usize) -> bool {
+        match self.threads[id].steps.last() {
+            Some(Step::Decide(_) | Step::End) => true,
+            Some(Step::Hold(directory, _)) => !self.waits_for_first(id, *directory),
+            Some(Step::Serve(work)) => work.directories().all(|it| self.locks[it].is_held_by(id)),
+            _ => false,
         }
+    }
+
+    /// Returns whether a rename has yet to get the first directory, before it asks for this one.
+    fn waits_for_first(&self, id: usize, directory: usize) -> bool {
+        let is_crossing =
+            |step: &Step| matches!(step, Step::Serve(work) if work.directories().count() == 2);
+        directory == 1
+            && self.threads[id].steps.iter().any(is_crossing)
+            && !self.locks[0].is_held_by(id)
+    }
+
+    fn sweep(&mut self, node: usize, directory: usize) {
+        let is_unlocked = self.is_unlocked(node, directory);
+        let sweep = &mut self.nodes[node].edit().sweeps[directory];
+        let left = sweep.as_mut().expect("it is under way");
+        if left.is_empty() {
+            *sweep = None;
+            return self.step_machine(node, Input::Swept(directory as u64));
+        } else if !is_unlocked {
+            return self.step_machine(node, Input::Stuck(directory as u64));
+        }
+        let name = left.remove(0);
+        if left.len() == 1 {
+            left.clear();
+        }
+        match name.and_then(|name| self.nodes[node].find(name)) {
+            Some(at) if self.sabotage == Some(Sabotage::OnlyExpires) => {
+                self.nodes[node].edit().entries[at].is_alive = false;
+            }
+            Some(at) => self.drop_entry(node, at),
+            None => {}
+        }
+    }
+
+    fn tick(&mut self, node: usize) {
+        let here = self.nodes[node].edit();
+        here.entries.iter_mut().for_each(|it| it.is_alive = false);
+        here.machine.rebase(|at| Tick(at.0.saturating_sub(1)));
+        self.step_machine(node, Input::Tick);
+    }
+
+    /// Removes the entries that nobody can find, so that equal states look alike.
+    fn tidy(&mut self, node: usize) {
+        for at in (0..self.nodes[node].entries.len()).rev() {
+            let is_used = |it: &Thread| it.entry == Some(at) || it.source == Some(at);
+            if self.nodes[node].entries[at].is_listed || self.threads_of(node).any(is_used) {
+                continue;
+            }
+            self.nodes[node].edit().entries.remove(at);
+            let threads = self.threads.iter_mut().filter(|it| it.node == node);
+            let places = threads.flat_map(|it| it.entry.iter_mut().chain(&mut it.source));
+            places.filter(|it| **it > at).for_each(|it| *it -= 1);
+        }
+        self.nodes[node].seal();
     }
 }
 
@@ -655,45 +724,53 @@ impl World for Pair {
     type Action = Action;
 
     fn candidates(&self) -> Vec<Action> {
-        if let Some(id) = (0..self.threads.len()).find(|&id| self.is_unobserved(id)) {
-            return vec![Action::Thread(id)];
+        let threads = (0..self.threads.len()).filter(|&id| !self.threads[id].steps.is_empty());
+        let mut actions = Vec::from_iter(threads.map(Action::Thread));
+        for (node, directory) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            let lock = &self.locks[directory];
+            let possible = [
+                (lock.has_news(node), Action::Hear(node, directory)),
+                (
+                    lock.is_invalidating(node),
+                    Action::Invalidate(node, directory),
+                ),
+                (
+                    lock.waits_for_time(node),
+                    Action::EndHoldTime(node, directory),
+                ),
+                (
+                    self.nodes[node].sweeps[directory].is_some(),
+                    Action::Sweep(node, directory),
+                ),
+            ];
+            actions.extend(possible.into_iter().filter(|it| it.0).map(|it| it.1));
         }
-        let running = (0..self.threads.len()).filter(|&id| !self.threads[id].steps.is_empty());
-        let mut all = Vec::from_iter(running.map(Action::Thread));
-        for (node, here) in self.nodes.iter().enumerate() {
-            for (at, (directory, lock)) in here.directories.iter().zip(&self.locks).enumerate() {
-                all.extend(lock.has_news(node).then_some(Action::Hear(node, at)));
-                let lingers = lock.waits_for_time(node);
-                all.extend(lingers.then_some(Action::EndHoldTime(node, at)));
-                all.extend(lock.recalls[node].then_some(Action::Recall(node, at)));
-                all.extend((directory.awaited == Some(0)).then_some(Action::Confirm(node, at)));
-                all.extend(directory.cache.is_lent().then_some(Action::Tick(node, at)));
-            }
-            all.extend((0..here.expiries.len()).map(|at| Action::Expire(node, at)));
-            all.extend(
-                (self.sabotage != Some(Sabotage::NoLifetime)).then_some(Action::Clock(node)),
-            );
-        }
-        all.sort_unstable();
-        all
+        let ticks =
+            |&node: &usize| self.has_ids[node] && self.sabotage != Some(Sabotage::NoLifetime);
+        actions.extend((0..2).filter(ticks).map(Action::Clock));
+        actions
     }
 
     fn act(&mut self, masters: &Masters, action: Action) -> Option<()> {
         match action {
-            Action::Thread(id) => self.advance(masters, id)?,
+            Action::Thread(id) => {
+                let begins = matches!(self.threads[id].steps.last(), Some(Step::Begin(_)));
+                (0..=usize::from(begins)).try_for_each(|_| self.advance(masters, id))?;
+                while self.goes_on_at_once(id) {
+                    self.advance(masters, id)?;
+                }
+            }
             Action::Hear(node, directory) => self.locks[directory].hear(masters, node),
             Action::EndHoldTime(node, directory) => self.locks[directory].fire_timer(masters, node),
-            Action::Recall(node, directory) => self.recall(masters, node, directory),
-            Action::Confirm(node, directory) => {
-                self.nodes[node].edit().directories[directory].awaited = None;
-                self.tell(masters, node, directory, Input::Confirmed);
+            Action::Invalidate(node, directory) => {
+                self.step_machine(node, Input::Revoked(directory as u64));
+                self.drop_attributes(node, directory);
+                self.locks[directory].end_invalidation(masters, node);
             }
-            Action::Expire(node, which) => self.expire(masters, node, which)?,
-            Action::Clock(node) => self.pass_time(node),
-            Action::Tick(node, directory) => self.tell(masters, node, directory, Input::Tick),
+            Action::Sweep(node, directory) => self.sweep(node, directory),
+            Action::Clock(node) => self.tick(node),
         }
-        (0..2).for_each(|node| self.free_entries(node));
-        self.nodes.iter_mut().for_each(Shared::seal);
+        (0..2).for_each(|node| self.tidy(node));
         Some(())
     }
 
@@ -706,18 +783,7 @@ impl World for Pair {
     }
 
     fn fault(&self) -> Option<Fault> {
-        let has_stale_name = |node: usize| {
-            self.nodes[node].entries.iter().flatten().any(|entry| {
-                let is_used = entry.is_listed && !entry.is_distrusted && entry.life > 0;
-                let lock = &self.locks[directory_of(entry.name)];
-                let is_read = |id: usize| self.threads[id].node != node && lock.is_held_by(id);
-                let is_hidden = self.threads_of(node).any(|it| it.is_changing(entry.name))
-                    && !(0..self.threads.len()).any(is_read);
-                is_used && self.stored[usize::from(entry.name)] != Some(entry.inode) && !is_hidden
-            })
-        };
-        let stale = (0..2).any(has_stale_name).then_some(Fault::StaleName);
-        self.has_detached.then_some(Fault::DetachedMount).or(stale)
+        self.fault
     }
 
     fn has_ended(&self) -> bool {

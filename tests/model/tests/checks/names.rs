@@ -2,7 +2,7 @@
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
-use glockwork_model::mount::names::{Expiry, Op, Sabotage, Scene, check};
+use glockwork_model::mount::names::{Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
 /// Makes a scene in which names 0 and 1 exist, and node 0 has cached the first.
@@ -12,12 +12,13 @@ fn scene(here: &[&[Op]], there: &[Op]) -> Scene {
         names: vec![0, 1],
         before: vec![(0, vec![Stat(0)])],
         programs: here.chain([(1, there.to_vec())]).collect(),
+        has_ids: [true, false],
         ..Scene::default()
     }
 }
 
 fn readers() -> Scene {
-    scene(&[&[Stat(0), Stat(1)], &[Stat(0)]], &[Rename(1, 0)])
+    scene(&[&[Stat(0)], &[Stat(0), Stat(0)]], &[Rename(1, 0)])
 }
 
 fn mounted() -> Scene {
@@ -27,31 +28,32 @@ fn mounted() -> Scene {
 fn both_remove() -> Scene {
     Scene {
         before: vec![(0, vec![Stat(0), Stat(1)]), (1, vec![Stat(0), Stat(1)])],
-        is_mutual: true,
+        has_ids: [true; 2],
         ..scene(&[&[Unlink(0)]], &[Unlink(1)])
     }
 }
 
+/// Makes a scene in which a search can come from the thread that has the directory locked.
+fn search_under_lock() -> Scene {
+    let here: [&[Op]; 3] = [&[Unlink(1)], &[Stat(0)], &[Stat(0)]];
+    scene(&here[..2 + usize::from(is_long())], &[Unlink(0)])
+}
+
 fn renamed(to: u8) -> Scene {
-    scene(&[&[Rename(0, to)], &[Stat(0)]], &[Unlink(to)])
+    scene(&[&[Rename(0, to), Stat(to)], &[Stat(0)]], &[Unlink(to)])
 }
 
 #[track_caller]
 fn assert_clean(scene: &Scene) {
-    for expiry in [Expiry::Never, Expiry::UnderLock, Expiry::FindsFirst] {
-        let scene = Scene {
-            expiry,
-            ..scene.clone()
-        };
-        match check(&scene) {
-            Ok(states) => println!("{states} states: {scene:?}"),
-            Err(found) => panic!("{:?} in {scene:?}\n{}", found.fault, found.trace),
-        }
+    match check(scene) {
+        Ok(states) => println!("{states} states: {scene:?}"),
+        Err(found) => panic!("{:?} in {scene:?}\n{}", found.fault, found.trace),
     }
 }
 
 #[track_caller]
-fn assert_found(scene: Scene, sabotage: Option<Sabotage>, fault: Fault) {
+fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
+    let sabotage = Some(sabotage);
     let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds it");
     println!("{sabotage:?}\n{}", found.trace);
     assert_eq!(found.fault, fault);
@@ -60,11 +62,14 @@ fn assert_found(scene: Scene, sabotage: Option<Sabotage>, fault: Fault) {
 #[test]
 fn no_name_outlives_another_nodes_change() {
     assert_clean(&readers());
+    assert_found(readers(), Sabotage::OnlyExpires, Fault::StaleName);
+    assert_found(readers(), Sabotage::TrustsAnswers, Fault::StaleName);
 }
 
 #[test]
 fn a_mount_stays_while_another_node_changes_its_directory() {
     assert_clean(&mounted());
+    assert_found(mounted(), Sabotage::DropsAll, Fault::DetachedMount);
 }
 
 #[test]
@@ -73,6 +78,36 @@ fn both_nodes_can_remove_at_once() {
         is_remote: true,
         ..both_remove()
     });
+}
+
+#[test]
+fn a_search_ends_although_its_thread_keeps_the_sweep_out() {
+    assert_clean(&search_under_lock());
+    assert_found(search_under_lock(), Sabotage::NoLifetime, Fault::Deadlock);
+}
+
+/// Without the sabotage's stand-in, this is what a daemon does that gives one only to the callers that it can see.
+#[test]
+fn a_rename_that_succeeds_has_moved_its_file() {
+    for (to, has_id) in [(2, false), (2, true), (3, false), (3, true)] {
+        let scene = Scene {
+            has_ids: [has_id, false],
+            ..scene(&[&[Rename(0, to)], &[Stat(to)]], &[Rename(0, to)])
+        };
+        assert_clean(&scene);
+        assert_found(scene, Sabotage::NoStandIn, Fault::FalseRename);
+    }
+}
+
+#[test]
+fn both_nodes_pass_one_file_back_and_forth() {
+    let there_and_back = &[Rename(0, 2), Rename(2, 0)];
+    for has_id in [false, true] {
+        assert_clean(&Scene {
+            has_ids: [has_id, false],
+            ..scene(&[there_and_back], there_and_back)
+        });
+    }
 }
 
 #[test]
@@ -89,51 +124,27 @@ fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
 }
 
 #[test]
-fn a_lifetime_is_followed_within_a_directory() {
-    assert_clean(&renamed(1));
-}
-
-#[test]
-fn a_lifetime_is_followed_into_another_directory() {
-    assert_clean(&renamed(3));
+fn a_lifetime_is_followed_through_a_rename() {
+    for to in [2, 3].into_iter().chain(is_long().then_some(1)) {
+        assert_clean(&renamed(to));
+        assert_found(renamed(to), Sabotage::HiddenRename, Fault::StaleName);
+    }
 }
 
 /// The file has its old name again when the daemon answers, and the kernel would give that lifetime to the
 /// entry that the first rename has moved.
 #[test]
 fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
-    let scene = scene(&[&[Rename(0, 2)], &[Stat(0)]], &[Rename(2, 0)]);
+    let scene = scene(&[&[Rename(0, 2), Stat(2)], &[Stat(0)]], &[Rename(2, 0)]);
     assert_clean(&scene);
-    assert_found(scene, Some(Sabotage::CachesReturned), Fault::StaleName);
+    assert_found(scene, Sabotage::CachesReturned, Fault::StaleName);
 }
 
 #[test]
 fn no_node_sees_a_change_while_its_own_kernel_shows_the_old_name() {
     for change in [Unlink(0), Rename(1, 0), Rename(0, 3)] {
-        let scene = scene(&[&[change]], &[Stat(0)]);
+        let scene = scene(&[&[change], &[Stat(0)]], &[Stat(0)]);
         assert_clean(&scene);
-        assert_found(scene, Some(Sabotage::ShowsEarly), Fault::StaleName);
-    }
-}
-
-#[test]
-fn dropping_all_names_at_once_detaches_a_mount() {
-    assert_found(mounted(), Some(Sabotage::AllAtOnce), Fault::DetachedMount);
-}
-
-#[test]
-fn without_a_confirmation_a_late_answer_revives_a_name() {
-    assert_found(readers(), Some(Sabotage::NoConfirm), Fault::StaleName);
-}
-
-#[test]
-fn without_a_lifetime_two_removals_wait_for_each_other() {
-    assert_found(both_remove(), Some(Sabotage::NoLifetime), Fault::Deadlock);
-}
-
-#[test]
-fn a_hidden_rename_leaves_a_stale_name() {
-    for to in [2, 3] {
-        assert_found(renamed(to), Some(Sabotage::HiddenRename), Fault::StaleName);
+        assert_found(scene, Sabotage::ShowsEarly, Fault::StaleName);
     }
 }

@@ -2,20 +2,27 @@
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::sizes::Op::{
-    Load, Lock, Open, Read, Record, Stat, Truncate, Unlock, Write, WriteDirect,
+    Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write, WriteDirect,
 };
 use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
+use glockwork_testing::effort::is_long;
 
 const RECORD: &[Op] = &[Lock, Record, Unlock];
 
-/// Makes a scene in which both nodes have the file open.
 fn scene(size: u8, here: &[&[Op]], there: &[Op]) -> Scene {
     let here = here.iter().map(|ops| (0, ops.to_vec()));
     Scene {
         size,
-        before: vec![(1, vec![Open]), (0, vec![Open])],
         programs: here.chain([(1, there.to_vec())]).collect(),
-        sabotage: None,
+        ..Scene::default()
+    }
+}
+
+/// Makes a scene in which node 1 has truncated the file from 3 cells to 1.
+fn truncated(here: &[&[Op]]) -> Scene {
+    Scene {
+        before: vec![(1, vec![Truncate(1)])],
+        ..scene(3, here, &[])
     }
 }
 
@@ -31,27 +38,22 @@ fn loads() -> Scene {
     scene(1, &[&[Lock, Load(1), Unlock]], RECORD)
 }
 
-fn write_after_truncation() -> Scene {
-    scene(3, &[&[Write(1), Read], &[Read]], &[Truncate(1)])
-}
-
 fn growth_after_truncation() -> Scene {
     scene(3, &[&[Truncate(1), Read], &[Read]], &[Write(2)])
 }
 
-/// Makes a scene in which an answer brings a new size before node 0 opens the file.
-fn late_open() -> Scene {
-    Scene {
-        before: vec![(1, vec![Open])],
-        ..scene(1, &[&[Stat], &[Open, Write(2), Read]], &[Write(1)])
-    }
-}
-
+/// Checks a scene with callers that the daemon cannot tell apart, and in a long run also with others.
 #[track_caller]
 fn assert_clean(scene: &Scene) {
-    match check(scene) {
-        Ok(states) => println!("{states} states: {scene:?}"),
-        Err(found) => panic!("{:?} in {scene:?}\n{}", found.fault, found.trace),
+    for has_ids in [false, true].into_iter().filter(|&it| !it || is_long()) {
+        let scene = Scene {
+            has_ids,
+            ..scene.clone()
+        };
+        match check(&scene) {
+            Ok(states) => println!("{states} states: {scene:?}"),
+            Err(found) => panic!("{:?} in {scene:?}\n{}", found.fault, found.trace),
+        }
     }
 }
 
@@ -64,31 +66,71 @@ fn assert_found(scene: Scene, sabotage: Option<Sabotage>, fault: Fault) {
 
 #[test]
 fn every_call_sees_another_nodes_growth() {
-    for scene in [records(), reads(), loads(), late_open()] {
+    let under_page = scene(1, &[&[Op::Fault, Read], &[Write(0), Read]], &[Write(1)]);
+    for scene in [records(), reads(), loads(), under_page] {
         assert_clean(&scene);
     }
 }
 
 #[test]
 fn every_call_sees_another_nodes_truncation() {
-    assert_clean(&write_after_truncation());
+    assert_clean(&scene(3, &[&[Write(1), Read], &[Read]], &[Truncate(1)]));
     assert_clean(&growth_after_truncation());
     let there = &[Lock, Truncate(1), Unlock, Lock, Record, Unlock];
-    assert_clean(&scene(3, &[RECORD, &[Read, Read]], there));
+    let here = [RECORD, &[Read]];
+    assert_clean(&scene(3, &here[..=usize::from(is_long())], there));
     assert_clean(&scene(
         2,
-        &[&[Truncate(3), Read], &[Write(1), Read]],
-        &[Truncate(1), Read],
+        &[&[Truncate(3)], &[Write(1), Read]],
+        &[Truncate(1)],
     ));
+}
+
+/// The sabotage is what a daemon does whose requests wait on its threads: with enough of them it hangs for good.
+#[test]
+fn more_callers_than_threads_get_the_size() {
+    let scene = truncated(&[&[Stat], &[Read], &[Lock]]);
+    assert_clean(&scene);
+    assert_found(scene, Some(Sabotage::WaitsOnThreads), Fault::Deadlock);
+}
+
+#[test]
+fn a_caller_that_has_the_file_locked_gets_the_size() {
+    for holder in [Seek, Touch] {
+        let scene = truncated(&[&[holder], &[Op::Fault], &[Read]]);
+        assert_clean(&scene);
+        assert_found(scene, Some(Sabotage::OnlyLocked), Fault::Deadlock);
+    }
+    assert_clean(&scene(
+        3,
+        &[&[Seek, Seek], &[Op::Fault]],
+        &[Truncate(1), Write(1)],
+    ));
+}
+
+/// The daemon's locked call stays behind each `lseek`, so one correction has to cut twice.
+#[test]
+fn a_second_truncation_reaches_a_caller_that_has_the_file_locked() {
+    assert_clean(&scene(3, &[&[Seek, Seek]], &[Truncate(2), Truncate(1)]));
+}
+
+#[test]
+fn a_change_that_waits_for_a_reads_page_loses_no_byte() {
+    let within = truncated(&[&[Write(1), Read], &[Op::Fault]]);
+    assert_clean(&within);
+    assert_found(within, Some(Sabotage::TrustsWrites), Fault::ZeroedWrite);
+    for change in [Write(0), Write(3), Truncate(2)] {
+        assert_clean(&truncated(&[&[change, Read], &[Op::Fault]]));
+    }
 }
 
 #[test]
 fn every_call_sees_the_size_that_a_direct_write_leaves() {
     let (within, beyond) = (&[WriteDirect(1), Read], &[WriteDirect(2), Read]);
-    let shrunk = scene(2, &[within, &[Stat, Stat]], &[Truncate(0)]);
+    let shrunk = scene(2, &[within, &[Stat]], &[Truncate(0)]);
     let grown = scene(2, &[beyond, &[Read]], &[Truncate(2), Read]);
     for scene in [
-        shrunk.clone(),
+        shrunk,
         grown.clone(),
         scene(2, &[within, &[Truncate(0), Read]], &[Read]),
         scene(2, &[within, &[Write(0), Read]], &[Truncate(0)]),
@@ -97,7 +139,12 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
     ] {
         assert_clean(&scene);
     }
-    assert_found(shrunk, Some(Sabotage::KeepsAttributes), Fault::ShortRead);
+    let asked_twice = scene(2, &[within, &[Stat, Stat]], &[Truncate(0)]);
+    assert_found(
+        asked_twice,
+        Some(Sabotage::KeepsAttributes),
+        Fault::ShortRead,
+    );
     assert_found(grown, Some(Sabotage::LateExtension), Fault::StaleSize);
 }
 
@@ -109,21 +156,18 @@ fn a_size_that_travels_only_in_answers_is_lost() {
     assert_found(loads(), sabotage, Fault::Sigbus);
 }
 
-#[test]
-fn lowering_without_the_kernels_lock_zeroes_a_write() {
-    let sabotage = Some(Sabotage::UnlockedLowering);
-    assert_found(write_after_truncation(), sabotage, Fault::ZeroedWrite);
-}
-
-#[test]
-fn an_answer_that_nobody_awaits_undoes_later_calls() {
-    let sabotage = Some(Sabotage::NoAwait);
-    assert_found(growth_after_truncation(), sabotage, Fault::ShortRead);
-    assert_found(late_open(), sabotage, Fault::ZeroedWrite);
-}
-
 /// The kernel sends no request before it raises SIGBUS, so no driver can prevent this.
 #[test]
 fn a_load_without_any_call_before_it_meets_the_old_size() {
     assert_found(scene(1, &[&[Load(1)]], &[Write(1)]), None, Fault::Sigbus);
+}
+
+/// The daemon cannot tell such a thread from an `lseek` that waits for the size. The manual has this case.
+#[test]
+fn a_starved_change_can_bring_its_size_back_for_a_moment() {
+    let scene = Scene {
+        starves_changes: true,
+        ..growth_after_truncation()
+    };
+    assert_found(scene, None, Fault::ShortRead);
 }

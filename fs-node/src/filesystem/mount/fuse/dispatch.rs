@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fs_core::gfs2::namespace::New;
+use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyCreate, ReplyEmpty, Request};
 
 use super::answers::Answer;
@@ -10,12 +11,12 @@ use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
 use crate::filesystem::mount::caller::Caller;
-use crate::filesystem::mount::daemon::{Call, Current, Daemon, WOULD_WAIT};
+use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::locks::{Done, FileLocks, LockRequest};
-use crate::filesystem::mount::own_calls::own_thread;
+use crate::filesystem::mount::own_calls::{Errand, own_thread};
 use crate::filesystem::mount::pause::Gate;
-use crate::filesystem::volume::from_cache;
+use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
 
@@ -38,13 +39,16 @@ impl Requests {
     /// Takes a request that changes nothing. `kind` is its name in the counters.
     pub(super) fn take(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
         let daemon = self.daemon();
+        let mut caller = Caller {
+            uid: request.uid(),
+            gid: request.gid(),
+            pid: request.pid(),
+            request: request.request_id().0,
+            is_own: false,
+        };
+        caller.is_own = daemon.own_calls.of(caller).is_some();
         Arrival {
-            caller: Caller {
-                uid: request.uid(),
-                gid: request.gid(),
-                pid: request.pid(),
-                request: request.request_id().0,
-            },
+            caller,
             number: number(&daemon, node),
             daemon,
             kind,
@@ -80,11 +84,6 @@ impl Arrival {
         self.daemon.check_handle(self.number, handle.0)
     }
 
-    /// Returns whether the daemon itself has caused the request.
-    pub(super) fn is_own(&self) -> bool {
-        self.daemon.own_calls.of(self.caller).is_some()
-    }
-
     pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
         let daemon = Arc::clone(&self.daemon);
         daemon.counters.requests.count(self.kind);
@@ -94,12 +93,14 @@ impl Arrival {
 
     /// Returns the function that answers a request for which its thread waits.
     pub(super) fn accept<T>(&self, reply: impl Answer<T>) -> Reply<T> {
-        let (pending, daemon, caller) =
-            (self.pending(reply), Arc::clone(&self.daemon), self.caller);
-        daemon.unapplied.arrived(caller);
+        let Some(asker) = self.caller.asker() else {
+            return self.accept_async(reply);
+        };
+        let (pending, daemon) = (self.pending(reply), Arc::clone(&self.daemon));
+        daemon.step_names(kernel_names::Input::Heard(asker.thread));
         Box::new(move |result| {
             pending.answer(result);
-            daemon.unapplied.sent(caller);
+            daemon.step_names(kernel_names::Input::Sent(asker));
         })
     }
 
@@ -111,33 +112,39 @@ impl Arrival {
 
     /// Runs `work` when no pause holds the request back. The daemon's own calls pass, since they serve other requests.
     pub(super) fn admit(&self, work: impl FnOnce(&Arc<Daemon>) + Send + 'static) {
-        match self.daemon.pause.length().is_some() && self.is_own() {
+        match self.caller.is_own {
             true => work(&self.daemon),
             false => (self.daemon).admit(Some(self.caller.request), Gate::Ajar, work),
         }
     }
 
-    /// Answers the daemon's own request for the root's attributes or for a size. Returns any other's reply.
-    pub(super) fn own_attributes(&self, reply: ReplyAttr) -> Option<ReplyAttr> {
-        let daemon = &self.daemon;
-        let Some(call) = daemon.own_calls.of(self.caller) else {
+    /// Serves one of the daemon's own requests for attributes, or to set them if `has_lock`. Returns any other's reply.
+    pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
+        let (daemon, number) = (&self.daemon, self.number);
+        let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
+        let Some(call) = own.flatten() else {
             return Some(reply);
         };
-        let Some(inode) = daemon.inodes.get(self.number) else {
-            return Some(reply);
+        let kind = match has_lock {
+            true => kernel_size::Call::Locked,
+            false => kernel_size::Call::Unlocked,
         };
-        if self.number == daemon.filesystem.root() {
-            let shown = inode.state().shown.clone().map(|dinode| (dinode, false));
-            reply.answer(shown.ok_or(EIO), daemon.filesystem.block_shift());
-        } else if call.lowers {
+        if call.errand == Errand::Correct(number, kind) && call.arrive() {
             daemon.counters.requests.count("own");
-            let (caller, number) = (self.caller, self.number);
-            let pending = Pending::new(Arc::clone(daemon), caller, number, Effect::None, reply);
-            daemon.spawn(&daemon.requests, move |daemon, owner| {
-                daemon.answer_lowering(owner, &inode, &call, Box::new(|it| pending.answer(it)));
+            let pending =
+                Pending::new(Arc::clone(daemon), self.caller, number, Effect::None, reply);
+            let reply = Box::new(|result| pending.answer(result));
+            self.pass_on(reply, move |it, reply| {
+                it.spawn(move |it| it.correct(kind, reply))
             });
-        } else {
+        } else if has_lock {
+            call.arrive();
+            reply.answer(Err(REFUSED), 0);
+        } else if call.errand == Errand::LookUp && number != daemon.filesystem.root() {
             return Some(reply);
+        } else {
+            let last = daemon.last_attributes(number).map(|dinode| (dinode, false));
+            reply.answer(last.ok_or(EIO), daemon.filesystem.block_shift());
         }
         None
     }
@@ -165,10 +172,7 @@ impl Arrival {
         reply: impl Answer<T>,
         work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.queue(reply, |call, reply| match from_cache(|| work(&call)) {
-            (Err(WOULD_WAIT), _) | (Err(_), true) => call.spawn(move |call| reply(work(&call))),
-            (result, _) => reply(result),
-        });
+        self.queue(reply, |call, reply| call.attempt(work, |_, it| reply(it)));
     }
 
     /// Calls `submit`, which must not wait.
@@ -219,7 +223,7 @@ impl Arrival {
         let this = self.with(Effect::Lock).through(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
-            reply = this.daemon.after_size(lock.inode, reply);
+            reply = this.daemon.after_size((this.caller, lock.inode), reply);
         }
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));
     }

@@ -4,37 +4,20 @@ use std::ffi::OsStr;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
-use std::{io, ptr};
+use std::ptr;
 
 use fs_core::limits::PAGE_BYTES;
 use fuser::{INodeNo, Notifier};
 
 use super::session::Place;
 
-/// How long the kernel may cache a name of a shared volume. A recall waits that long if it cannot expire the name.
-const NAME_LIFETIME: Duration = Duration::from_secs(2);
-/// The same before Linux 6.2, where every recall has to wait.
-const SHORT_NAME_LIFETIME: Duration = Duration::from_millis(50);
-
 /// What differs between the kernels that we support.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Abilities {
-    /// Since Linux 6.2. Any other way to end a name also detaches what is mounted on it.
-    pub(crate) expires_names: bool,
     /// Since Linux 6.6, a handle that bypasses the cache can be mapped shared.
     pub(crate) maps_any_handle: bool,
     /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
     pub(crate) awaits_write_backs: bool,
-}
-
-impl Abilities {
-    pub(crate) const fn name_lifetime(self) -> Duration {
-        match self.expires_names {
-            true => NAME_LIFETIME,
-            false => SHORT_NAME_LIFETIME,
-        }
-    }
 }
 
 pub(crate) struct Kernel {
@@ -49,10 +32,10 @@ impl Kernel {
         &self.place
     }
 
-    /// Makes the kernel look a name up again before its next use. Waits for requests that have the directory locked.
-    pub(crate) fn expire_name(&self, directory: u64, name: &[u8]) {
+    /// Drops a name, and detaches what is mounted on it. Waits for the kernel's lock on the directory.
+    pub(crate) fn drop_name(&self, directory: u64, name: &[u8]) {
         let name = OsStr::from_bytes(name);
-        let _ = self.notifier.expire_entry(self.node(directory), name);
+        let _ = self.notifier.inval_entry(self.node(directory), name);
     }
 
     /// Drops attributes and ACLs, without waiting.
@@ -70,11 +53,11 @@ impl Kernel {
         }
     }
 
-    /// Raises a file's size, then waits for the lock of its last page. Returns false if the kernel lacks the inode.
+    /// Raises a file's size, then waits for the lock of its last page.
     ///
     /// This is a store of the last byte, from an address that cannot be read. The kernel sets the size first, and fails
     /// at the byte. A real one could arrive after the page is in use again, and undo a program's change.
-    pub(crate) fn raise_size(&self, number: u64, size: u64) -> bool {
+    pub(crate) fn raise_size(&self, number: u64, size: u64) {
         const STORE: u32 = 4;
         let pair = |first: u32, second: u32| [first.to_ne_bytes(), second.to_ne_bytes()].concat();
         let [unique, node, offset] = [0, number, size - 1].map(u64::to_ne_bytes);
@@ -86,7 +69,6 @@ impl Kernel {
         });
         // SAFETY: the kernel only reads, and checks each address.
         unsafe { libc::writev(self.device.as_raw_fd(), parts.as_ptr(), 2) };
-        io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT)
     }
 
     const fn node(&self, number: u64) -> INodeNo {

@@ -29,6 +29,7 @@ use crate::filesystem::mount::daemon::Call;
 use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
 use crate::filesystem::mount::inodes::{ENOENT, Errno, Job, Write};
 use crate::filesystem::mount::locks::FileLocks;
+use crate::filesystem::mount::moved::behind_stand_in;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::pause::Gate;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
@@ -64,9 +65,6 @@ impl fuser::Filesystem for Requests {
         let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         daemon.abilities.get_or_init(|| Abilities {
             maps_any_handle: mapping.is_ok(),
-            expires_names: config
-                .capabilities()
-                .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             awaits_write_backs: config.kernel_abi() >= Version(7, 44),
         });
         // Read-ahead that waits for a glock shares this quota with the write-back that an invalidation waits for.
@@ -87,12 +85,16 @@ impl fuser::Filesystem for Requests {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (name, it) = (owned(name), self.take(request, "lookup", parent));
+        let own = (it.caller.is_own).then(|| it.daemon.look_up_own(it.caller, it.number, &name));
+        if let Some(entry) = own.flatten() {
+            return reply.answer(Ok(entry), it.daemon.filesystem.block_shift());
+        }
         if name != b"." {
             return it.serve_cached(reply, move |call| call.look_up(&name));
         }
         // Only a file handle asks for this name, of an inode that the kernel does not have.
         let (caller, number, reply) = (it.caller, it.number, it.accept(reply));
-        if it.is_own() {
+        if it.caller.is_own {
             return reply(Err(ENOENT));
         }
         it.admit(move |daemon| {
@@ -108,9 +110,13 @@ impl fuser::Filesystem for Requests {
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        if let Some(number) = behind_stand_in(node.0) {
+            let it = self.take(request, "getattr", INodeNo(number));
+            return it.serve(reply, Call::attributes_of_stand_in);
+        }
         let it = self.take(request, "getattr", node);
-        if let Some(reply) = it.own_attributes(reply) {
-            it.serve_cached(reply, Call::attributes);
+        if let Some(reply) = it.own_attributes(false, reply) {
+            it.queue(reply, Call::attributes);
         }
     }
 
@@ -134,7 +140,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyAttr,
     ) {
         let mut it = self.change(request, "setattr", node);
-        let Some(reply) = it.own_attributes(reply) else {
+        let Some(reply) = it.own_attributes(true, reply) else {
             return;
         };
         if let Some(handle) = handle {
@@ -158,10 +164,7 @@ impl fuser::Filesystem for Requests {
             let _pin = call.pin()?;
             call.set_attributes(&set, names_a_time, drops_privileges)?;
             handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
-            Ok((
-                call.impose_attributes(size.is_some())?,
-                !call.daemon.is_shared,
-            ))
+            Ok((call.impose_attributes()?, !call.daemon.is_shared))
         };
         match size {
             Some(_) => it
@@ -327,7 +330,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyOpen,
     ) {
         let it = self.take(request, "open", node);
-        if it.is_own() {
+        if it.caller.is_own {
             let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO;
             return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
         }
@@ -346,18 +349,14 @@ impl fuser::Filesystem for Requests {
         reply: ReplyData,
     ) {
         let it = self.take(request, direct.map_or("read", |_| "direct_read"), node);
-        let bypasses = bypasses_cache(handle.0);
-        let past_cache = move |call: &Call| call.read_past_cache(offset, len as usize, bypasses);
+        let (bytes, bypasses) = (offset..offset + u64::from(len), bypasses_cache(handle.0));
         if let Err(errno) = it.check(handle) {
             return reply.answer(Err::<&[u8], _>(errno), 0);
         }
-        if direct.is_some() && it.daemon.options.async_direct_io {
+        if direct.is_some() && (bypasses || it.daemon.options.async_direct_io) {
             return it.pass_on(it.accept_async(reply), move |call, reply| {
-                call.spawn(move |call| reply(past_cache(&call)));
+                call.read_past_cache(bytes, bypasses, reply);
             });
-        }
-        if direct.is_some() && bypasses {
-            return it.serve(reply, past_cache);
         }
         if direct.is_some() {
             // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
@@ -366,10 +365,7 @@ impl fuser::Filesystem for Requests {
             return reply.data(&[]);
         }
         let it = it.with(Effect::Read);
-        let (bytes, pending) = (
-            offset..offset + u64::from(len),
-            it.pending::<&[u8], _>(reply),
-        );
+        let pending = it.pending::<&[u8], _>(reply);
         let job = Job::Read(bytes, Box::new(|data| pending.answer(data)));
         it.daemon.submit_for(it.caller, node.0, job);
     }
@@ -401,10 +397,11 @@ impl fuser::Filesystem for Requests {
         let it = self.change(request, name, node);
         // A write-back runs in the background, so it says nothing about the thread that began it.
         let (caller, it) = match (kind, it.check(handle)) {
-            (WriteKind::WriteBack, _) => (
-                Caller::default(),
-                it.with(Effect::WriteBack(data.len() as u32)),
-            ),
+            (WriteKind::WriteBack, _) => {
+                it.daemon.note_write_back(node.0, it.caller.request);
+                let effect = Effect::WriteBack(data.len() as u32);
+                (Caller::default(), it.with(effect))
+            }
             (_, Ok(())) => (it.caller, it),
             (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
@@ -416,6 +413,7 @@ impl fuser::Filesystem for Requests {
             cached: uncached.is_none(),
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            is_suspect: false,
         };
         let reply = match kind {
             WriteKind::WriteBack => it.accept_async(reply),
@@ -488,9 +486,9 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let mut it = self.take(request, "fsyncdir", node).with(Effect::Sync);
-        it = it.through(handle);
-        it.serve(reply, |call| Ok(call.filesystem().commit()?));
+        let it = self.take(request, "fsyncdir", node).with(Effect::Sync);
+        it.through(handle)
+            .serve(reply, |call| Ok(call.filesystem().commit()?));
     }
 
     fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {
@@ -535,14 +533,16 @@ impl fuser::Filesystem for Requests {
 
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
         let it = self.take(request, "statfs", node);
-        if it.is_own() {
+        if it.caller.is_own {
             // The daemon only wants to know that it has read all earlier requests.
             return reply.answer(
                 Ok(StatfsChange::default()),
                 it.daemon.filesystem.block_shift(),
             );
         }
-        it.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
+        it.serve(reply, |call| {
+            Ok(call.filesystem().numbers(call.owner()?)?)
+        });
     }
 
     fn getxattr(
@@ -554,7 +554,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyXattr,
     ) {
         let it = self.take(request, "getxattr", node);
-        if it.is_own() {
+        if it.caller.is_own {
             // The kernel caches no error, and goes on to the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);
         }
@@ -685,13 +685,7 @@ impl fuser::Filesystem for Requests {
             call.sync_for(handle.0)
         };
         let it = self.change(request, "fallocate", node).through(handle);
-        it.queue(reply, move |call, reply| {
-            let mut reply = call.daemon.after_overlong_reads(&call.inode, 0..0, reply);
-            if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
-                reply = call.daemon.after_lowering(&call.inode, reply);
-            }
-            call.resize(work, reply);
-        });
+        it.queue(reply, move |call, reply| call.resize(work, reply));
     }
 
     fn lseek(

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
 use dlm_locks::Lease;
+use fs_core::kernel_size;
 use fuser::ReplyWrite;
 
 use super::answers::{Answer, Refuse};
@@ -133,7 +134,7 @@ impl<R: Refuse> Pending<R> {
                 if let (Effect::Change | Effect::Truncation, Some(inode)) =
                     (effect, daemon.inodes.get(inode))
                 {
-                    inode.state().size.doubt(size_max);
+                    daemon.step_size(&inode, kernel_size::Input::Unanswered(size_max));
                 }
             }
             (None, _) => {}
@@ -188,7 +189,9 @@ impl Daemon {
 
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
-        let size_max = inode.as_ref().map_or(0, |inode| inode.state().size.most());
+        let size_max = inode
+            .as_ref()
+            .map_or(0, |inode| inode.state().size.bounds().1);
         let mut waiters = locked(&self.waiters.0);
         let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
             waiter.size_max = size_max;

@@ -1,0 +1,231 @@
+//! Keeps a read past the cache from losing its bytes if its buffer is a shared mapping of the volume.
+//!
+//! The kernel pins the buffer before it sends the request. If a recall drops those pages from then on, the answer goes
+//! into pages that belong to no file:
+//!
+//! ```text
+//! reader                 kernel                          daemon
+//! pins a page of F       marks it dirty
+//!                        writes it back, drops it   ◄──  recalls F
+//! sends its request ───────────────────────────────────► must not answer with data
+//! ```
+//!
+//! A pinned page is dirty, so it is not dropped without a write-back. The kernel numbers its requests in order, and a
+//! thread pins a buffer after it has sent its previous request. So a read is safe unless a file has lost pages that
+//! were written back since that request. It then fails, unless `/proc` shows that its buffer is elsewhere.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::caller::{Caller, has_moved_on, read};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
+use super::inodes::{Errno, Inode, Reply};
+use crate::filesystem::locked;
+
+/// With more readers, all count as new.
+const READERS_MAX: usize = 4096;
+
+/// How long a thread may take to fall asleep after it has sent its request.
+const FALLING_ASLEEP_MAX: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Buffers {
+    /// Each thread's last request for such a read.
+    readers: Mutex<HashMap<u32, u64>>,
+    /// Shared while an answer is copied. No pages begin to be dropped meanwhile.
+    copying: RwLock<()>,
+}
+
+/// What has happened to the dirty pages of a file. The numbers are those of requests.
+#[derive(Default)]
+pub(super) struct DirtyPages {
+    last_written_back: u64,
+    last_dropped: u64,
+    /// The invalidations under way.
+    dropping: u32,
+    /// The threads whose answers may have gone into pages that were clean. Each has yet to mark them dirty again.
+    readers: Vec<(Caller, Instant)>,
+}
+
+impl Daemon {
+    pub(super) fn note_write_back(&self, number: u64, request: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            inode.state().dirty.last_written_back = request;
+        }
+    }
+
+    /// Runs `work`, which drops pages of a file.
+    pub(super) fn dropping_pages(&self, inode: &Inode, work: impl FnOnce()) {
+        let copying = self.buffers.copying.write();
+        let readers = {
+            let dirty = &mut inode.state().dirty;
+            dirty.dropping += 1;
+            dirty.readers.clone()
+        };
+        drop(copying);
+        for (reader, since) in readers {
+            while since.elapsed() < ASLEEP_MAX && !reader.thread().is_some_and(has_moved_on) {
+                sleep(LOOK);
+            }
+        }
+        work();
+        let dirty = &mut inode.state().dirty;
+        dirty.dropping -= 1;
+        dirty.last_dropped = dirty.last_written_back;
+    }
+}
+
+impl Call {
+    /// Notes a read past the cache, in the order of arrival. Returns a request from before its buffer was pinned.
+    pub(super) fn request_before_pin(&self) -> u64 {
+        let opened = self.inode.state().opened;
+        let mut readers = locked(&self.daemon.buffers.readers);
+        if readers.len() >= READERS_MAX {
+            readers.clear();
+        }
+        let last = (self.caller.thread()).and_then(|it| readers.insert(it, self.caller.request));
+        last.map_or(opened, |last| last.max(opened))
+    }
+
+    /// Answers such a read of these bytes with `data`, if its buffer is safe.
+    pub(super) fn fill_buffer(
+        &self,
+        (bytes, before_pin): (Range<u64>, u64),
+        data: Vec<u8>,
+        reply: Reply<Vec<u8>>,
+    ) {
+        let (daemon, since, mut mapped) = (&self.daemon, Instant::now(), None);
+        loop {
+            let copying = daemon.buffers.copying.read();
+            let copying = copying.unwrap_or_else(PoisonError::into_inner);
+            let mut files = Vec::from_iter(locked(&daemon.inodes.mappable).values().cloned());
+            if let Some(Some::<Vec<u64>>(mapped)) = &mapped {
+                files.retain(|file| mapped.contains(&file.number));
+            }
+            // In this order, because an invalidation may end in between.
+            let is_dropping = files.iter().any(|it| it.state().dirty.dropping > 0);
+            let is_lost = files
+                .iter()
+                .any(|it| it.state().dirty.last_dropped > before_pin);
+            if data.is_empty() || !is_lost && !is_dropping {
+                files.iter().for_each(|it| self.note_reader(it, before_pin));
+                return reply(Ok(data));
+            }
+            drop(copying);
+            if mapped.is_none() {
+                mapped = Some(self.files_under_buffer(bytes.clone()));
+            } else if is_lost || since.elapsed() > ASLEEP_MAX {
+                return reply(Err(self.refusal()));
+            } else {
+                sleep(LOOK);
+            }
+        }
+    }
+
+    fn note_reader(&self, file: &Inode, before_pin: u64) {
+        let dirty = &mut file.state().dirty;
+        let is_due = |it: &(Caller, Instant)| it.1.elapsed() < ASLEEP_MAX;
+        let is_other = |it: &(Caller, Instant)| it.0.pid != self.caller.pid;
+        dirty
+            .readers
+            .retain(|it| is_due(it) && (is_other(it) || it.0.pid == 0));
+        if dirty.last_written_back > before_pin {
+            dirty.readers.retain(is_other);
+            dirty.readers.push((self.caller, Instant::now()));
+        }
+    }
+
+    fn refusal(&self) -> Errno {
+        static WARNING: Once = Once::new();
+        let advice = match self.daemon.options.async_direct_io {
+            true => "mount without --async-direct-io for such programs",
+            false => "open the file without O_APPEND for such reads",
+        };
+        WARNING.call_once(|| tracing::warn!(
+            pid = self.caller.pid,
+            "a read past the cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
+        ));
+        Errno(libc::EINVAL)
+    }
+
+    /// Asks `/proc` which files of the volume the read's buffer can be a mapping of. Another thread does that, because it
+    /// needs locks that the program may hold while it waits for this answer.
+    fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
+        let (daemon, (done, files)) = (&self.daemon, channel());
+        let (thread, number) = (self.caller.thread()?, self.inode.number);
+        daemon.spawn(&daemon.helpers, move |daemon: &Arc<Daemon>, _| {
+            let device = daemon.kernel().place().device;
+            let _ = done.send(mapped_files(thread, device, (number, bytes)));
+        });
+        files.recv_timeout(ASLEEP_MAX).ok()?
+    }
+}
+
+fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> Option<Vec<u64>> {
+    let device = format!("{:02x}:{:02x}", device.0, device.1);
+    let mapping = |line: &str| {
+        let fields = Vec::from_iter(line.split(' ').take(5));
+        let &[range, "rw-s" | "rwxs" | "-w-s" | "-wxs", _, on, number] = &fields[..] else {
+            return None;
+        };
+        let (start, end) = range.split_once('-').filter(|_| on == device)?;
+        Some((hex(start)?..hex(end)?, number.parse::<u64>().ok()?))
+    };
+    let maps = read(thread, "maps")?;
+    let mut mappings = Vec::from_iter(maps.lines().filter_map(mapping));
+    // The present call of a thread with asynchronous I/O says nothing about this read.
+    let is_async = maps.contains("/[aio]") || maps.contains("[io_uring]");
+    if !mappings.is_empty()
+        && !is_async
+        && let Some(buffers) = buffers_of(thread, read_of)
+    {
+        let overlaps = |it: &Range<u64>| {
+            buffers
+                .iter()
+                .any(|one| it.start.max(one.start) < it.end.min(one.end))
+        };
+        mappings.retain(|(addresses, _)| overlaps(addresses));
+    }
+    Some(mappings.into_iter().map(|(_, number)| number).collect())
+}
+
+/// Returns the memory into which a thread reads, if it waits in a native call that is a read of this file and length.
+fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Range<u64>>> {
+    let since = Instant::now();
+    let mut call = read(thread, "syscall")?;
+    while call.starts_with("running") && since.elapsed() < FALLING_ASLEEP_MAX {
+        sleep(LOOK);
+        call = read(thread, "syscall")?;
+    }
+    let mut words = call.split(' ');
+    let kind = words.next()?.parse().ok()?;
+    let [file, at, count] = *Vec::from_iter(words.map_while(hex)).first_chunk()?;
+    let pieces = match kind {
+        libc::SYS_read | libc::SYS_pread64 => vec![at, count],
+        libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
+            let mut list = vec![0; 16 * count.min(libc::UIO_MAXIOV as u64) as usize];
+            let memory = File::open(format!("/proc/{thread}/mem")).ok()?;
+            memory.read_exact_at(&mut list, at).ok()?;
+            Vec::from_iter(list.as_chunks().0.iter().copied().map(u64::from_ne_bytes))
+        }
+        _ => return None,
+    };
+    let buffers = Vec::from_iter(
+        pieces
+            .chunks(2)
+            .map(|it| it[0]..it[0].saturating_add(it[1])),
+    );
+    let room = (buffers.iter()).fold(0, |sum: u64, it| sum.saturating_add(it.end - it.start));
+    let is_file = read(thread, &format!("fdinfo/{file}"))?.contains(&format!("\nino:\t{number}\n"));
+    (is_file && room >= bytes.end - bytes.start).then_some(buffers)
+}
+
+fn hex(text: &str) -> Option<u64> {
+    u64::from_str_radix(text.trim_start_matches("0x"), 16).ok()
+}

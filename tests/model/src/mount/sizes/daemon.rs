@@ -1,0 +1,307 @@
+//! The driver of the machine, and its sabotages. This file and `../sizes.rs` import each other, since one state has both
+//! the kernel and the daemon.
+
+use std::mem::take;
+
+use fs_core::kernel_size::{Call, Input, Need, Outcome, Output, Verdict};
+use glock_core::{State, Tick};
+
+use super::{HELPERS, NOW, Page, Pair, Sabotage, Step, Thread, Work, seen};
+use crate::master::Masters;
+use crate::mount::faults::Fault;
+use crate::mount::kernel::only_if;
+
+const POOL: usize = 2;
+
+/// The helpers that make no [`Call`].
+const RAISER: usize = 2;
+const PROBER: usize = 3;
+
+impl Pair {
+    pub(super) fn step_machine(&mut self, node: usize, input: Input) {
+        let mut outputs = Vec::new();
+        self.machines[node].edit().step(NOW, input, &mut outputs);
+        self.machines[node].seal();
+        for output in outputs {
+            self.act_on(node, output);
+        }
+    }
+
+    fn act_on(&mut self, node: usize, output: Output) {
+        let helper = |index: usize| node * HELPERS + index;
+        match output {
+            Output::Raise(size) => {
+                // An earlier one may still wait for the page.
+                let steps = [Step::Raise(size as u8), Step::Raised(size as u8)];
+                self.then(helper(RAISER), &steps);
+            }
+            Output::Start(Call::Unlocked) if self.sabotage == Some(Sabotage::OnlyLocked) => {}
+            Output::Start(call) => {
+                self.then(helper(call as usize), &[Step::Send(Work::Own(call))]);
+                if call == Call::Locked {
+                    self.then(helper(call as usize), &[Step::LockFile(false)]);
+                }
+            }
+            Output::Answer(call) | Output::Refuse(call) => {
+                let id = helper(call as usize);
+                let Some(Step::Parked(_, size)) = self.threads[id].steps.pop() else {
+                    panic!("only a call that has asked is answered");
+                };
+                let end = |outcome| Step::End(call, outcome);
+                let steps = match call {
+                    Call::Locked if output == Output::Refuse(call) => {
+                        vec![Step::Unlock, end(Outcome::Discarded)]
+                    }
+                    _ if output == Output::Refuse(call) => vec![end(Outcome::Discarded)],
+                    Call::Locked => {
+                        // Linux 7.3 zeroes the old last page if this answer raises the size.
+                        self.require(self.nodes[node].size >= size, Fault::ZeroedWrite);
+                        vec![Step::Impose(size), Step::Unlock, end(Outcome::Applied)]
+                    }
+                    Call::Unlocked => vec![Step::Apply(size, false), Step::Verify(size)],
+                };
+                self.then(id, &steps);
+            }
+            Output::Probe => self.then(helper(PROBER), &[Step::Probe]),
+            Output::Release(id, verdict) => self.release(id as usize, verdict),
+            Output::ArmTimer(_) => self.nodes[node].is_armed = true,
+        }
+    }
+
+    fn release(&mut self, id: usize, verdict: Verdict) {
+        let (node, step) = (self.threads[id].node, self.threads[id].steps.pop());
+        self.threads[id].has_thread = false;
+        match (step, verdict) {
+            (Some(Step::Parked(Work::Getattr, _)), _) => self.touch(node, self.nodes[node].size),
+            (Some(Step::Parked(Work::Lock, _)), _) => {}
+            (Some(Step::Parked(work, _)), Verdict::Go) => self.then(id, &[Step::Take(work)]),
+            (Some(Step::Parked(work, _)), _) => self.refuse(id, work),
+            _ => panic!("only a waiting request is released"),
+        }
+    }
+
+    /// Fails a change, which its program then repeats.
+    fn refuse(&mut self, id: usize, work: Work) {
+        self.threads[id].keeps = false;
+        self.nodes[self.threads[id].node].is_zeroed = false;
+        let steps = match work {
+            Work::Write { at, is_record } => {
+                vec![Step::EndWrite(0), Step::BeginWrite { at, is_record }]
+            }
+            _ => vec![Step::Unlock, Step::LockFile(true), Step::Send(work)],
+        };
+        self.then(id, &steps);
+    }
+
+    /// Returns whether a request can go on now. Otherwise it waits or has failed.
+    fn may_go(&mut self, id: usize, work: Work, need: Need) -> bool {
+        let (node, thread) = (self.threads[id].node, self.has_ids.then_some(id as u32));
+        match (
+            self.machines[node].verdict(NOW, thread, need),
+            self.sabotage,
+        ) {
+            (_, Some(Sabotage::OnlyAnswers)) | (Some(_), Some(Sabotage::TrustsWrites)) => true,
+            (Some(Verdict::Go), _) => true,
+            (Some(_), _) => {
+                self.refuse(id, work);
+                false
+            }
+            (None, sabotage) => {
+                self.threads[id].has_thread = sabotage == Some(Sabotage::WaitsOnThreads);
+                self.threads[id].keeps = need != Need::Answer;
+                self.then(id, &[Step::Parked(work, self.size)]);
+                self.step_machine(node, Input::Wait(id as u64, thread, need));
+                false
+            }
+        }
+    }
+
+    /// Does the work for which a thread has got a holder.
+    fn serve(&mut self, id: usize, work: Work) {
+        let (node, size, thread) = (
+            self.threads[id].node,
+            self.size,
+            self.has_ids.then_some(id as u32),
+        );
+        match work {
+            Work::Getattr | Work::Lock => self.step_machine(node, Input::Heard(thread)),
+            Work::Write { .. } | Work::Resize(_) | Work::Touch => {
+                self.step_machine(node, Input::Locked)
+            }
+            Work::WriteDirect(at) => return self.write_direct(id, at),
+            Work::Fill | Work::Own(_) => {}
+        }
+        if matches!(work, Work::Getattr | Work::Touch | Work::Own(_))
+            || !self.machines[node].is_current()
+        {
+            self.step_machine(node, seen(size));
+        }
+        match work {
+            Work::Getattr if self.may_go(id, work, Need::Answer) => {
+                let may_cache = self.sabotage != Some(Sabotage::OnlyAnswers);
+                self.nodes[node].has_shown |= may_cache;
+                self.then(id, &[Step::Apply(size, may_cache)]);
+            }
+            Work::Lock => _ = self.may_go(id, work, Need::Answer),
+            Work::Fill if self.may_go(id, work, Need::Pages) => self.nodes[node].page = Page::Valid,
+            Work::Write { at, is_record } => {
+                let (end, has_zeros) = ((at + 1).into(), self.nodes[node].is_zeroed);
+                if self.may_go(id, work, Need::Write { end, has_zeros }) {
+                    self.require(!has_zeros, Fault::ZeroedWrite);
+                    self.require(!is_record || at >= size, Fault::Overwritten);
+                    self.resize(id, size.max(at + 1));
+                    self.change(id, &[], end);
+                    self.then(id, &[Step::EndWrite(at + 1)]);
+                }
+            }
+            Work::Resize(size) if self.may_go(id, work, Need::Change) => {
+                self.resize(id, size);
+                self.change(id, &[seen(size), Input::Imposed(thread)], 0);
+                self.then(id, &[Step::Impose(size)]);
+            }
+            Work::Touch => {
+                self.step_machine(node, Input::Imposed(thread));
+                self.then(id, &[Step::Impose(size)]);
+            }
+            Work::Own(call) => {
+                self.threads[id].keeps = true;
+                self.then(id, &[Step::Parked(work, size)]);
+                self.step_machine(node, Input::Asked(call));
+            }
+            _ => {}
+        }
+    }
+
+    fn change(&mut self, id: usize, inputs: &[Input], end: u64) {
+        let changed = Input::Changed {
+            thread: self.has_ids.then_some(id as u32),
+            kernel_end: end,
+            file_end: end,
+        };
+        for &input in [Input::Changing].iter().chain(inputs).chain([&changed]) {
+            self.step_machine(self.threads[id].node, input);
+        }
+    }
+
+    fn write_direct(&mut self, id: usize, at: u8) {
+        self.resize(id, self.size.max(at + 1));
+        // A call that may see a smaller size may also see this write before the one that has overtaken it.
+        for thread in &mut self.threads {
+            thread.allowed |= u8::from(thread.allowed % (2 << at) != 0) << (at + 1);
+        }
+    }
+
+    pub(super) fn advance_by(&mut self, id: usize, step: Step) -> Option<()> {
+        let (node, here) = (self.threads[id].node, self.nodes[self.threads[id].node]);
+        match step {
+            Step::Send(work) => {
+                self.threads[id].is_current =
+                    matches!(work, Work::Getattr | Work::Own(Call::Unlocked));
+                self.then(id, &[Step::Take(work)]);
+            }
+            Step::Parked(..) => return None,
+            Step::Landed(end) => {
+                self.step_machine(node, Input::DirectEnded(None, end.into()));
+                if self.sabotage != Some(Sabotage::KeepsAttributes) {
+                    self.touch(node, here.size);
+                }
+            }
+            Step::Raise(size) if here.size < size => self.touch(node, size),
+            Step::Raise(_) => {}
+            Step::Raised(size) => {
+                only_if(here.page != Page::Locked)?;
+                self.step_machine(node, Input::Raised(size.into()));
+            }
+            Step::Probe => self.then(id, &[Step::Probed(here.size)]),
+            Step::Probed(size) => self.step_machine(node, Input::Probed(Some(size.into()))),
+            Step::Verify(size) => {
+                let outcome =
+                    [Outcome::Discarded, Outcome::Applied][usize::from(here.size == size)];
+                self.then(id, &[Step::End(Call::Unlocked, outcome)]);
+            }
+            Step::End(call, outcome) => {
+                self.threads[id].keeps = false;
+                self.step_machine(node, Input::Ended(call, outcome));
+            }
+            _ => self.step_call(id, step)?,
+        }
+        Some(())
+    }
+
+    pub(super) fn advance(&mut self, masters: &Masters, id: usize) -> Option<()> {
+        let node = self.threads[id].node;
+        let is_kept = |pair: &Self| pair.threads.iter().any(|it| it.node == node && it.keeps);
+        let was_kept = is_kept(self);
+        match self.threads[id].steps.pop()? {
+            Step::Take(work) => {
+                let is_pooled = matches!(work, Work::Getattr | Work::Lock | Work::Touch)
+                    || matches!(work, Work::Own(_))
+                        && self.sabotage == Some(Sabotage::WaitsOnThreads);
+                let taken = self
+                    .threads
+                    .iter()
+                    .filter(|it| it.node == node && it.has_thread);
+                only_if(!is_pooled || taken.count() < POOL)?;
+                self.threads[id].has_thread = is_pooled;
+                match work {
+                    Work::Write { .. } => self.nodes[node].written = None,
+                    Work::WriteDirect(at) => {
+                        let is_told = self.sabotage != Some(Sabotage::LateExtension);
+                        let end = u64::from(is_told) * u64::from(at + 1);
+                        self.step_machine(node, Input::DirectBegun(end));
+                    }
+                    _ => {}
+                }
+                let only_looks = matches!(work, Work::Getattr | Work::Lock);
+                let state = if only_looks { State::Sh } else { State::Ex };
+                self.lock.hold(masters, node, id, state);
+                self.then(id, &[Step::Serve(work)]);
+                // Only a write can be read before a cut, and served after it.
+                if self.lock.is_held_by(id) && !matches!(work, Work::Write { .. }) {
+                    return self.advance(masters, id);
+                }
+            }
+            Step::Serve(work) => {
+                only_if(self.lock.is_held_by(id))?;
+                (self.threads[id].has_thread, self.threads[id].keeps) = (false, false);
+                self.serve(id, work);
+                if is_kept(self) && !was_kept {
+                    self.lock.lend(masters, node, State::Ex);
+                }
+                self.lock.release(masters, node, id);
+            }
+            step => self.advance_by(id, step)?,
+        }
+        if was_kept && !is_kept(self) {
+            self.lock.lend(masters, node, State::Un);
+        }
+        Some(())
+    }
+
+    pub(super) fn invalidate(&mut self, masters: &Masters, node: usize) {
+        self.step_machine(node, Input::Revoked);
+        let here = &mut self.nodes[node];
+        let had_page = here.page == Page::Valid;
+        if had_page {
+            here.page = Page::Absent;
+        }
+        if take(&mut here.has_shown) || had_page {
+            self.touch(node, self.nodes[node].size);
+        }
+        self.lock.end_invalidation(masters, node);
+    }
+
+    /// Makes the machine's wait as old as `since` says.
+    pub(super) fn wait(&mut self, node: usize, since: Tick) -> Option<()> {
+        let sets_size = |it: &Thread| {
+            let step = it.steps.last().filter(|_| it.node == node);
+            matches!(step, Some(Step::Impose(_) | Step::EndWrite(1..)))
+        };
+        let mut programs = self.threads[2 * HELPERS..].iter();
+        only_if(self.starves_changes || !programs.any(sets_size))?;
+        let before = self.machines[node].clone();
+        self.machines[node].edit().rebase(|at| at.min(since));
+        self.machines[node].seal();
+        only_if(self.machines[node] != before)
+    }
+}
