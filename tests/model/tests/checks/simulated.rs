@@ -227,7 +227,7 @@ fn mounts_stay_coherent_under_faults() {
     const TEST: &str = "-p glockwork-model simulated::mounts_stay_coherent_under_faults";
     let (mut recalls, mut lost_loans) = (0, 0);
     // Few seeds lose a session that has a loan. If timing changes, the printed count finds others.
-    let losing = [46, 57].into_iter();
+    let losing = [11, 178].into_iter();
     let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
     for seed in seeds(if is_long() { 300 } else { 3 }).chain(losing) {
         let mounts = Mounts::new(None);
