@@ -24,7 +24,9 @@ pub(crate) struct Uncached<'a> {
 #[derive(Default)]
 struct Ahead {
     first: u64,
-    blocks: Vec<Block>,
+    count: u64,
+    /// Reused, because new pages take the kernel longer than the read.
+    buf: Option<AlignedBuf>,
     /// The block after the one that was asked for last.
     next: u64,
 }
@@ -37,19 +39,16 @@ impl<'a> Uncached<'a> {
         }
     }
 
-    /// Reads `count` blocks, or fewer at the end of the device.
-    fn read_run(&self, first: u64, count: usize) -> io::Result<Vec<Block>> {
+    /// Reads `count` blocks into `buf`, or fewer at the end of the device. Returns how many.
+    fn read_run(&self, first: u64, count: usize, buf: &mut AlignedBuf) -> io::Result<u64> {
         let bytes = self.geometry().block_bytes();
         let left = self.volume.length().saturating_sub(first);
-        let wanted = left.min(count as u64) as usize * bytes;
-        let buf = AlignedBuf::new(wanted);
         let raw = RawBuf {
             addr: buf.addr(),
-            len: wanted,
+            len: left.min(count as u64) as usize * bytes,
         };
         let done = self.volume.store().read(first * bytes as u64, &[raw])?;
-        let blocks = buf[..done.min(wanted)].chunks_exact(bytes);
-        Ok(blocks.map(Block::from).collect())
+        Ok((done.min(raw.len) / bytes) as u64)
     }
 }
 
@@ -66,22 +65,18 @@ impl Blocks for Uncached<'_> {
         if !self.volume.reaches(number) {
             return Err(Corrupt::pointer(number, number).into());
         }
-        let mut ahead = self.ahead.borrow_mut();
-        let is_next = ahead.next == number;
-        ahead.next = number + 1;
-        let there = number.checked_sub(ahead.first);
-        if let Some(block) = there.and_then(|at| ahead.blocks.get(at as usize)) {
-            return Ok(Block::clone(block));
+        let (ahead, bytes) = (&mut *self.ahead.borrow_mut(), self.geometry().block_bytes());
+        let is_next = std::mem::replace(&mut ahead.next, number + 1) == number;
+        let buf = ahead
+            .buf
+            .get_or_insert_with(|| AlignedBuf::new(AHEAD_BYTES));
+        if !(ahead.first..ahead.first + ahead.count).contains(&number) {
+            let count = if is_next { AHEAD_BYTES / bytes } else { 1 };
+            ahead.first = number;
+            ahead.count = self.read_run(number, count, buf).unwrap_or(0);
         }
-        let count = if is_next {
-            AHEAD_BYTES / self.geometry().block_bytes()
-        } else {
-            1
-        };
-        let read = self.read_run(number, count);
-        ahead.blocks = read.map_err(|_| Error::Io { block: number })?;
-        ahead.first = number;
-        let block = ahead.blocks.first().map(Block::clone);
+        let start = (number - ahead.first) as usize * bytes;
+        let block = (ahead.count > 0).then(|| Block::from(&buf[start..start + bytes]));
         block.ok_or(Error::Io { block: number })
     }
 }
@@ -95,7 +90,7 @@ impl Store for Uncached<'_> {
 
     fn write(&self, number: u64, block: Block) -> Result<(), VolumeError> {
         // The read-ahead buffer may contain this block.
-        self.ahead.borrow_mut().blocks.clear();
+        self.ahead.borrow_mut().count = 0;
         let bytes = self.geometry().block_bytes();
         let written = write_blocks(self.volume.store(), bytes, [(number, &block)]);
         written.map_err(VolumeError::Write)
