@@ -167,7 +167,8 @@ fn record(stage: &Stage, command: &str) -> Vec<Event> {
     strace.args(["-e", "trace=pwritev,fdatasync", "-e", "signal=none"]);
     run(strace.arg(program("fs-node")).args([command, "volume"]));
     let calls = fs::read_to_string(stage.path("calls")).unwrap();
-    let calls = calls.lines().filter(|line| !line.contains("resumed>"));
+    // strace has no name for a call whose thread the program's exit has killed on entry.
+    let calls = (calls.lines()).filter(|line| !line.contains("resumed>") && !line.contains("???("));
     let event = |line: &str| {
         let [_, data, rest] = line.split('"').collect::<Vec<_>>()[..] else {
             assert!(line.contains("fdatasync"), "{line:.200}");
