@@ -138,6 +138,7 @@ struct Bypass {
 }
 
 const NEVER: Tick = Tick(u64::MAX);
+const BACK_OFF_MAX: u64 = 2_000_000;
 
 /// The state of one file's pages in the kernel. The module's documentation has the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -152,6 +153,9 @@ pub struct KernelCache {
     appending_until: Tick,
     next_pass: Tick,
     has_passed: bool,
+    /// What [`Self::back_off`] adds to `stall` and `settle`, and to `stall_max`.
+    slowness: u64,
+    slowness_max: u64,
     writers: u32,
     /// In the order of arrival.
     requests: Vec<(Request, Stage)>,
@@ -185,6 +189,8 @@ impl KernelCache {
             appending_until: Tick(0),
             next_pass: Tick(0),
             has_passed: false,
+            slowness: 0,
+            slowness_max: 0,
             writers: 0,
             requests: Vec::new(),
             bypasses: Vec::new(),
@@ -279,6 +285,14 @@ impl KernelCache {
         if self.loan == State::Sh {
             self.held_until = self.held_until.min(now.plus(self.timing.hold / 5));
         }
+    }
+
+    /// Notes how long the present recall's pass number `count` has taken, and parks requests for twice that long. On a
+    /// slow machine a pass outlasts [`Timing`], so the reads that it lets through would spoil every one.
+    pub fn back_off(&mut self, count: u32, took: u64) {
+        self.slowness_max = (2 * took).min(BACK_OFF_MAX);
+        // The first passes often wait for a parked read, and would only take longer.
+        self.slowness = if count < 3 { 0 } else { self.slowness_max };
     }
 
     /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
@@ -525,7 +539,7 @@ impl KernelCache {
         match (purpose, ended.answer_at) {
             (Purpose::Repair(id), Some(_)) => self.answer(id, out),
             (Purpose::Pass, _) if self.next_pass == NEVER => {
-                self.next_pass = now.plus(self.timing.settle);
+                self.next_pass = now.plus(self.timing.settle + self.slowness);
             }
             _ => {}
         }
@@ -580,6 +594,7 @@ impl KernelCache {
         if self.invalidations.is_empty() && self.requests.iter().all(can_wait) {
             (self.loan, self.is_recalled, self.has_passed) = (State::Un, false, false);
             self.read_lately = PageSet::default();
+            self.back_off(0, 0);
             self.refilled = self.refilled.take().map(|_| PageSet::default());
             out.push(Output::Lend(State::Un));
         }
@@ -635,13 +650,15 @@ impl KernelCache {
             return now;
         }
         let is_busy = self.is_writing_back();
+        let stall = self.timing.stall + self.slowness;
+        let stall_max = self.timing.stall_max + self.slowness_max;
         let stalled = self.invalidations.iter().map(|one| {
             let is_in_the_way = request.kind == Kind::Resize
                 || !one.is_draining && one.pages.overlaps(&locked(request));
-            let latest = since.max(one.since).plus(self.timing.stall_max);
+            let latest = since.max(one.since).plus(stall_max);
             match is_in_the_way {
                 true if fills(request).is_empty() => since.max(one.since),
-                true if !is_busy => latest.min(since.max(one.saved_at).plus(self.timing.stall)),
+                true if !is_busy => latest.min(since.max(one.saved_at).plus(stall)),
                 _ => latest,
             }
         });

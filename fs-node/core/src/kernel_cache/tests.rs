@@ -261,6 +261,34 @@ fn a_read_stays_parked_while_the_pass_writes_pages_back() {
     assert!(is_served(hold + 25 * stall, &[Input::Timer]));
 }
 
+/// Before Linux 6.16 a pass ends with a probe for write-backs, which can take longer than any of the delays.
+#[test]
+fn a_recall_ends_although_each_pass_takes_a_second() {
+    let (mut cache, mut out) = (with_first_page(), Vec::new());
+    let mut now = Tick(Timing::DEFAULT.hold);
+    cache.step(now, Input::Recalled, &mut out);
+    for pass in 1..20 {
+        cache.drain(Purpose::Pass);
+        // A program faults on the page again, and others keep the machine stepping.
+        let id = 100 + u64::from(pass);
+        cache.step(now, arrived(id, Kind::Read, 0..PAGE), &mut out);
+        now = now.plus(1_000_000);
+        out.clear();
+        cache.step(now, Input::Timer, &mut out);
+        if out.iter().any(|it| matches!(it, Output::Serve { .. })) {
+            cache.step(now, Input::Served(id), &mut out);
+        }
+        cache.back_off(pass, 1_000_000);
+        cache.step(now, Input::Invalidated(Purpose::Pass), &mut out);
+        if cache.loan() == State::Un {
+            return assert_eq!(pass, 2);
+        }
+        now = now.plus(3_000_000);
+        cache.step(now, Input::Timer, &mut out);
+    }
+    panic!("the recall has not ended");
+}
+
 #[test]
 fn only_the_newest_sweep_counts() {
     let cache = &mut paused();

@@ -204,18 +204,23 @@ impl Daemon {
                     true => &self.helpers,
                     false => &self.invalidations,
                 };
+                let began = self.now();
                 self.spawn(pool, move |daemon, _| {
                     let begun = repair.map(|id| (id, Some(own_thread())));
                     inode.state().repairs.extend(begun);
                     daemon.drop_pages(&inode, purpose, &pages);
-                    inode.state().repairs.retain(|&id, _| Some(id) != repair);
-                    daemon.step(&inode, Input::Invalidated(purpose));
+                    let mut state = inode.state();
+                    state.repairs.retain(|&id, _| Some(id) != repair);
+                    if purpose == Purpose::Pass {
+                        let count = state.passes;
+                        state.pages.back_off(count, daemon.now().since(began));
+                    }
+                    daemon.step_locked(&inode, state, Input::Invalidated(purpose));
                 })
             }
             // tokio's timers count whole milliseconds, which is longer than most of these.
             Output::ArmTimer(at) => self.spawn(&self.helpers, move |daemon, _| {
-                let passes = inode.state().passes;
-                sleep(Duration::from_micros(at.since(daemon.now())) + back_off(passes));
+                sleep(Duration::from_micros(at.since(daemon.now())));
                 daemon.step(&inode, Input::Timer);
             }),
         }
@@ -337,13 +342,6 @@ impl Daemon {
 /// Returns the number of a request's job, which is above those of the daemon's own jobs.
 const fn job_of(request: u64) -> u64 {
     1 << 62 | request
-}
-
-/// Returns how much later a timer fires after this many passes of one recall. On a slow machine a pass outlasts the
-/// machine's delays, so that the reads that it lets through would spoil every one.
-fn back_off(passes: u32) -> Duration {
-    let doublings = passes.checked_sub(4).map(|count| count.min(9));
-    doublings.map_or(Duration::ZERO, |count| Duration::from_micros(500 << count))
 }
 
 impl KernelCaches for Daemon {

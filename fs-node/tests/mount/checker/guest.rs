@@ -62,7 +62,7 @@ fn two_mounts_pass_on_an_old_kernel() {
         number("GLOCKWORK_SECONDS").unwrap_or_else(|| if is_long() { 600 } else { SECONDS });
     let game = env::var("GLOCKWORK_GAME").unwrap_or_default();
     let script = format!(
-        "uname -r
+        "uname -r; dmesg -n 5
         grep -q fuse /proc/filesystems || insmod {fuse:?}
         {nfs}
         ln -sf {links} /applets
