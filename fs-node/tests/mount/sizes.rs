@@ -10,6 +10,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::wait::until;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
 
 use crate::caller::Caller;
@@ -156,6 +158,27 @@ pub(crate) fn seek_end(file: &File) {
 #[test]
 fn lseek_finds_the_end_after_a_truncation_while_the_file_moves() {
     on_two_mounts(|site| after_truncations(site, seek_end));
+}
+
+#[test]
+fn a_call_waits_while_the_daemon_lacks_memory_to_correct_the_size() {
+    let Some(stage) = Stage::small().filter(|_| has_installed("strace", "strace")) else {
+        return;
+    };
+    let [one, other] = stage.pair(&[]);
+    fs::write(one.path("file"), letters(3 * CUT as usize)).unwrap();
+    let file = File::open(other.path("file")).unwrap();
+    let mut strace = stage.inject(other.pid(), "close_range", "error=ENOMEM");
+    fs::write(one.path("file"), letters(CUT as usize)).unwrap();
+    let seeker = thread::spawn(move || seek_end(&file));
+    until("the daemon has tried several times", || {
+        let trace = fs::read_to_string(stage.path("trace")).unwrap();
+        trace.matches("ENOMEM").count() > 5 || seeker.is_finished()
+    });
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    seeker.join().unwrap();
+    stage.finish([one, other]);
 }
 
 #[test]

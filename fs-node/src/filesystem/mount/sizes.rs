@@ -181,7 +181,7 @@ impl Daemon {
             return match result.recv_timeout(REACH_MAX) {
                 Ok(Ok(true)) => Outcome::Applied,
                 Ok(Ok(false)) => Outcome::Discarded,
-                Ok(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Outcome::Discarded,
+                Ok(Err(error)) if is_temporary(&error) => Outcome::Discarded,
                 // From then on its request is not the machine's.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
@@ -299,6 +299,12 @@ impl Call {
             daemon.kernel().drop_attributes(self.inode.number);
         }
     }
+}
+
+/// Returns whether one of the daemon's own calls may work if it is repeated. A lack of threads gives `EAGAIN` too.
+fn is_temporary(error: &io::Error) -> bool {
+    use libc::{EAGAIN, EINTR, ENFILE, ENOMEM};
+    matches!(error.raw_os_error(), Some(EAGAIN | EINTR | ENFILE | ENOMEM))
 }
 
 /// Returns the error that a program gets for a verdict.
