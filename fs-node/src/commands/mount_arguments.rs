@@ -121,6 +121,19 @@ fn flag_for_gfs2(option: &str) -> Option<Result<Option<String>, String>> {
         ("noquota", "") => flag("--quota=off"),
         ("data", "ordered") | ("errors", "withdraw") => Ok(None),
         ("barrier" | "nodiscard" | "nosuiddir", "") => Ok(None),
+        ("commit", seconds) => match seconds.parse::<u32>() {
+            Ok(5..) => Ok(None),
+            _ => Err(format!(
+                "{option} cannot be kept: a mount saves its changes every 5 s; leave it out, or use sync"
+            )),
+        },
+        // These only tune the kernel's gfs2. No file depends on them.
+        ("rgrplvb" | "norgrplvb" | "discard", "") => Ok(None),
+        ("statfs_quantum" | "statfs_percent" | "quota_quantum", number)
+            if number.parse::<u32>().is_ok() =>
+        {
+            Ok(None)
+        }
         _ => return None,
     })
 }
@@ -154,11 +167,18 @@ mod tests {
             ("lockproto=lock_dlm,data=ordered,barrier", "--in-cluster"),
             ("locktable=site:data,quota", "--lockspace=data --quota=on"),
             ("lockproto=lock_nolock,noquota", "--alone --quota=off"),
+            ("rgrplvb,commit=30,statfs_quantum=0,discard,ro", "-oro"),
         ] {
             let line = rewritten(&format!("fs-node mount -o {options}")).unwrap();
             assert_eq!(line, *format!("fs-node mount {flags}"));
         }
-        for option in ["lockproto=lock_gulm", "locktable=site:", "data=writeback"] {
+        for option in [
+            "lockproto=lock_gulm",
+            "locktable=site:",
+            "data=writeback",
+            "commit=1",
+            "statfs_quantum=soon",
+        ] {
             let error = rewritten(&format!("fs-node mount -o {option}")).unwrap_err();
             assert!(error.contains(option), "{error}");
         }
