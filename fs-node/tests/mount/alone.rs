@@ -9,6 +9,7 @@ use std::thread;
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
 
@@ -140,6 +141,59 @@ fn a_pause_longer_than_a_lease_ends_nothing() {
     thread::sleep(std::time::Duration::from_secs(6));
     one.signal(Signal::CONT);
     stage.sh(&one.dir, "echo late >file; sync file");
+    stage.finish([one]);
+}
+
+#[test]
+fn a_rescue_needs_no_superblock() {
+    let Some(stage) = lone() else { return };
+    for block_bytes in ["4096", "1024"] {
+        fs::remove_file(&stage.volume).unwrap();
+        let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "2", "-J", "8", "-b", block_bytes]);
+        run(mkfs.args(["volume", "64m"]));
+        // The root outgrows its inode, and the last file is only in the journal.
+        let one = mount(&stage, "--alone");
+        stage.sh(&one.dir, "seq 200 | xargs mkdir; seq 9999 >7/old");
+        one.unmount();
+        crash(&stage);
+        let volume = File::options().write(true).open(&stage.volume).unwrap();
+        volume.write_all_at(&[0; 17 * 4096], 0).unwrap();
+        let image = fs::read(&stage.volume).unwrap();
+        let mut alone = stage.fs_node(&["mount", "--alone", "volume", "."]);
+        refuses(&mut alone, "fs-node mount --read-only");
+
+        let one = mount(&stage, "--read-only");
+        let said = stage.sh(&one.dir, "seq 9999 | cmp - 7/old; ls | wc -l; cat kept");
+        assert_eq!(said, "201\nsafe\n");
+        assert!(one.log().contains("no superblock"), "{}", one.log());
+        one.unmount();
+        assert!(fs::read(&stage.volume).unwrap() == image);
+    }
+    let empty = File::create(&stage.volume).unwrap();
+    empty.set_len(1 << 40).unwrap();
+    let mut rescue = stage.fs_node(&["mount", "--read-only", "volume", "one"]);
+    refuses(&mut rescue, "the right device");
+}
+
+/// Runs the lines of docs/damage.md.
+#[test]
+fn the_manual_rescues_a_damaged_volume() {
+    let Some(stage) = lone() else { return };
+    let page = fs::read_to_string(repository("docs/damage.md")).unwrap();
+    let lines = page.lines().filter_map(|line| line.strip_prefix("   # "));
+    let script = Vec::from_iter(lines).join("\n");
+    let script = (script
+        .replace("/dev/shared", "volume")
+        .replace("/mnt", "one"))
+    .replace("/backup", "backup")
+    .replace("fs-node", "\"$0\"");
+    crash(&stage);
+    let volume = File::options().write(true).open(&stage.volume).unwrap();
+    volume.write_all_at(&[0; 4096], 16 * 4096).unwrap();
+    fs::create_dir(stage.path("backup")).unwrap();
+    run(apart(&stage, &script).env_remove("GLOCKWORK_ENDPOINTS"));
+    let one = mount(&stage, "--alone");
+    assert_eq!(stage.sh(&one.dir, "ls; cat kept"), "kept\nsafe\n");
     stage.finish([one]);
 }
 

@@ -9,6 +9,7 @@ mod error;
 #[doc(hidden)]
 pub mod freeze;
 mod growth;
+mod lost_superblock;
 mod membership;
 mod mount;
 mod operations;

@@ -4,17 +4,18 @@
 use std::io;
 use std::sync::Arc;
 
-use fs_core::gfs2::disk::{LogFlags, StatfsChange};
+use fs_core::gfs2::disk::{LogFlags, SUPERBLOCK_OFFSET, StatfsChange, Superblock, SuperblockError};
 use fs_core::gfs2::journal::{self, Head, Journal, Replay};
 use fs_core::gfs2::{Blocks, Error, JournalFiles, System};
+use fs_core::limits::PAGE_BYTES;
 
-use super::NodeError;
-use crate::filesystem::store::{Overlay, Sectors, Store, VolumeError};
+use super::{NodeError, lost_superblock};
+use crate::filesystem::store::{Overlay, Sectors, Store, VolumeError, read_block};
 use crate::filesystem::volume::{Log, Uncached, Volume, now};
 
 /// Opens the volume as it would be after a replay of all journals.
 pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
-    let device: Arc<dyn Store> = Arc::new(Sectors(device));
+    let device = with_superblock(Arc::new(Sectors(device)))?;
     let what = "replaying the journals in memory";
     let overlay = replay_all(&Volume::open(Arc::clone(&device), None)?, device);
     let overlay = overlay.map_err(|source| NodeError::System { what, source })?;
@@ -25,6 +26,21 @@ pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
     }
     volume.set_log(idle_log(&volume));
     Ok(volume)
+}
+
+fn with_superblock(device: Arc<dyn Store>) -> Result<Arc<dyn Store>, NodeError> {
+    let first = read_block(&*device, SUPERBLOCK_OFFSET, PAGE_BYTES);
+    if first.is_ok_and(|it| Superblock::decode(&it) != Err(SuperblockError::None)) {
+        return Ok(device);
+    }
+    let what = "searching for the root directory, because the volume has no superblock";
+    let found = lost_superblock::replace(&device).and_then(|found| {
+        let why = "there is none; check that this is the right device or partition";
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, why))
+    });
+    let found = found.map_err(|source| NodeError::System { what, source })?;
+    tracing::warn!("the volume has no superblock; continuing with the first root directory on it");
+    Ok(found)
 }
 
 /// Also reads the statfs counts, because some programs give up if statfs(2) fails.

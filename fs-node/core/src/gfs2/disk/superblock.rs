@@ -60,10 +60,10 @@ pub enum SuperblockError {
 impl core::fmt::Display for SuperblockError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Self::None => {
-                f.write_str("there is no gfs2 filesystem on it; make one with `fs-node mkfs`, or run fsck.gfs2 if there was \
-                     one")
-            }
+            Self::None => f.write_str(
+                "there is no gfs2 filesystem on it, or its superblock is lost; if it has held files, write nothing \
+                 to it, and save them with `fs-node mount --read-only`",
+            ),
             Self::Format { name, value } => write!(
                 f,
                 "{name} is {value}, an unsupported format (volume formats {FORMAT_MIN} and {FORMAT_MAX} are supported)"
