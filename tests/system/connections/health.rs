@@ -26,6 +26,17 @@ async fn a_server_is_not_healthy_until_it_has_found_its_cluster() {
 }
 
 #[tokio::test]
+async fn without_an_address_all_endpoints_are_checked() {
+    let (site, [up, down]) = (Site::new(), free("127.0.71.33"));
+    let _server = site.start(&format!("dlm-server --listen {up}"));
+    site.succeeds(&format!("dlm health --endpoints {up}")).await;
+    for list in [format!("{up},{down}"), format!("{down},{up}")] {
+        site.fails(&format!("dlm health --endpoints {list}"), &down)
+            .await;
+    }
+}
+
+#[tokio::test]
 async fn a_stalled_server_ends_and_one_that_was_stopped_as_long_does_not() {
     let (site, [at]) = (Site::new(), free("127.0.71.4"));
     let mut stopped = site.start(SERVER);

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 use dlm_admin::health;
-use dlm_locks::{DEFAULT_ENDPOINT, Servers};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
-use crate::{duration, output};
+use crate::{duration, output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {
-    /// The lock server, node or fence agent to check.
-    #[arg(value_name = "HOST:PORT", default_value = DEFAULT_ENDPOINT)]
-    at: Servers,
+    /// The lock server, node or fence agent to check [default: all of --endpoints]
+    #[arg(value_name = "HOST:PORT")]
+    at: Option<Servers>,
 
     /// Check only this gRPC service, such as glockwork.v1.Link, instead of the whole process.
     #[arg(
@@ -29,15 +29,21 @@ pub(crate) struct HealthArguments {
     timeout: Duration,
 }
 
-/// Prints a confirmation if the target is serving, and fails otherwise.
+/// Prints a line for each target that is serving, and fails if any is not.
 pub(crate) async fn run(
     servers: &Servers,
     arguments: &HealthArguments,
 ) -> Result<(), CommandError> {
-    let mut at = arguments.at.clone();
-    if let Some(tls) = servers.tls() {
-        at = at.with_tls(tls.clone());
+    let mut failure = None;
+    for endpoint in arguments.at.as_ref().unwrap_or(servers).endpoints() {
+        let mut at = Servers::parse(endpoint.as_str())?;
+        if let Some(tls) = servers.tls() {
+            at = at.with_tls(tls.clone());
+        }
+        match health::check(&at, &arguments.service, arguments.timeout).await {
+            Ok(()) => output::write(None, &format!("{at} serves.\n"))?,
+            Err(error) => failure.replace(error).iter().for_each(warning::say),
+        }
     }
-    health::check(&at, &arguments.service, arguments.timeout).await?;
-    output::write(None, &format!("{at} serves.\n"))
+    failure.map_or(Ok(()), |error| Err(error.into()))
 }
