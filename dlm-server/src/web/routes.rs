@@ -10,12 +10,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use dlm_core::visible;
+use glockwork_net::metrics::negotiate;
 use glockwork_proto::convert;
 use glockwork_views::graph::{Object, json, svg};
 use hyper::body::Incoming;
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue,
-    REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, HeaderName,
+    HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
@@ -29,8 +30,6 @@ use super::{Site, Whole, history, page};
 use crate::error::LookError;
 use crate::inspect::Look;
 
-/// Prometheus accepts this format as well as its own.
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -82,7 +81,11 @@ pub(super) fn router<L: Look>(site: Site<L>) -> Router {
             .fallback(not_found(paths))
             .with_state(Arc::clone(whole)),
     };
-    let metrics = move || ready(content(OPEN_METRICS, site.metrics().text()));
+    let metrics = move |headers: HeaderMap| {
+        let accept = headers.get(ACCEPT).map(HeaderValue::as_bytes);
+        let (kind, text) = negotiate(accept, site.metrics().text());
+        ready(content(kind, text))
+    };
     pages.route("/metrics", get(metrics))
 }
 

@@ -9,6 +9,7 @@ pub mod files;
 pub mod log;
 #[cfg(feature = "log-filter")]
 pub mod log_filter;
+pub mod metrics;
 pub mod size;
 pub mod systemd;
 pub mod tls;
