@@ -143,3 +143,15 @@ tests:
         exp_alerts:
           - exp_labels: { instance: node1, disk: /dev/sdb }
             exp_annotations: { summary: the disk /dev/sdb of node1 does not answer }
+
+  # Two certificates come within 30 days of their end. The server's is renewed.
+  - interval: 1m
+    input_series:
+      - *leads
+      - *serves
+      - { series: 'glockwork_certificate_expiry_timestamp_seconds{instance="dlm1"}', values: 2592090+0x2 9000000 }
+      - { series: 'glockwork_node_certificate_expiry_timestamp_seconds{instance="node1"}', values: 2592090+0x3 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - { expr: *firing, eval_time: 2m, exp_samples: [{ labels: '{alertname="CertificateExpires"}', value: 2 }] }
+      - { expr: *firing, eval_time: 3m, exp_samples: [{ labels: '{alertname="CertificateExpires"}', value: 1 }] }

@@ -48,6 +48,11 @@ groups:
             or max_over_time(glockwork_sessions{state="dead"}[5m]) > 0
           ) > 0
         annotations: { summary: "a node has ended without writing back to the volume: look at its log" }
+      - alert: CertificateExpires
+        expr: >
+          glockwork_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+          or glockwork_node_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        annotations: { summary: "the certificate of {{ $labels.instance }} or its authority's expires within 30 days" }
       - alert: FenceFails
         expr: max(glockwork_sessions{state="blocked"}) > 0
         for: 60s

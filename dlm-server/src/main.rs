@@ -11,6 +11,7 @@ use dlm_server::fence::Fencer;
 use dlm_server::runtime;
 use dlm_server::settings::{Effective, Environment, Loaded, LogFormat, Settings};
 use dlm_server::storage::Forced;
+use dlm_server::tls::Tls;
 use glockwork_manual::ManualArguments;
 use glockwork_views::terminal::Stderr;
 use tracing::{error, info, warn};
@@ -57,7 +58,8 @@ fn main() -> ExitCode {
         return try_fence(&loaded.settings, arguments.machine.as_deref());
     }
     if cli.check {
-        for note in loaded.notes {
+        let expiry = loaded.settings.tls.as_ref().and_then(Tls::expiry_warning);
+        for note in loaded.notes.iter().chain(&expiry) {
             eprintln!("dlm-server: {note}");
         }
         return show(&loaded.effective, cli.json);

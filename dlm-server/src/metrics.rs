@@ -3,18 +3,24 @@
 //! [`Metrics`] is a set of shared atomics. Each component keeps a clone, and updates it without a lock. All names are
 //! registered from [`Metrics::new`]. [`web`](crate::web) serves their text.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dlm_core::Status;
+use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry, Unit};
+
+use crate::tls::Tls;
 
 /// Returns a denial's name for logs and metric labels.
 pub use glockwork_views::events::denial;
@@ -143,6 +149,10 @@ impl Metrics {
     /// Creates and registers all metrics.
     #[must_use]
     pub fn new() -> Self {
+        Self::with_tls(None)
+    }
+
+    pub(crate) fn with_tls(tls: Option<Tls>) -> Self {
         let mut registry = Registry::default();
         // This is a standard Prometheus name, so it has no prefix.
         let started = Gauge::<f64, AtomicU64>::default();
@@ -152,6 +162,7 @@ impl Metrics {
         let mut names = Names(registry.sub_registry_with_prefix(PREFIX));
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         names.0.register("build", "The program", version);
+        names.0.register_collector(Box::new(CertificateExpiry(tls)));
         let metrics = Self {
             log: LogMetrics::new(&mut names),
             locks: LockMetrics::new(&mut names),
@@ -184,6 +195,20 @@ impl Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+/// Follows a renewal. It has no sample without TLS.
+#[derive(Debug)]
+struct CertificateExpiry(Option<Tls>);
+
+impl Collector for CertificateExpiry {
+    fn encode(&self, mut to: DescriptorEncoder<'_>) -> fmt::Result {
+        let (name, unit) = ("certificate_expiry_timestamp", Some(&Unit::Seconds));
+        let help = "When the certificate or its authority's expires, in seconds since 1970";
+        let to = to.encode_descriptor(name, help, unit, MetricType::Gauge)?;
+        let at = self.0.as_ref().and_then(Tls::expires_at);
+        at.map_or(Ok(()), |at| ConstGauge::new(at).encode(to))
     }
 }
 

@@ -104,6 +104,16 @@ impl Tls {
         )
     }
 
+    /// Returns a line for the operator if the server's certificate or its authority's expires within 30 days.
+    #[must_use]
+    pub fn expiry_warning(&self) -> Option<String> {
+        self.credentials.current().expiry_warning()
+    }
+
+    pub(crate) fn expires_at(&self) -> Option<i64> {
+        Some(self.credentials.current().expiry()?.at)
+    }
+
     /// Returns the names in the server's certificate, as [`access`](crate::access) sees them.
     #[must_use]
     pub fn names(&self) -> Vec<String> {

@@ -3629,6 +3629,9 @@ pub struct ServerReport {
     /// The name of its machine, as the kernel has it. A server of an earlier version leaves it empty.
     #[prost(string, tag = "20")]
     pub host: ::prost::alloc::string::String,
+    /// What its operator should attend to, such as a certificate that expires soon. One line each.
+    #[prost(string, repeated, tag = "21")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharedSetting {

@@ -65,6 +65,7 @@ provide dh debhelper
 required=$required,debhelper
 # Alerts are seen to fire in a real Prometheus.
 provide prometheus prometheus
+provide curl curl
 if command -v prometheus >/dev/null && command -v promtool >/dev/null; then
     required=$required,prometheus
 fi

@@ -47,6 +47,18 @@ impl Tls {
         self.0.paths()
     }
 
+    /// Returns when the client's certificate or its authority's expires, in seconds since 1970.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<i64> {
+        Some(self.0.current().expiry()?.at)
+    }
+
+    /// Returns a line for the operator if that is less than 30 days away.
+    #[must_use]
+    pub fn expiry_warning(&self) -> Option<String> {
+        self.0.current().expiry_warning()
+    }
+
     /// Handles SIGHUP, as a service should, with or without TLS. The future never ends: on that signal and every few
     /// seconds it reloads the files and logs the result.
     ///

@@ -18,6 +18,7 @@ use crate::error::LookError;
 use crate::fence::Machine;
 use crate::fence::servers::own_host;
 use crate::inspect::{Look, cluster_status};
+use crate::tls::Tls;
 
 /// How often a server checks whether another has started. Only then does it ask for their settings.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ impl ServiceContext {
             if report.server == self.server.0 {
                 report.settings = self.shared_settings();
                 report.host = own_host();
+                let expiry = self.channels.tls.as_ref().and_then(Tls::expiry_warning);
+                report.warnings.extend(expiry);
             }
         }
         Ok(reply)

@@ -81,8 +81,8 @@ impl ServiceContext {
     ) -> Self {
         Self {
             server,
+            metrics: Metrics::with_tls(channels.tls.clone()),
             channels,
-            metrics: Metrics::new(),
             others: watch::Sender::default(),
             access,
             fencer: fence.map(Fencer::of).map(Arc::new),

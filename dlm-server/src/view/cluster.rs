@@ -83,6 +83,7 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         server_lease_us: machine.timing().server_lease_us,
         settings: Vec::new(),
         host: String::new(),
+        warnings: Vec::new(),
     }
 }
 

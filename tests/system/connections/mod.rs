@@ -2,6 +2,7 @@
 //! restarts, and what the systemd units allow.
 
 mod certificates;
+mod expiry;
 mod files;
 mod health;
 mod looking;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use dlm_client::Tls;
 use glockwork_testing::programs::program;
@@ -94,10 +94,14 @@ impl Site {
     }
 
     pub(crate) fn issue_until(&self, by: &Authority, name: &str, year: i32) {
+        self.issue_for(by, name, rcgen::date_time_ymd(year, 1, 1).into());
+    }
+
+    pub(crate) fn issue_for(&self, by: &Authority, name: &str, until: SystemTime) {
         let hosts = ["127.0.0.1", "127.0.71.1", "fe80::1", "fe80::2"].map(String::from);
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.not_after = until.into();
         let key = KeyPair::generate().unwrap();
         self.write(
             &format!("{name}.pem"),

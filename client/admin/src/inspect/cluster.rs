@@ -57,6 +57,8 @@ pub struct Overview {
     pub protection: Vec<Protection>,
     /// A sentence for each setting that should be equal on all servers, and is not.
     pub disagreements: Vec<String>,
+    /// What the operator should attend to on each server, such as a certificate that expires soon.
+    pub warnings: Vec<String>,
 }
 
 /// Works like [`cluster_with_protection`], and also compares the servers' settings.
@@ -76,11 +78,17 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
         .and_then(|value| value.to_str().ok());
     let protection = protection::of(&reply, agents);
     let disagreements = ClusterStatus::disagreements(&reply);
+    let mut warnings = Vec::new();
+    for report in &reply.reports {
+        let line = |text: &String| format!("server {}: {text}", report.server);
+        warnings.extend(report.warnings.iter().map(line));
+    }
     let status = ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))?;
     Ok(Overview {
         status,
         protection,
         disagreements,
+        warnings,
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
+use std::mem::take;
 use std::time::Duration;
 
 use clap::Args;
@@ -9,7 +10,7 @@ use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Progr
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_mounts, nodes_lockspace};
-use dlm_locks::Servers;
+use dlm_locks::{Servers, Tls};
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -35,6 +36,8 @@ struct Document<'a> {
     protection: &'a [Protection],
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     disagreements: &'a [String],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    warnings: &'a [String],
     #[serde(skip_serializing_if = "<[Program]>::is_empty")]
     programs: &'a [Program],
     #[serde(skip_serializing_if = "<[FoundMount]>::is_empty")]
@@ -42,6 +45,9 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "<[Trouble]>::is_empty")]
     mounts_here: &'a [Trouble],
 }
+
+/// The width of the usual terminal.
+const COLUMNS: usize = 80;
 
 /// How long the status waits for the mounts of all volumes.
 const MOUNTS_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -108,12 +114,20 @@ async fn show_cluster(
     here: &[Trouble],
 ) -> Result<(), CommandError> {
     let status = inspect::status(servers).await?;
-    let (cluster, protection, disagreements) = match inspect::overview(servers).await {
-        Ok(all) => (Some(all.status), all.protection, all.disagreements),
+    let (cluster, protection, disagreements, mut warnings) = match inspect::overview(servers).await
+    {
+        Ok(all) => (
+            Some(all.status),
+            all.protection,
+            all.disagreements,
+            all.warnings,
+        ),
         // An older, standalone server does not have this method.
-        Err(InspectError::Unknown { .. }) => (None, Vec::new(), Vec::new()),
+        Err(InspectError::Unknown { .. }) => Default::default(),
         Err(error) => return Err(error.into()),
     };
+    let own = servers.tls().and_then(Tls::expiry_warning);
+    warnings.extend(own.map(|text| format!("this client: {text}")));
     let live = status.sessions.iter().filter(|one| !one.dead);
     let locking = live.filter(|one| one.locks + one.waiting > 0);
     let programs = programs(servers, locking.map(|one| one.session).collect()).await;
@@ -124,6 +138,7 @@ async fn show_cluster(
             cluster: cluster.as_ref(),
             protection: &protection,
             disagreements: &disagreements,
+            warnings: &warnings,
             programs: &programs,
             mounts_in_trouble: &mounts,
             mounts_here: here,
@@ -133,7 +148,8 @@ async fn show_cluster(
             + &troubles(&mounts)
             + &machines(&status, &programs)
             + &guards(&protection)
-            + &differences(&disagreements)
+            + &section("the servers' settings differ", &disagreements)
+            + &section("warnings", &warnings)
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -160,7 +176,7 @@ fn write_text(
     }
     let lockspaces = match &status.lockspaces[..] {
         [] => "none".into(),
-        open => open.join(", "),
+        open => fold(open, COLUMNS - 12).join("\n            "),
     };
     writeln!(text, "lockspaces  {lockspaces}")?;
     let (locks, resources, waiting) = (status.locks, status.resources, status.waiting);
@@ -176,7 +192,7 @@ fn write_text(
         writeln!(text, "sessions    {live} live, {dead} dead")?;
     }
     if let Some(cluster) = cluster {
-        write!(text, "\n{}", servers(cluster))?;
+        write!(text, "\n{}\n{}", servers(cluster), loads(cluster))?;
         write_blocked(text, cluster)?;
     }
     if !status.sessions.is_empty() {
@@ -218,19 +234,7 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
 
 fn servers(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new(&[
-        "<SERVER",
-        ">ROLE",
-        ">STATE",
-        ">ADDRESS",
-        "<UP",
-        "<LEASE",
-        "<LAG",
-        "<SLOTS",
-        "<BUSY",
-        "<SESSIONS",
-        "<LOCKS",
-        "<WAITING",
-        ">VERSION",
+        "<SERVER", ">ROLE", ">STATE", ">ADDRESS", "<UP", "<LEASE", "<LAG", ">VERSION",
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
@@ -246,12 +250,30 @@ fn servers(cluster: &ClusterStatus) -> Table {
             or_none(report.map(|it| seconds(it.uptime_us))),
             or_none(lease.map(seconds)),
             or_none(each.lag),
+            or_none(report.map(|it| &it.version)),
+        ]);
+    }
+    table
+}
+
+fn loads(cluster: &ClusterStatus) -> Table {
+    let mut table = Table::new(&[
+        "<SERVER",
+        "<SLOTS",
+        "<BUSY",
+        "<SESSIONS",
+        "<LOCKS",
+        "<WAITING",
+    ]);
+    for each in &cluster.servers {
+        let report = each.report.as_ref();
+        table.row([
+            each.server.to_string(),
             each.slots.to_string(),
             or_none(report.map(|it| it.recovering + it.arriving + it.leaving + it.broken)),
             or_none(report.map(|it| it.streams)),
             or_none(report.map(|it| it.locks)),
             or_none(report.map(|it| it.waiting)),
-            or_none(report.map(|it| &it.version)),
         ]);
     }
     table
@@ -323,19 +345,38 @@ fn guards(protection: &[Protection]) -> String {
         guarded.entry(one.by).or_default().push(&one.lockspace);
     }
     let mut table = Table::new(&[">PROTECTED BY", ">NOT AGAINST", ">LOCKSPACES"]);
-    for (guard, lockspaces) in guarded {
-        let [by, gap] = guard.words().map(String::from);
-        table.row([by, gap, lockspaces.join(", ")]);
+    let widest = |column: usize| guarded.keys().map(|it| it.words()[column].len()).max();
+    let room = COLUMNS - (0..2).flat_map(widest).map(|it| it + 2).sum::<usize>();
+    for (guard, lockspaces) in &guarded {
+        let [mut by, mut gap] = guard.words().map(String::from);
+        for line in fold(lockspaces, room) {
+            table.row([take(&mut by), take(&mut gap), line]);
+        }
     }
     format!("\n{table}")
 }
 
-fn differences(disagreements: &[String]) -> String {
-    if disagreements.is_empty() {
+fn section(title: &str, lines: &[String]) -> String {
+    if lines.is_empty() {
         return String::new();
     }
-    let lines = disagreements.join("\n  ");
-    format!("\nthe servers' settings differ:\n  {lines}\n")
+    format!("\n{title}:\n  {}\n", lines.join("\n  "))
+}
+
+/// Lists names in lines of at most `room` characters. A longer name gets a line of its own.
+fn fold(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for (place, name) in names.iter().enumerate() {
+        let comma = if place + 1 < names.len() { "," } else { "" };
+        let word = format!("{}{comma}", name.as_ref());
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < room => {
+                line.extend([" ", &word])
+            }
+            _ => lines.push(word),
+        }
+    }
+    lines
 }
 
 fn machines(status: &ServerStatus, programs: &[Program]) -> String {
@@ -399,6 +440,19 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
     }
 
     #[test]
+    fn many_lockspaces_fit_the_terminal() {
+        let lockspaces = Vec::from_iter((0..99).map(|number| format!("volume{number}.ranges")));
+        let status = ServerStatus {
+            lockspaces,
+            ..status()
+        };
+        let said = text("host:1", &status, None);
+        assert!(said.lines().all(|line| line.len() <= COLUMNS), "{said}");
+        let words = Vec::from_iter(said.split_whitespace()).join(" ");
+        assert!(words.contains(&status.lockspaces.join(", ")), "{said}");
+    }
+
+    #[test]
     fn a_cluster_has_a_line_for_each_server_and_for_what_waits() {
         let server = |server, report: Option<Report>| ClusterServer {
             server,
@@ -451,9 +505,13 @@ lockspaces  jobs, volume
 locks       5 on 3 resources, 1 waiting
 sessions    1 live, 0 dead
 
-SERVER  ROLE   STATE  ADDRESS         UP   LEASE  LAG  SLOTS  BUSY  SESSIONS  LOCKS  WAITING  VERSION
-     1  voter  leads  10.0.0.1:7170  2 h  310 ms    -     86     2         1      5        1  1.2.3
-     2  voter  down   10.0.0.2:7170    -  310 ms    0     86     -         -      -        -  -
+SERVER  ROLE   STATE  ADDRESS         UP   LEASE  LAG  VERSION
+     1  voter  leads  10.0.0.1:7170  2 h  310 ms    -  1.2.3
+     2  voter  down   10.0.0.2:7170    -  310 ms    0  -
+
+SERVER  SLOTS  BUSY  SESSIONS  LOCKS  WAITING
+     1     86     2         1      5        1
+     2     86     -         -      -        -
 
 what does not go on:
   2 slots wait for node1 (4) to say what it holds; it is evicted if it does not

@@ -8,11 +8,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use dlm_locks::Tls;
 use fs_node::Node;
 use fs_node::mount::Mount;
+use glockwork_net::metrics::negotiate;
 use glockwork_net::{Listener, Port};
 use hyper::StatusCode;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
+use hyper::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderMap};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -30,7 +32,6 @@ const CONNECTIONS_MAX: u64 = 128;
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The largest request in bytes, including its headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
 
 pub(super) struct Http {
@@ -52,8 +53,13 @@ impl Http {
     }
 
     /// Answers requests until the future is dropped. A mount that joins again gets another `node`.
-    pub(super) async fn serve(self, node: Receiver<Node>, mount: Option<Mount>) -> Infallible {
-        let routes = routes(node, mount);
+    pub(super) async fn serve(
+        self,
+        node: Receiver<Node>,
+        mount: Option<Mount>,
+        tls: Option<Tls>,
+    ) -> Infallible {
+        let routes = routes(node, mount, tls);
         let mut listener = Listener::new(self.listener, Port::Http).at_most(CONNECTIONS_MAX);
         loop {
             let arrival = listener.accept().await;
@@ -79,9 +85,12 @@ async fn connection(stream: TcpStream, routes: Router) {
     }
 }
 
-fn routes(node: Receiver<Node>, mount: Option<Mount>) -> Router {
-    let scrape = scraper(node.clone(), mount.clone());
-    let metrics = move || reply(StatusCode::OK, METRICS_TYPE, scrape());
+fn routes(node: Receiver<Node>, mount: Option<Mount>, tls: Option<Tls>) -> Router {
+    let scrape = scraper(node.clone(), mount.clone(), tls);
+    let metrics = move |headers: HeaderMap| {
+        let (kind, text) = negotiate(headers.get(ACCEPT).map(|it| it.as_bytes()), scrape());
+        reply(StatusCode::OK, kind, text)
+    };
     let health = move || match health(&node.borrow(), mount.as_ref()) {
         Ok(well) => line(StatusCode::OK, &well),
         Err(why) => line(StatusCode::SERVICE_UNAVAILABLE, &why),

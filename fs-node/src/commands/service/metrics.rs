@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dlm_locks::Tls;
 use dlm_locks::glocks::GlockCounters;
 use fs_node::mount::Mount;
 use fs_node::{Node, NodeCounters};
@@ -20,7 +21,11 @@ use tokio::sync::watch::Receiver;
 const PREFIX: &str = "glockwork_node";
 
 /// Registers a node's metrics. The result encodes their current values as OpenMetrics text.
-pub(super) fn scraper(node: Receiver<Node>, mount: Option<Mount>) -> impl Fn() -> String + Clone {
+pub(super) fn scraper(
+    node: Receiver<Node>,
+    mount: Option<Mount>,
+    tls: Option<Tls>,
+) -> impl Fn() -> String + Clone {
     let mut registry = Registry::default();
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let started = since_epoch.unwrap_or_default().as_secs_f64();
@@ -28,7 +33,7 @@ pub(super) fn scraper(node: Receiver<Node>, mount: Option<Mount>) -> impl Fn() -
     let ours = registry.sub_registry_with_prefix(PREFIX);
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     ours.register("build", "The program", version);
-    ours.register_collector(Box::new(Counted(node, mount)));
+    ours.register_collector(Box::new(Counted(node, mount, tls)));
     let registry = Arc::new(registry);
     move || {
         let mut text = String::new();
@@ -47,7 +52,7 @@ impl Collector for Started {
     }
 }
 
-struct Counted(Receiver<Node>, Option<Mount>);
+struct Counted(Receiver<Node>, Option<Mount>, Option<Tls>);
 
 impl fmt::Debug for Counted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,6 +63,14 @@ impl fmt::Debug for Counted {
 impl Collector for Counted {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         encode_node(&mut to, &self.0.borrow())?;
+        let at = self.2.as_ref().and_then(Tls::expires_at);
+        let help = "When the certificate or its authority's expires, in seconds since 1970";
+        seconds(
+            &mut to,
+            "certificate_expiry_timestamp",
+            help,
+            at.map(|at| at as f64),
+        )?;
         encode_mount(&mut to, self.1.as_ref())
     }
 }

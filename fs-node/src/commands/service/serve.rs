@@ -105,7 +105,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
             http.addr()
         ));
         let mount = mounted.as_ref().map(|mounted| mounted.mount.clone());
-        tokio::spawn(http.serve(shown.subscribe(), mount));
+        tokio::spawn(http.serve(shown.subscribe(), mount, config.tls.clone()));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
         && let Err(error) = mount.report_ready()

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rustls::client::Resumption;
 use rustls::crypto::ring;
@@ -12,7 +13,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use super::pem::{self, Block};
-use super::{TlsError, TlsFile, TlsWhy, cause};
+use super::{Expiry, TlsError, TlsFile, TlsWhy, cause};
 
 const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 
@@ -25,6 +26,7 @@ pub struct Material {
     pub(crate) client: Arc<ClientConfig>,
     /// None without a certificate.
     pub(crate) server: Option<Arc<ServerConfig>>,
+    expiry: Option<Expiry>,
     /// By [`TlsFile`].
     pem: [String; 3],
 }
@@ -37,6 +39,7 @@ impl Material {
     pub(super) fn parse(contents: Vec<Content>) -> Result<Self, Vec<TlsError>> {
         let (mut chain, mut key, mut roots) = (None, None, RootCertStore::empty());
         let (mut pem, mut errors) = (<[String; 3]>::default(), Vec::new());
+        let mut authorities = Vec::new();
         for (file, path, bytes) in contents {
             let parsed = bytes.map_err(TlsWhy::Read).and_then(|bytes| {
                 let blocks = pem::blocks(&bytes)?;
@@ -46,7 +49,7 @@ impl Material {
                         chain = Some((certificates(&blocks, None)?, path.clone()))
                     }
                     TlsFile::Key => key = Some((private_key(&blocks)?, path.clone())),
-                    TlsFile::Authority => drop(certificates(&blocks, Some(&mut roots))?),
+                    TlsFile::Authority => authorities = certificates(&blocks, Some(&mut roots))?,
                 }
                 Ok(())
             });
@@ -63,7 +66,9 @@ impl Material {
         if !errors.is_empty() {
             return Err(errors);
         }
-        Ok(Self::new(Arc::new(roots), identity, pem))
+        let mut material = Self::new(Arc::new(roots), identity, pem);
+        material.expiry = Expiry::of(&material.chain, &authorities);
+        Ok(material)
     }
 
     /// Makes the configurations. Neither resumes sessions, which would let in a certificate that has since expired.
@@ -102,6 +107,7 @@ impl Material {
             roots,
             client: Arc::new(client),
             server,
+            expiry: None,
             pem,
         }
     }
@@ -110,6 +116,18 @@ impl Material {
     #[must_use]
     pub fn pem(&self, file: TlsFile) -> &str {
         &self.pem[file as usize]
+    }
+
+    /// Returns `None` if we have no certificate.
+    #[must_use]
+    pub const fn expiry(&self) -> Option<&Expiry> {
+        self.expiry.as_ref()
+    }
+
+    /// Returns a line for the operator if our certificate or its authority's expires soon.
+    #[must_use]
+    pub fn expiry_warning(&self) -> Option<String> {
+        self.expiry()?.warning(SystemTime::now())
     }
 
     /// Says what is wrong if our certificate is not valid now.

@@ -6,6 +6,7 @@
 
 pub(crate) mod cause;
 mod error;
+mod expiry;
 mod material;
 mod pem;
 
@@ -13,7 +14,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, watch};
@@ -21,6 +22,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub use error::{TlsError, TlsFile, TlsWhy};
+pub use expiry::Expiry;
 pub use material::Material;
 
 use crate::log;
@@ -34,6 +36,9 @@ const READ_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// How often a service looks at the files unasked, so that its log reports a bad renewal at once.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How often a service repeats the warning that its certificate expires.
+const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 type Check = dyn Fn(&Material) -> Result<(), String> + Send + Sync;
 
@@ -203,14 +208,25 @@ impl Source {
     }
 }
 
-/// Takes over SIGHUP for the process. The future, which never ends, renews `tls` on that signal and every few seconds.
+/// Takes over SIGHUP for the process. The future, which never ends, renews `tls` on that signal and every few seconds,
+/// and warns before it expires.
 ///
 /// # Errors
 /// The system does not let the process listen for signals.
 pub fn renew_on_hangup(tls: Option<Credentials>) -> io::Result<impl Future<Output = ()> + Send> {
     let mut hangups = signal(SignalKind::hangup())?;
     Ok(async move {
+        let mut warned: Option<(Option<Expiry>, Instant)> = None;
         loop {
+            if let Some(current) = tls.as_ref().map(Credentials::current)
+                && let Some(warning) = current.expiry_warning()
+                && (warned.as_ref()).is_none_or(|(of, at)| {
+                    of.as_ref() != current.expiry() || at.elapsed() >= WARN_EVERY
+                })
+            {
+                log::warn(&warning);
+                warned = Some((current.expiry().cloned(), Instant::now()));
+            }
             let asked = timeout(LOOK_EVERY, hangups.recv()).await.is_ok();
             match &tls {
                 Some(tls) => tls.renew(asked).await,
