@@ -3,7 +3,7 @@
 
 use std::env;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glockwork_testing::effort::is_long;
 use glockwork_testing::emulator::Emulator;
@@ -19,7 +19,7 @@ use crate::stage::{Plan, Stage};
 
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 const WITH_NFS: &str = "GLOCKWORK_TEST_NFS";
-/// How long the programs play. Booting, mounting and starting them take about as long again.
+/// How long the programs play all games once. Booting, mounting and starting them take about as long again.
 const SECONDS: u64 = 40;
 
 /// What a stage runs, if busybox has none or takes other options.
@@ -89,9 +89,8 @@ fn check_inside() {
     read_past_a_store(&Site::new(&stage, &mounts, "site"));
     let mut series = Series::on(&stage, &mounts);
     let nfs = env::var_os(WITH_NFS).map(|_| Export::start(&stage, &mounts));
-    let passes = time.as_secs().div_ceil(SECONDS);
-    let part = time / passes as u32 / 10;
-    for _ in 0..passes {
+    let (start, part) = (Instant::now(), time.min(Duration::from_secs(SECONDS)) / 10);
+    while start.elapsed() < time {
         // Old kernels differ most in how write-back meets an invalidation.
         series.play(Game::Stores, 3 * part, false);
         series.play(Game::Stores, 2 * part, true);
