@@ -27,21 +27,10 @@ impl InodeState {
             Job::Resize(_) => Some(Need::Change),
             Job::Write(write, _) if write.cached => Some(Need::Write {
                 end: write.bytes().end,
-                has_zeros: cuts.is_some_and(|cuts| self.may_be_zeroed(write, cuts)),
+                has_zeros: cuts.is_some_and(|cuts| may_be_zeroed(write, cuts)),
             }),
             _ => cuts.map(|_| Need::Change),
         }
-    }
-
-    /// Returns whether a write has zeros between a cut and the end of its page, which were open to the cut. The kernel
-    /// keeps a page locked until the answer if it has neither read it nor filled it whole.
-    fn may_be_zeroed(&self, write: &Write, (cut, last): (u64, u64)) -> bool {
-        let (bytes, page_end) = (write.bytes(), last.next_multiple_of(PAGE));
-        let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
-        let whole = bytes.start.next_multiple_of(PAGE).max(cut - cut % PAGE);
-        let is_whole = whole + PAGE <= bytes.end.min(page_end);
-        (self.first_read.is_some() || is_whole)
-            && write.data[index(cut)..index(page_end)].contains(&0)
     }
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
@@ -57,6 +46,14 @@ impl InodeState {
         let partial = places.filter(|place| !place.is_multiple_of(PAGE));
         partial.map(|at| Patch::dropping(at..at + 1)).collect()
     }
+}
+
+/// Returns whether a write has zeros between a cut and the end of its page. Nothing tells whether the kernel had that
+/// page unlocked: the file may have left this node and come back since it copied the bytes.
+fn may_be_zeroed(write: &Write, (first, last): (u64, u64)) -> bool {
+    let bytes = write.bytes();
+    let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
+    write.data[index(first)..index(last.next_multiple_of(PAGE))].contains(&0)
 }
 
 impl Daemon {
