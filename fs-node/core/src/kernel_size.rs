@@ -622,6 +622,9 @@ impl KernelSize {
         if let (Some(raise), Some(size)) = (self.work.raise, size.or(guess)) {
             self.note_raise(raise, size);
         }
+        // An answer with a smaller size may have hidden the notification's, so that no probe will ever show that.
+        let is_outdated = |raise: &mut u64| guess.is_some() && *raise > self.file.size;
+        self.work.raise.take_if(is_outdated);
         for call in [Call::Locked, Call::Unlocked] {
             if let Stage::Answered(attributes) = *self.stage(call)
                 && size == Some(attributes.size)
@@ -747,7 +750,8 @@ impl KernelSize {
         let stages = [self.work.locked, self.work.unlocked];
         let is_answered = stages.iter().any(|it| matches!(it, Stage::Answered(_)));
         let may_raise = !is_answered && !self.is_hidden && !self.is_contested;
-        if self.least < floor && may_raise && self.work.raise.is_none() {
+        // The answer to a change under way could undo it.
+        if self.least < floor && may_raise && self.work.raise.is_none() && self.change.is_none() {
             self.raise(self.file.size, out);
         }
         let work = &mut self.work;

@@ -1,5 +1,7 @@
 //! The size of one file under two mounts.
 
+use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Timing};
+use glock_core::Tick;
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::sizes::Op::{
     Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write, WriteDirect,
@@ -170,4 +172,51 @@ fn a_starved_change_can_bring_its_size_back_for_a_moment() {
         ..growth_after_truncation()
     };
     assert_found(scene, None, Fault::ShortRead);
+}
+
+/// Steps a machine whose kernel has 1 byte of a file of 3, until a request waits for that size.
+fn short_of_the_size(before: &[Input]) -> (KernelSize, Vec<Output>) {
+    let (mut machine, mut out) = (KernelSize::new(Timing::DEFAULT), Vec::new());
+    let start = [seen(1), Input::Assumed, Input::Revoked, seen(3)];
+    let wait = [Input::Wait(1, None, Need::Answer)];
+    for input in [&start[..], before, &wait].concat() {
+        machine.step(Tick(0), input, &mut out);
+    }
+    (machine, out)
+}
+
+fn seen(size: u64) -> Input {
+    let rights = [0; 3];
+    Input::Seen(Attributes { size, rights })
+}
+
+/// The model makes a change in one step, so no request arrives in the middle of one there.
+#[test]
+fn no_notification_races_with_the_answer_to_a_change() {
+    let (mut machine, mut out) = short_of_the_size(&[Input::Changing]);
+    assert!(!out.contains(&Output::Raise(3)), "{out:?}");
+    let changed = Input::Changed {
+        thread: None,
+        kernel_end: 0,
+        file_end: 0,
+    };
+    machine.step(Tick(0), changed, &mut out);
+    assert!(out.contains(&Output::Raise(3)), "{out:?}");
+}
+
+/// The notification waits for a read's page, and the read for the size.
+#[test]
+fn a_correction_goes_on_if_an_answer_has_undone_its_notification() {
+    let (mut machine, mut out) = short_of_the_size(&[]);
+    assert!(out.contains(&Output::Raise(3)), "{out:?}");
+    let read = Input::Wait(2, None, Need::Pages);
+    for input in [Input::Revoked, seen(2), Input::Imposed(None), read] {
+        machine.step(Tick(0), input, &mut out);
+    }
+    machine.step(
+        Tick(Timing::DEFAULT.extension),
+        Input::Probed(Some(2)),
+        &mut out,
+    );
+    assert!(out.contains(&Output::Start(Call::Locked)), "{out:?}");
 }
