@@ -83,10 +83,13 @@ fn volumes_that_are_none() {
     assert!(text.contains("missing"), "{text}");
 
     fs::write(path("short"), b"gfs2").expect("written");
-    assert!(run(&path("short")).contains("mkfs"), "what to do is said");
-
     fs::write(path("other"), vec![7; 65536]).expect("written");
-    assert!(run(&path("other")).contains("mkfs"), "what to do is said");
+    for name in ["short", "other"] {
+        // The advice that destroys files comes last.
+        let text = run(&path(name));
+        let (rescue, _) = text.split_once("mkfs").expect(&text);
+        assert!(rescue.contains("--read-only"), "{text}");
+    }
 
     let cut = volume(&dir);
     let bytes = fs::metadata(&cut).expect("there").len();
