@@ -1,19 +1,23 @@
 //! Fetches the page's data through the services that clients use, so the page shows what `dlm` shows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use glockwork_proto::events::{Event, History};
+use glockwork_proto::node::nodes_lockspace;
 use glockwork_proto::wire::inspect_server::Inspect;
 use glockwork_proto::{WireError, convert, wire};
 use glockwork_views::ClusterStatus;
 use glockwork_views::graph::part::LeftOut;
 use glockwork_views::graph::{GraphSnapshot, Object};
+use glockwork_views::mounts::{self, FoundMount, Held};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use thiserror::Error;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
+use tokio_stream::StreamExt;
 use tonic::{Code, Request, Status};
 
 use crate::aside::compute;
@@ -24,6 +28,9 @@ use crate::view::history::read;
 
 /// The time limit for the server's loop to answer a health check.
 const HEALTH_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The time limit for listing the mounts, which must not hold the status up.
+const MOUNTS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a request, or one part of the page, failed.
 #[derive(Clone, Debug, Error)]
@@ -63,12 +70,16 @@ pub(super) type Watched<L> = <InspectService<L> as Inspect>::WatchStream;
 /// A graph, and what was omitted from it.
 pub(super) type GraphResult = Result<(Arc<GraphSnapshot>, LeftOut), PageError>;
 
+/// Each mount with its volume's name. `None` if they could not be listed.
+pub(super) type Mounts = Option<Vec<(String, FoundMount)>>;
+
 #[derive(Debug)]
 pub(super) struct PageData<L> {
     look: L,
     service: InspectService<L>,
     graph: SharedQuery<String, GraphResult>,
     status: SharedQuery<(), Result<ClusterStatus, PageError>>,
+    mounts: SharedQuery<(), Mounts>,
     drawing: Mutex<()>,
 }
 
@@ -79,6 +90,7 @@ impl<L: Look> PageData<L> {
             look,
             graph: SharedQuery::new(),
             status: SharedQuery::new(),
+            mounts: SharedQuery::new(),
             drawing: Mutex::new(()),
         }
     }
@@ -109,6 +121,47 @@ impl<L: Look> PageData<L> {
             Ok(reply.try_into()?)
         };
         self.status.get((), look).await
+    }
+
+    /// Lists the mounts of all volumes that a session has open.
+    pub(super) async fn mounts(&self, status: &ClusterStatus) -> Mounts {
+        let beside = nodes_lockspace("");
+        let open = status.sessions.iter().flat_map(|one| &one.lockspaces);
+        let volumes = BTreeSet::from_iter(open.filter_map(|name| name.strip_suffix(&beside)));
+        let list = async {
+            let mut all = Vec::new();
+            for volume in volumes {
+                let found = mounts::of(self.held(nodes_lockspace(volume)).await.ok()?);
+                all.extend(found.into_iter().map(|mount| (volume.to_owned(), mount)));
+            }
+            Some(all)
+        };
+        let look = async { timeout(MOUNTS_WAIT_MAX, list).await.ok().flatten() };
+        self.mounts.get((), look).await
+    }
+
+    async fn held(&self, lockspace: String) -> Result<Held, Status> {
+        let (request, mut held) = (
+            wire::LocksRequest {
+                lockspace,
+                local: false,
+            },
+            Held::new(),
+        );
+        let mut pages = self
+            .service
+            .locks(Request::new(request))
+            .await?
+            .into_inner();
+        while let Some(page) = pages.next().await {
+            for resource in page?.resources {
+                for lock in resource.locks {
+                    let names = held.entry((lock.session, lock.session_name)).or_default();
+                    names.push(resource.name.to_vec());
+                }
+            }
+        }
+        Ok(held)
     }
 
     /// Fetches a resource's history from its master.

@@ -248,7 +248,7 @@ async fn poll<L: Look>(data: &PageData<L>, live: &Live) {
     let mut feed = EventFeed::new();
     loop {
         let begun = Instant::now();
-        live.publish(Part::Status, &page::status(data.status().await));
+        live.publish(Part::Status, &page::cluster(data).await);
         match data.graph(String::new()).await {
             Ok((graph, left_out)) if !sent.is_news(&graph, left_out) => {}
             graph => live.publish(Part::Graph, &data.draw(|| page::graph(graph)).await),

@@ -4,7 +4,7 @@ use glockwork_views::graph::part::LeftOut;
 use glockwork_views::graph::{GraphSnapshot, Lock, Resource, svg, text, time};
 use glockwork_views::{ClusterServer, ClusterSession, ClusterStatus, Coverage};
 
-use super::data::{GraphResult, PageData, PageError};
+use super::data::{GraphResult, Mounts, PageData, PageError};
 use super::history::{Recent, address};
 use super::tables::{Cell, list, paragraph, table};
 use crate::inspect::Look;
@@ -17,21 +17,30 @@ const ROWS_MAX: usize = 100;
 /// Renders the whole page around `history`, which is HTML.
 pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String {
     let (seen, drawn, recent) =
-        tokio::join!(data.status(), data.graph(String::new()), data.recent());
+        tokio::join!(cluster(data), data.graph(String::new()), data.recent());
     let recent = match recent {
         Ok(events) => Recent::of(events).html(),
         Err(error) => paragraph("trouble", &error.to_string()),
     };
     let drawn = data.draw(|| graph(drawn)).await;
     // Inserted text cannot contain a placeholder, because its angle brackets are escaped.
-    PAGE.replace("<!--status-->", &status(seen))
+    PAGE.replace("<!--status-->", &seen)
         .replace("<!--graph-->", &drawn)
         .replace("<!--recent-->", &recent)
         .replace("<!--history-->", history)
 }
 
-/// Renders the servers, the sessions and the blocked work.
-pub(super) fn status(seen: Result<ClusterStatus, PageError>) -> String {
+/// Fetches and renders the blocked work, the servers, the mounts and the sessions.
+pub(super) async fn cluster<L: Look>(data: &PageData<L>) -> String {
+    let seen = data.status().await;
+    let found = match &seen {
+        Ok(status) => data.mounts(status).await,
+        Err(_) => None,
+    };
+    status(seen, &found)
+}
+
+fn status(seen: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
     let status = match seen {
         Ok(status) => status,
         Err(error) => return paragraph("trouble", &error.to_string()),
@@ -51,12 +60,22 @@ pub(super) fn status(seen: Result<ClusterStatus, PageError>) -> String {
     .map(|(count, what)| format!(", {count} {what}"))
     .collect();
     let summary = format!("{leader}; {} slots are served{others}", slots.serving);
-    let well = status.leader.is_some() && status.blocked.is_empty() && others.is_empty();
+    let mut all = found.iter().flatten();
+    let is_mount_ill = all.any(|(_, one)| one.failure.is_some() || one.stall.is_some());
+    let summary = summary
+        + if is_mount_ill {
+            "; a mount is in trouble"
+        } else {
+            ""
+        };
+    let well =
+        status.leader.is_some() && status.blocked.is_empty() && others.is_empty() && !is_mount_ill;
     [
         paragraph(if well { "summary" } else { "summary trouble" }, &summary),
         list("trouble", status.blocked.iter().map(ToString::to_string)),
         lacking(&status.coverage),
         servers(&status),
+        mounts(found, &status.sessions),
         sessions(&status.sessions),
     ]
     .concat()
@@ -98,6 +117,35 @@ fn servers(status: &ClusterStatus) -> String {
     ];
     let rows = status.servers.iter().map(row).collect();
     table("Servers", columns, rows, ROWS_MAX)
+}
+
+fn mounts(found: &Mounts, sessions: &[ClusterSession]) -> String {
+    let Some(found) = found else {
+        return paragraph("trouble", "the servers did not list the mounts");
+    };
+    let rows = found.iter().map(|(volume, one)| -> [Cell; 4] {
+        let session = sessions.iter().find(|it| it.session == one.session);
+        let state = match (
+            &one.failure,
+            &one.stall,
+            session.map_or("live", |it| it.state),
+        ) {
+            (Some(why), _, _) => format!("failed: {why}"),
+            (_, Some(why), "live") => why.clone(),
+            (_, _, "live") => "mounted".into(),
+            (_, _, state) => state.into(),
+        };
+        [&one.name, volume, &one.directory, &state].map(|text| text.as_str().into())
+    });
+    match found.is_empty() {
+        true => String::new(),
+        false => table(
+            "Mounts",
+            ["host", "volume", "directory", "state"],
+            rows.collect(),
+            ROWS_MAX,
+        ),
+    }
 }
 
 fn sessions(sessions: &[ClusterSession]) -> String {
@@ -217,12 +265,12 @@ mod tests {
     #[test]
     fn what_cannot_be_seen_says_so_in_its_place() {
         assert!(graph(Err(PageError::Stuck)).contains("did not answer"));
-        assert!(status(Err(PageError::NotText("<b>"))).contains("&lt;b&gt;"));
+        assert!(status(Err(PageError::NotText("<b>")), &None).contains("&lt;b&gt;"));
     }
 
     #[test]
     fn a_cluster_without_a_leader_is_in_trouble() {
-        let html = status(Ok(ClusterStatus::default()));
+        let html = status(Ok(ClusterStatus::default()), &Some(Vec::new()));
         assert!(html.contains("trouble") && html.contains("no server leads"));
     }
 }

@@ -8,7 +8,7 @@ use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{Stage, is_mounted, run};
+use crate::stage::{Plan, Stage, is_mounted, run};
 
 /// Returns all that a `dlm` command prints, whether it succeeds or not.
 fn said(stage: &Stage, line: &str) -> String {
@@ -143,6 +143,40 @@ fn the_status_shows_a_failed_mount_here_and_to_the_cluster() {
         let status = said(&stage, "status");
         status.starts_with("this machine's mounts:")
             && status.contains("failed: told to withdraw: a drill")
+    });
+}
+
+#[test]
+fn the_web_page_begins_with_the_servers_and_the_mounts() {
+    let http: &str = free_address().leak();
+    let plan = Plan {
+        server_flags: vec!["--http-listen", http].leak(),
+        session_lease_ms: 5000,
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    let row = |state: &str| format!("<td>{}</td><td>{state}", one.dir.display());
+    until("the page has the mount", || {
+        get(http, "/").unwrap().contains(&row("mounted"))
+    });
+    let page = get(http, "/").unwrap();
+    let parts = [
+        ">Servers<",
+        ">Mounts<",
+        ">Sessions<",
+        ">Lock graph<",
+        ">History<",
+    ];
+    assert!(parts.map(|part| page.find(part).expect(part)).is_sorted());
+
+    run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a <drill>"]));
+    until("the page says why it has failed", || {
+        let page = get(http, "/").unwrap();
+        page.contains(&row("failed: told to withdraw: a &lt;drill&gt;"))
+            && page.contains("a mount is in trouble")
     });
 }
 

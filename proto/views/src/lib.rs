@@ -15,6 +15,7 @@
 pub mod duration;
 pub mod events;
 pub mod graph;
+pub mod mounts;
 pub mod names;
 pub mod pattern;
 pub mod protection;
