@@ -22,6 +22,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::greeting::{self, ACK, GOAWAY, HEADER_BYTES, OVERLOADED, PREFACE, Protocol, SETTINGS};
 use crate::greeting::{LINK_ALPN, LINK_PREFACE};
 use crate::socket::{Io, Socket};
+use crate::tls::any_name::AnyName;
 use crate::tls::{Credentials, cause};
 use crate::{address, resolver};
 
@@ -46,6 +47,7 @@ pub struct Dialer {
     tls: Option<(Credentials, ServerName<'static>)>,
     open: Arc<Open>,
     from_server: bool,
+    checks_name: bool,
     connect_max: Duration,
     answer_max: Duration,
 }
@@ -78,6 +80,7 @@ impl Dialer {
             tls: tls.transpose().map_err(|error| error.to_string())?,
             open: boxed(|host, port| async move { address::connect(&host, port).await }),
             from_server: false,
+            checks_name: true,
             connect_max: Duration::MAX,
             answer_max: Duration::MAX,
         })
@@ -117,6 +120,14 @@ impl Dialer {
     #[must_use]
     pub const fn between_servers(mut self) -> Self {
         self.from_server = true;
+        self
+    }
+
+    /// Accepts any name in the other side's certificate if the address is on loopback, which no certificate names.
+    #[must_use]
+    pub fn any_name_on_loopback(mut self) -> Self {
+        let ip = self.host.parse::<std::net::IpAddr>();
+        self.checks_name = !ip.is_ok_and(|ip| ip.is_loopback());
         self
     }
 
@@ -207,7 +218,14 @@ impl Dialer {
         let Some((tls, name)) = &self.tls else {
             return Ok(Socket::new(io, ()));
         };
-        let mut config = Arc::clone(&tls.fresh().await.client);
+        let material = tls.fresh().await;
+        let mut config = Arc::clone(&material.client);
+        if !self.checks_name {
+            let verifier = Arc::new(AnyName::new(&material.roots));
+            Arc::make_mut(&mut config)
+                .dangerous()
+                .set_certificate_verifier(verifier);
+        }
         if is_link {
             Arc::make_mut(&mut config)
                 .alpn_protocols

@@ -87,7 +87,9 @@ impl NodeHandle {
     /// [`NodeCallError::Address`].
     pub fn new(name: &str, address: &str, tls: Option<&Tls>) -> Result<Self, NodeCallError> {
         let endpoint = Endpoint::lossy(address);
-        let channel = internal::transport(&endpoint, tls)?.connect_lazy();
+        let channel = internal::transport(&endpoint, tls)?
+            .any_name_on_loopback()
+            .connect_lazy();
         let client = NodeClient::new(channel)
             .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(NODE_MESSAGE_BYTES_MAX);

@@ -4,6 +4,7 @@
 //! Contents are compared rather than dates, which a swapped link or a copy can keep. New files replace the old only
 //! if all of them can be used together. Open connections are left alone.
 
+pub(crate) mod any_name;
 pub(crate) mod cause;
 mod error;
 mod expiry;
