@@ -20,6 +20,7 @@ use tracing_subscriber::EnvFilter;
 use crate::cli::{Cli, Command, ForceSingle};
 
 mod cli;
+mod unit_user;
 
 /// The conventional exit code for a usage error.
 const USAGE: u8 = 2;
@@ -45,6 +46,8 @@ fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    let config = (cli.settings.config.clone())
+        .or_else(|| Some(environment.get("DLM_SERVER_CONFIG")?.into()));
     let loaded = match Settings::load(cli.settings, &environment) {
         Ok(loaded) => loaded,
         Err(mistakes) => {
@@ -58,13 +61,24 @@ fn main() -> ExitCode {
         return try_fence(&loaded.settings, arguments.machine.as_deref());
     }
     if cli.check {
-        let expiry = loaded.settings.tls.as_ref().and_then(Tls::expiry_warning);
-        for note in loaded.notes.iter().chain(&expiry) {
-            eprintln!("dlm-server: {note}");
-        }
-        return show(&loaded.effective, cli.json);
+        let is_for_unit = config.is_some_and(|path| unit_user::is_units_file(&path));
+        return check(&loaded, is_for_unit, cli.json);
     }
     serve(&loaded)
+}
+
+fn check(loaded: &Loaded, is_for_unit: bool, json: bool) -> ExitCode {
+    let tls = loaded.settings.tls.as_ref();
+    let expiry = tls.and_then(Tls::expiry_warning);
+    let unreadable = tls.map_or_else(Vec::new, |tls| unit_user::unreadable(tls.files()));
+    for note in loaded.notes.iter().chain(&expiry).chain(&unreadable) {
+        eprintln!("dlm-server: {note}");
+    }
+    let shown = show(&loaded.effective, json);
+    match is_for_unit && !unreadable.is_empty() {
+        true => ExitCode::from(USAGE),
+        false => shown,
+    }
 }
 
 fn serve(loaded: &Loaded) -> ExitCode {
