@@ -1,4 +1,4 @@
-//! Command lines whose options may come from the environment.
+//! Command lines whose options may come from the environment, or else from the machine's settings.
 //!
 //! An empty variable counts as unset: a shell clears a variable for one command with `NAME= program`, and unit files
 //! and compose files pass unset variables on as empty ones.
@@ -6,7 +6,10 @@
 use std::env;
 use std::ffi::OsString;
 
+use clap::error::ErrorKind;
 use clap::{Command, Parser};
+
+use crate::machine::{self, Settings};
 
 /// Parses the command line as [`Parser::parse`] does, but disregards variables that are empty. The environment
 /// stays as it is, also for child processes.
@@ -20,17 +23,34 @@ pub fn parse<T: Parser>() -> T {
 /// Parses `words` as [`parse`] parses the command line. The first is the program's name.
 #[must_use]
 pub fn parse_from<T: Parser>(words: Vec<OsString>) -> T {
-    let mut command = without_empty_variables(T::command());
+    let settings = machine::settings();
+    let defaults = settings.as_ref().cloned().unwrap_or_default();
+    let mut command = with_defaults(T::command(), &defaults);
     let matches = command.try_get_matches_from_mut(words);
     let mut matches = matches.unwrap_or_else(|error| error.exit());
+    // The commands of `dlm cluster` repair the file.
+    if let Err(why) = settings
+        && matches.subcommand_name() != Some("cluster")
+    {
+        clap::Error::raw(ErrorKind::Io, format!("{why}\n")).exit();
+    }
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-fn without_empty_variables(command: Command) -> Command {
+fn with_defaults(command: Command, defaults: &Settings) -> Command {
     command
-        .mut_args(|option| match option.get_env().and_then(env::var_os) {
-            Some(value) if value.is_empty() => option.env(None),
-            _ => option,
+        .mut_args(|mut option| {
+            let Some(name) = option.get_env().map(ToOwned::to_owned) else {
+                return option;
+            };
+            if let Some(value) = name.to_str().and_then(|name| defaults.get(name)) {
+                // Clap keeps only references, and a program parses its command line once.
+                option = option.default_value(&*value.clone().leak());
+            }
+            match env::var_os(name) {
+                Some(value) if value.is_empty() => option.env(None),
+                _ => option,
+            }
         })
-        .mut_subcommands(without_empty_variables)
+        .mut_subcommands(|inner| with_defaults(inner, defaults))
 }

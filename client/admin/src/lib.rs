@@ -14,6 +14,8 @@ pub mod fault_injection;
 pub mod fencing;
 pub mod health;
 pub mod inspect;
+#[doc(hidden)]
+pub mod machine;
 pub mod nodes;
 pub mod rights;
 #[doc(hidden)]

@@ -144,3 +144,35 @@ async fn files_with_a_byte_order_mark_are_read() {
     ))
     .await;
 }
+
+#[tokio::test]
+async fn the_machines_file_finds_the_servers_and_a_node_that_listens_on_loopback() {
+    let site = Site::new();
+    site.issue(&authority(), &["server", "node"]);
+    let (at, _server) = site.tls_server().await;
+    let files =
+        "GLOCKWORK_TLS_CA=node.ca\r\nGLOCKWORK_TLS_CERT=node.pem\r\nGLOCKWORK_TLS_KEY=node.key";
+    site.write(
+        "client.conf",
+        &format!("GLOCKWORK_ENDPOINTS={at}\r\n{files}"),
+    );
+    let with_file = |line: &str| format!("env GLOCKWORK_CONFIG=client.conf {line}");
+    let run = async |line: &str| site.run(&with_file(line)).await;
+    run("dlm status").await.unwrap();
+    let overridden = run("dlm status --endpoints 127.0.0.1:1").await.unwrap_err();
+    assert!(overridden.contains("127.0.0.1:1"), "{overridden}");
+
+    if has_userfaultfd() {
+        site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
+            .await;
+        // The certificate does not name this address.
+        let mut node = site.start(&with_file(
+            "fs-node run --volume volume --listen 127.0.0.9:0",
+        ));
+        says(&mut node, "takes orders at ").await;
+        run("dlm node glocks node").await.unwrap();
+    }
+    site.write("client.conf", "endpoints: a");
+    let said = run("dlm status").await.unwrap_err();
+    assert!(said.contains("client.conf:1: write NAME=VALUE"), "{said}");
+}

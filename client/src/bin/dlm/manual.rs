@@ -46,6 +46,10 @@ pub(crate) const SECTIONS: [Section; 4] = [
                 "the lock servers, if --endpoints is not given",
             ),
             (
+                "GLOCKWORK_CONFIG",
+                "a file to read instead of /etc/glockwork/client.conf; /dev/null for none",
+            ),
+            (
                 "GLOCKWORK_LINK",
                 "if set to grpc, sessions use gRPC for their streams instead of the plain link",
             ),
@@ -58,6 +62,10 @@ pub(crate) const SECTIONS: [Section; 4] = [
     (
         "Files",
         &[
+            (
+                "/etc/glockwork/client.conf",
+                "this machine's defaults for the lock servers and the certificates",
+            ),
             (
                 "DIRECTORY/gfs2/glockwork:LOCKSPACE/glocks",
                 "dlm dump --tree: the glocks of a node, as gfs2 shows them in debugfs",

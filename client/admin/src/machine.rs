@@ -1,0 +1,260 @@
+//! This machine's settings for all programs, and what the commands need that set it up.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, process};
+
+use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
+
+/// The directory with the settings of the packages' units.
+pub const DIRECTORY: &str = "/etc/glockwork";
+/// The file in it that `dlm` and `fs-node` read.
+pub const SETTINGS_NAME: &str = "client.conf";
+
+/// What the operator of two servers needs to know.
+pub const TWO_SERVERS: &str = "\
+With two lock servers, all hosts wait while either is down. Add a third.
+It may be a small machine, and needs no shared disk.\n";
+
+/// The variables for which the file can give a default.
+const VARIABLES: [&str; 6] = [
+    "GLOCKWORK_ENDPOINTS",
+    "GLOCKWORK_TLS_CA",
+    "GLOCKWORK_TLS_CERT",
+    "GLOCKWORK_TLS_KEY",
+    "GLOCKWORK_NODE_LISTEN",
+    "GLOCKWORK_NODE_ADVERTISE",
+];
+const SETTINGS_BYTES_MAX: u64 = 64 << 10;
+
+/// Values by the names of their variables.
+pub type Settings = BTreeMap<&'static str, String>;
+
+/// Reads the file in `GLOCKWORK_CONFIG`, or else the machine's if there is one.
+///
+/// # Errors
+/// A line for the user.
+pub fn settings() -> io::Result<Settings> {
+    match env::var_os("GLOCKWORK_CONFIG").filter(|path| !path.is_empty()) {
+        Some(path) => read(Path::new(&path)),
+        None => own_settings(),
+    }
+}
+
+/// Reads the machine's file, as a unit does that has no variables.
+///
+/// # Errors
+/// A line for the user.
+pub fn own_settings() -> io::Result<Settings> {
+    let path = Path::new(DIRECTORY).join(SETTINGS_NAME);
+    // A directory that only the server's user may search must not stop other users' commands.
+    match path.exists() {
+        true => read(&path),
+        false => Ok(Settings::new()),
+    }
+}
+
+fn read(path: &Path) -> io::Result<Settings> {
+    let text = text_file::read(path, SETTINGS_BYTES_MAX).map_err(|why| match why {
+        Unreadable::Io(error) => {
+            format!(" {error}; name another file in GLOCKWORK_CONFIG, or /dev/null for none")
+        }
+        Unreadable::TooLong => {
+            format!(" it has over {SETTINGS_BYTES_MAX} bytes; is it the right file?")
+        }
+        Unreadable::NotUtf8 { line } => format!("{line}: {NOT_UTF8}"),
+    });
+    let parsed = text.and_then(|text| parse(&text));
+    parsed.map_err(|why| io::Error::other(format!("{}:{why}", path.display())))
+}
+
+fn parse(text: &str) -> Result<Settings, String> {
+    let mut settings = Settings::new();
+    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        let line = line.split(" #").next().unwrap_or_default().trim();
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        if let Some(why) = text_file::pasted(line, 0) {
+            return Err(format!("{number}: {why}"));
+        }
+        let setting = line.trim_start_matches("export ").split_once('=');
+        let known = setting.and_then(|(name, value)| {
+            let is_it = |known: &&str| known.eq_ignore_ascii_case(name.trim());
+            Some((VARIABLES.into_iter().find(is_it)?, value))
+        });
+        let wrong = || {
+            format!(
+                "{number}: write NAME=VALUE, with one of {}",
+                VARIABLES.join(", ")
+            )
+        };
+        let (name, value) = known.ok_or_else(wrong)?;
+        let value = value.trim().trim_matches(['"', '\'']).trim_end_matches(',');
+        settings.insert(name, value.to_owned());
+    }
+    settings.retain(|_, value| !value.is_empty());
+    Ok(settings)
+}
+
+/// Who may read a file.
+#[derive(Clone, Copy, Debug)]
+pub enum Readers {
+    /// Only this process's user.
+    Owner,
+    /// Also the group with this number.
+    Group(u32),
+    /// Every user.
+    All,
+}
+
+/// Gives a file this text, unless it has it. A crash leaves the old file or the new one.
+///
+/// # Errors
+/// A line for the user.
+pub fn put(path: &Path, text: &str, readers: Readers) -> io::Result<()> {
+    let (mode, group) = match readers {
+        Readers::Owner => (0o600, None),
+        Readers::Group(group) => (0o640, Some(group)),
+        Readers::All => (0o644, None),
+    };
+    let has_rights = |now: fs::Metadata| {
+        now.mode() & 0o777 == mode && group.is_none_or(|group| group == now.gid())
+    };
+    if fs::read(path).is_ok_and(|old| old == text.as_bytes())
+        && path.metadata().is_ok_and(has_rights)
+    {
+        return Ok(());
+    }
+    let draft = PathBuf::from(format!("{}.{}", path.display(), process::id()));
+    let write = || {
+        let mut options = OpenOptions::new();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&draft)?;
+        fchown(&file, None, group)?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&draft, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
+    };
+    write().map_err(|error| {
+        let _ = fs::remove_file(&draft);
+        io::Error::other(format!("cannot write {}: {error}", path.display()))
+    })
+}
+
+/// Deletes a file or a whole directory, if it exists.
+///
+/// # Errors
+/// A line for the user.
+pub fn delete(path: &Path) -> io::Result<()> {
+    let deleted = match path.is_dir() {
+        true => fs::remove_dir_all(path),
+        false => fs::remove_file(path),
+    };
+    deleted.or_else(|error| match error.kind() {
+        ErrorKind::NotFound => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "cannot delete {}: {error}",
+            path.display()
+        ))),
+    })
+}
+
+/// Makes the links durable that `systemctl enable` has made.
+///
+/// # Errors
+/// The system's.
+pub fn sync() -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open("/etc/systemd/system")?)?)
+}
+
+/// Checks that systemd runs and has the `unit`, which comes with the `package`.
+///
+/// # Errors
+/// A line for the user.
+pub fn check_systemd(unit: &str, package: &str) -> io::Result<()> {
+    if !Path::new("/run/systemd/system").exists() {
+        let why = "this machine does not run systemd; set it up by hand, as in docs/servers.md and docs/mount.md";
+        return Err(io::Error::other(why));
+    }
+    let missing = |_| {
+        io::Error::other(format!(
+            "there is no unit {unit}; install the package {package}"
+        ))
+    };
+    systemctl(&["cat", unit]).map_err(missing)
+}
+
+/// Runs systemctl, and waits for it.
+///
+/// # Errors
+/// A line for the user, with systemctl's own words.
+pub fn systemctl(arguments: &[&str]) -> io::Result<()> {
+    let why = match Command::new("systemctl")
+        .arg("--quiet")
+        .args(arguments)
+        .output()
+    {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr)
+            .trim()
+            .replace('\n', " "),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!(
+        "systemctl {}: {why}",
+        arguments.join(" ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_read_as_people_write_them() {
+        let text = "\u{feff}# ours\nexport glockwork_endpoints = \"a:1,b:1,\" # two\n\nGLOCKWORK_TLS_CA=\n";
+        assert_eq!(
+            parse(text).unwrap(),
+            [(VARIABLES[0], "a:1,b:1".into())].into()
+        );
+        for (line, why) in [
+            ("GLOCKWORK_ENDPOINT=a:1", "2: write NAME=VALUE"),
+            ("a:1", "2: write NAME=VALUE"),
+            (
+                "GLOCKWORK_TLS_CA=\u{201c}a\u{201d}",
+                "2: this line has a typographic quote",
+            ),
+        ] {
+            let said = parse(&format!("\n{line}")).unwrap_err();
+            assert!(said.starts_with(why), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_replaced_only_if_its_text_or_its_readers_differ() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let put = |text, readers| {
+            put(&path, text, readers).unwrap();
+            let now = path.metadata().unwrap();
+            (now.ino(), now.mode() & 0o777)
+        };
+        let first = put("a", Readers::All);
+        assert_eq!(put("a", Readers::All), first);
+        assert_eq!(put("a", Readers::Owner).1, 0o600);
+        put("b", Readers::Owner);
+        assert_eq!(fs::read(&path).unwrap(), b"b");
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+    }
+}
