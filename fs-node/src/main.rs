@@ -29,7 +29,8 @@ use crate::commands::host::sentinel;
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
-    EXIT_INTERRUPTED, cli, config, freeze, growth, mount, mount_arguments, offline, service, vouch,
+    EXIT_INTERRUPTED, add, cli, config, freeze, growth, mount, mount_arguments, offline, service,
+    vouch,
 };
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
@@ -137,6 +138,11 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
         Command::Reservations(args) => offline::reservations(&args),
+        Command::Add(args) => match add::check_options(&args.options) {
+            Ok(()) => add::add(&args),
+            Err(why) => misused(&why),
+        },
+        Command::Remove(args) => add::remove(&args),
         Command::Grow(args) => growth::grow(&args),
         Command::AddJournals(args) => growth::add_journals(&args),
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
@@ -257,7 +263,7 @@ fn workload(args: &cli::LoadArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Exits with a usage error, as clap does for a single invalid flag.
-fn misused(error: &ConfigError) -> ! {
+fn misused(error: &impl std::fmt::Display) -> ! {
     Cli::command()
         .error(clap::error::ErrorKind::ValueValidation, error)
         .exit()

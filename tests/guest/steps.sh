@@ -16,7 +16,7 @@ block() {
 }
 
 # Runs the commands of such a block that are meant for this machine.
-follow() { bash -exc "$(block "$@" | sed -nE 's/^(one|both)?# //p')"; }
+follow() { bash -exc "$(block "$@" | sed -nE 's/^(one|both|all)?# //p')"; }
 
 # Runs the command $2, which the page $1 has within a sentence.
 as_in() {
@@ -238,4 +238,39 @@ removing_keeps_data() {
     fails pidof dlm dlm-server fs-node
     [ "$(find /etc -xtype l -name '*glockwork*')" = '' ]
     [ "$(find /var/lib/glockwork -type f)" != '' ]
+}
+
+# The steps from here on are those of tests/guest/pages.
+a_disk_with_reservations_needs_no_choice() {
+    ln -s mpatha /dev/mapper/shared
+    dlm cluster init --address 127.0.0.1
+    fs-node add --create /dev/mapper/shared /srv/data
+    fs-node reservations /dev/mapper/shared | grep 'paths of this machine'
+    dlm status | grep "the disk's reservations"
+    # Another initiator has no key.
+    fails dd if=/dev/zero of=/dev/sda bs=4k count=1 oflag=direct status=none
+}
+
+a_mount_is_exported_by_nfs() {
+    block exports.md fsid= | sed 's|10.0.0.0/24|127.0.0.1|' >>/etc/exports
+    follow exports.md leases-enable
+    systemd-analyze verify multi-user.target
+    echo old >/srv/data/letter
+    mount -t nfs4 127.0.0.1:/srv/data /mnt/a
+    grep -x old /mnt/a/letter
+    echo new and longer >/srv/data/letter
+    grep -x 'new and longer' /mnt/a/letter
+    echo answer >/mnt/a/answer
+    grep -x answer /srv/data/answer
+    umount /mnt/a
+    systemctl disable --now nfs-server
+}
+
+the_kernel_and_a_node_take_turns() {
+    follow kernel-gfs2.md 'reservations --off'
+    grep -x answer /srv/data/answer
+    echo from the kernel >/srv/data/kernel
+    follow kernel-gfs2.md rgrplvb
+    grep -x 'from the kernel' /srv/data/kernel
+    fs-node reservations /dev/mapper/shared | grep 'paths of this machine'
 }

@@ -51,7 +51,7 @@ fi
 provide strace strace
 # Knows the groups of system calls that the units name.
 provide systemd-analyze systemd
-# Makes the key in the README's example.
+# Makes the key in the manual's example.
 provide openssl openssl
 provide pgrep procps
 # The benchmark has a client for it.

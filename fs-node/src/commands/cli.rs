@@ -72,6 +72,13 @@ Examples:
   fs-node mount --read-only volume.img /mnt   # rescue files
   fs-node mount --endpoints dlm1:7170,dlm2:7170 -o noatime,quota=on /dev/sdb /mnt";
 
+const ADD_EXAMPLES: &str = "\
+It needs root, and a host of a cluster: see dlm cluster --help.
+
+Examples:
+  fs-node add --create /dev/mapper/shared /srv/data   # on the first host
+  fs-node add /dev/mapper/shared /srv/data            # on each other one";
+
 const UMOUNT_EXAMPLES: &str = "\
 Examples:
   fs-node umount /mnt
@@ -145,6 +152,12 @@ pub(crate) enum Command {
     /// Add journals, so that more nodes can mount a volume; it may be mounted meanwhile
     #[command(after_long_help = ADD_JOURNALS_EXAMPLES)]
     AddJournals(AddJournalsArgs),
+    /// Mount a shared volume now and at every boot, with the best fence that its disk has
+    #[command(after_long_help = ADD_EXAMPLES)]
+    Add(AddArgs),
+    /// Undo fs-node add on this host, unless a program uses the volume. Its files stay
+    #[command(after_long_help = "Example:\n  fs-node remove /srv/data")]
+    Remove(RemoveArgs),
     /// Mount a volume as a cluster node, on one machine alone, or to rescue its files
     #[command(after_long_help = MOUNT_EXAMPLES)]
     Mount(Box<MountArgs>),
@@ -452,6 +465,49 @@ pub(crate) enum Switch {
     Dirsync,
 }
 
+/// Flags of `add`.
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    /// The disk that all hosts share
+    #[arg(value_name = "DEVICE")]
+    pub(crate) volume: PathBuf,
+    /// Mount point, which is made if it is missing
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    /// Make the volume, unless the disk has one. Other data is never overwritten
+    #[arg(long)]
+    pub(crate) create: bool,
+    /// With --create: make journals for this many hosts; fs-node add-journals makes more
+    #[arg(short, long, default_value_t = 5, value_name = "N", requires = "create", value_parser = count::<1, 1023>)]
+    pub(crate) journals: usize,
+    /// What to do without reservations or a fence command [default: what the volume's other hosts do]
+    #[arg(long, ignore_case = true)]
+    pub(crate) fence: Option<FenceChoice>,
+    /// Set mount options as in /etc/fstab, separated by commas
+    #[arg(short = 'o', value_name = "OPTIONS")]
+    pub(crate) options: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum FenceChoice {
+    /// A dead host's files wait until it has rebooted, or until you run dlm fence confirm
+    Manual,
+    /// They wait only for its lease. A host that was paused, or a delayed write, can corrupt the volume
+    Lease,
+}
+
+/// Flags of `remove`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct RemoveArgs {
+    /// Mount point
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: Option<PathBuf>,
+    /// Remove all volumes of fs-node add
+    #[arg(long)]
+    all: bool,
+}
+
 /// Flags of `vouch`.
 #[derive(Debug, Args)]
 pub(crate) struct VouchArgs {
@@ -528,7 +584,7 @@ pub(crate) struct NodeArgs {
         value_parser = glockwork_net::address::parse
     )]
     pub(crate) listen: SocketAddr,
-    /// Advertise this address for the node instead of the --listen address
+    /// Advertise this address for the node instead of the --listen address; port 0 means the port that it listens on
     #[arg(long, env = "GLOCKWORK_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = endpoint)]
     pub(crate) advertise: Option<String>,
     /// Serve metrics and /health over plain HTTP on this address

@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `add.rs` | `add` and `remove` |
 //! | `growth.rs` | `grow` and `add-journals` |
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
@@ -14,6 +15,7 @@
 //! | `host/` | this machine's mounts and their daemons |
 //! | `spans.rs` | exports spans |
 
+pub(crate) mod add;
 pub(crate) mod cli;
 pub(crate) mod config;
 pub(crate) mod freeze;

@@ -43,6 +43,9 @@ impl Guard {
 pub struct Protection {
     pub lockspace: String,
     pub by: Guard,
+    /// Whether it was opened with `fenced`, as all its sessions must then do.
+    #[serde(skip)]
+    pub is_fenced: bool,
 }
 
 /// Lists the protection of all open lockspaces. `agents` is the reply's [`AGENTS_KEY`].
@@ -60,7 +63,11 @@ pub fn of(reply: &wire::ClusterStatusReply, agents: Option<&str>) -> Vec<Protect
             (true, _) => Guard::FenceCommand,
         };
         let lockspace = lockspace.name.clone();
-        Protection { lockspace, by }
+        Protection {
+            lockspace,
+            by,
+            is_fenced: options.fenced,
+        }
     };
     lockspaces.map(protection).collect()
 }

@@ -338,7 +338,11 @@ async fn every_command_needs_the_right_that_the_manual_says() {
     assert_eq!(commands(&site).await, table.keys().cloned().collect());
     let programs = programs(&site).await;
     let (at, mut wrong) = (&programs[0].0, Vec::new());
-    for (command, right) in table {
+    // Those of root take no certificate, and would set this machine up.
+    for (command, right) in table
+        .into_iter()
+        .filter(|(_, right)| *right != "root on a host")
+    {
         let more = arguments(&command)
             .replace("SERVER", at)
             .replace("AGENT", &programs[1].0);

@@ -59,6 +59,8 @@ pub struct Overview {
     pub disagreements: Vec<String>,
     /// What the operator should attend to on each server, such as a certificate that expires soon.
     pub warnings: Vec<String>,
+    /// Whether the leader has a fence command or fence agents.
+    pub has_fence_command: bool,
 }
 
 /// Works like [`cluster_with_protection`], and also compares the servers' settings.
@@ -83,12 +85,14 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
         let line = |text: &String| format!("server {}: {text}", report.server);
         warnings.extend(report.warnings.iter().map(line));
     }
+    let has_fence_command = reply.fence_command;
     let status = ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))?;
     Ok(Overview {
         status,
         protection,
         disagreements,
         warnings,
+        has_fence_command,
     })
 }
 

@@ -22,6 +22,7 @@ pub use cluster::{
 };
 pub use dlm_core::deadlock::Queue;
 pub use glocks::{Glocks, NodeGlock, NodeGlocks, glocks};
+pub use glockwork_views::protection::Guard;
 pub use glockwork_views::{
     Blocked, ClusterServer, ClusterSession, ClusterStatus, Coverage, Named, Report, SLOTS, Slots,
     Unreachable,

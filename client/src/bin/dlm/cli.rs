@@ -11,6 +11,7 @@ use glockwork_workload::WorkloadArguments;
 
 use crate::agent::{self, AgentArguments};
 use crate::caches::{self, CachesArguments};
+use crate::cluster::{self, ClusterArguments};
 use crate::dump::{self, DumpArguments};
 use crate::evict::EvictArguments;
 use crate::fault_injection::{self, FaultArguments};
@@ -123,6 +124,9 @@ pub(crate) enum Command {
     /// Check the health of a lock server, a node or a fence agent.
     #[command(after_long_help = "Example:\n  dlm health dlm1:7170 --timeout 500ms")]
     Health(HealthArguments),
+    /// Set up a cluster with TLS, and add and remove its hosts.
+    #[command(after_long_help = cluster::HELP)]
+    Cluster(ClusterArguments),
     /// Add, remove and list the servers of the cluster.
     #[command(after_long_help = "Example:\n  dlm server list")]
     Server(ServerArguments),

@@ -36,6 +36,8 @@ pub(crate) enum CommandError {
     PlainAgent { listen: SocketAddr },
     #[error(transparent)]
     Machine(#[from] dlm_agent::AgentError),
+    #[error("{}", dlm_core::visible(&format!("{:#}", .0)))]
+    Cluster(#[from] anyhow::Error),
     #[error("{0}")]
     LocalAgent(String),
     #[error(transparent)]

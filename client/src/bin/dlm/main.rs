@@ -15,6 +15,7 @@ mod agent;
 mod bench;
 mod caches;
 mod cli;
+mod cluster;
 mod dump;
 mod duration;
 mod error;
@@ -92,9 +93,13 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
             return lock::run(|| cli.servers(), arguments, is_keeper).await;
         }
         glockwork_net::files::raise_limit();
+        // These write the certificate that the others read.
+        if let Command::Cluster(arguments) = &cli.command {
+            return cluster::run(arguments).await.map(|()| ExitCode::SUCCESS);
+        }
         let servers = cli.servers()?;
         match &cli.command {
-            Command::Lock(_) => unreachable!("it has run above"),
+            Command::Lock(_) | Command::Cluster(_) => unreachable!("it has run above"),
             Command::Agent(arguments) => agent::run(servers, arguments).await?,
             Command::Graph(arguments) => return graph::run(&servers, arguments).await,
             Command::Top(arguments) => return top::run(&servers, arguments).await,

@@ -128,6 +128,9 @@ async fn show_cluster(
     };
     let own = servers.tls().and_then(Tls::expiry_warning);
     warnings.extend(own.map(|text| format!("this client: {text}")));
+    if cluster.as_ref().is_some_and(|it| it.servers.len() == 2) {
+        warnings.push("two servers stop if either is down; add a third, which may be small".into());
+    }
     let live = status.sessions.iter().filter(|one| !one.dead);
     let locking = live.filter(|one| one.locks + one.waiting > 0);
     let programs = programs(servers, locking.map(|one| one.session).collect()).await;

@@ -63,6 +63,21 @@ pub(crate) fn reservations(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Turns reservations on for an unmounted volume. The inner error says why its disk has none.
+pub(crate) fn try_reservations(
+    path: &Path,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<std::io::Result<()>> {
+    if let Err(why) = fs_node::store::reservations::SharedDisk::find(path) {
+        return Ok(Err(why));
+    }
+    let _reserved = keep_nodes_out(path, cluster)?;
+    match reservations::try_on(path) {
+        Err(error) if !reservations::is_unsupported(&error) => Err(about(path, error)),
+        result => Ok(result),
+    }
+}
+
 /// Reserves the demo's volume until the result is dropped, because the demo's nodes share no locks with other nodes.
 pub(crate) fn keep_for_demo(
     path: &Path,

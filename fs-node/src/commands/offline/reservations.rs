@@ -56,9 +56,14 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
 
 /// Gives this machine the only key, and sets the volume to use reservations.
 pub(super) fn turn_on(path: &Path) -> io::Result<()> {
+    try_on(path).map_err(refusal)
+}
+
+/// Works like [`turn_on`], but keeps the kind of error that [`is_unsupported`] knows.
+pub(super) fn try_on(path: &Path) -> io::Result<()> {
     let _usage = Usage::begin(path, Use::Write)?;
     check_volume(path)?;
-    let (paths, own) = (paths(path).map_err(refusal)?, new_key()?);
+    let (paths, own) = (paths(path)?, new_key()?);
     refuse_if_mounted(path)?;
     let was_on = is_set(path)?;
     let taken = reservations::take(&paths, own).and_then(|()| reservations::try_fence(&paths, own));
@@ -67,7 +72,7 @@ pub(super) fn turn_on(path: &Path) -> io::Result<()> {
         // Otherwise a key would keep the other machines from a volume that does not use keys.
         reservations::unregister(&paths, own);
     }
-    taken.map_err(refusal)?;
+    taken?;
     set(path, true)
 }
 
@@ -151,7 +156,7 @@ fn new_key() -> io::Result<Key> {
     Ok(Key::of(internal::draw()?.seed, 0))
 }
 
-fn is_unsupported(error: &io::Error) -> bool {
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
 }
 

@@ -73,8 +73,14 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         None => None,
     };
     let address = door.as_ref().map(|door| {
-        let bound = || glockwork_net::address::text(door.addr());
-        config.advertise.clone().unwrap_or_else(bound)
+        let Some(given) = &config.advertise else {
+            return glockwork_net::address::text(door.addr());
+        };
+        let host = given.strip_suffix(":0");
+        host.map_or_else(
+            || given.clone(),
+            |host| format!("{host}:{}", door.addr().port()),
+        )
     });
     let patience = config
         .mount

@@ -1,4 +1,4 @@
-//! The README's example for two machines, run as it is written.
+//! The manual's example for two machines, run as it is written.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use glockwork_testing::programs::program;
 use crate::stage::Stage;
 
 #[test]
-fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
+fn the_manuals_two_machines_share_a_volume_and_wait_for_a_fence() {
     let Some(stage) = Stage::new() else { return };
     if !has("openssl", stage.command("openssl").arg("version").output()) {
         return;
@@ -21,13 +21,20 @@ fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
     let (Some(one), Some(two)) = (stage.device(), stage.device()) else {
         return;
     };
-    let readme = include_str!("../../../README.md").replace("\\\n", "");
+    let page = include_str!("../../../docs/mount.md").replace("\\\n", "");
+    let block = page
+        .split("```")
+        .find(|block| block.contains("openssl req"));
     let (here, address) = (stage.path(""), free_address());
     let (host, here) = (address.split(':').next().unwrap(), here.display());
     let programs = program("dlm").with_file_name("");
     let mut script = format!("PATH={}:$PATH; mkdir one two\n", programs.display());
     // One machine stands for both, each with a device and a directory of its own.
-    for (machine, line) in readme.lines().filter_map(|line| line.split_once("# ")) {
+    for (machine, line) in block
+        .unwrap()
+        .lines()
+        .filter_map(|line| line.split_once("# "))
+    {
         let device = match machine {
             "one" | "both" if !line.starts_with("scp") => &one.path,
             "two" => &two.path,
@@ -42,7 +49,7 @@ fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
             .replace("/mnt", &format!("{here}{machine}"))
             .replace("/dev/shared", &device.display().to_string());
         script += &match line.strip_suffix(" &") {
-            Some(server) => format!("{server} >readme.log 2>&1 &\n"),
+            Some(server) => format!("{server} >by-hand.log 2>&1 &\n"),
             None => format!("{line}\n"),
         };
     }

@@ -1,0 +1,200 @@
+//! Calls between hosts: one line of JSON each way, over TLS.
+//!
+//! Each side shows its authority's own certificate, and the other knows it by its digest, as with ssh. So neither names
+//! nor dates matter, and only root can speak for a host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error};
+use rustls::{PeerIncompatible, ServerConfig, SignatureScheme};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::keys::{Authority, digest};
+use super::roster::{Digest, Host, Roster};
+
+pub(super) const PORT: u16 = 7178;
+
+/// The limit for a host that is in the roster, and for any other caller.
+pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
+pub(super) const STRANGER_BYTES_MAX: u64 = 4 << 10;
+
+/// How long a connection, a handshake or a message may take.
+pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
+/// An unmount writes back all changes first.
+const UNMOUNT_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    Join {
+        secret: String,
+        host: Host,
+        can_serve: bool,
+    },
+    /// Gives the caller's roster, and asks for the other's.
+    Exchange(Roster),
+    /// Asks the host to give up the volumes of `fs-node add`, unless a program uses one.
+    Unmount,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Reply {
+    Done(Roster),
+    Refused(String),
+}
+
+/// Calls the host at `address` if it has the authority `id`. An impostor hears nothing of the request.
+pub(super) async fn call(
+    own: &Authority,
+    (id, address): (&str, &str),
+    request: &Request,
+) -> Result<Reply> {
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier))
+        .with_client_auth_cert(vec![own.certificate.clone()], own.private_key())?;
+    let opening = async {
+        let socket = glockwork_net::address::connect(address, PORT).await?;
+        let name = ServerName::try_from("glockwork").expect("it is a DNS name");
+        TlsConnector::from(Arc::new(config))
+            .connect(name, socket)
+            .await
+    };
+    let silent = || {
+        format!(
+            "{address} does not answer on port {PORT}; check glockwork-host.service there, and the firewall"
+        )
+    };
+    let opened = timeout(STEP_MAX, opening).await.ok().with_context(silent)?;
+    let mut stream = opened.map_err(|why| anyhow!("{} ({why})", silent()))?;
+    if peer(stream.get_ref().1).as_deref() != Some(id) {
+        bail!(
+            "the host at {address} has another key than expected: it is an impostor, or of another cluster"
+        );
+    }
+    let limit = match request {
+        Request::Unmount => UNMOUNT_MAX,
+        _ => STEP_MAX,
+    };
+    let asking = async {
+        send(&mut stream, request).await?;
+        receive(&mut stream, MESSAGE_BYTES_MAX).await
+    };
+    let answered = timeout(limit, asking).await.ok().with_context(silent)?;
+    answered.map_err(|why| anyhow!("{} ({why})", silent()))
+}
+
+pub(super) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(Arc::new(Verifier))
+        .with_single_cert(vec![own.certificate.clone()], own.private_key())?;
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config).into())
+}
+
+/// Returns the authority whose key the other side has proved to have.
+pub(super) fn peer(connection: &rustls::CommonState) -> Option<Digest> {
+    Some(digest(connection.peer_certificates()?.first()?))
+}
+
+pub(super) async fn send(
+    to: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> Result<()> {
+    let line = serde_json::to_string(message)? + "\n";
+    to.write_all(line.as_bytes()).await?;
+    Ok(to.flush().await?)
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(
+    from: &mut (impl AsyncRead + Unpin),
+    bytes_max: u64,
+) -> Result<T> {
+    let mut line = String::new();
+    BufReader::new(from.take(bytes_max))
+        .read_line(&mut line)
+        .await?;
+    Ok(serde_json::from_str(&line)?)
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// Checks only that the other side has the key of its certificate. Whoever uses it must then look at [`peer`].
+#[derive(Debug)]
+struct Verifier;
+
+/// Implements the methods that both kinds of verifier have.
+macro_rules! signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let algorithms = provider().signature_verification_algorithms;
+            verify_tls13_signature(message, certificate, signature, &algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+        }
+    };
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl ClientCertVerifier for Verifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signatures!();
+}

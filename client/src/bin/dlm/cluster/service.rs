@@ -1,0 +1,208 @@
+//! `dlm cluster serve`: admits invited hosts, keeps the roster in step with the others, and renews the certificate.
+//!
+//! It is a process of its own, because strangers may call it. No lock or lease needs it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use glockwork_net::{Arrival, Listener, Port, systemd};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::calls::{self, MESSAGE_BYTES_MAX, PORT, Reply, Request, STEP_MAX, STRANGER_BYTES_MAX};
+use super::keys::{self, Authority, digest, now};
+use super::roster::{Digest, Host, Roster};
+use super::store::{Store, any_address};
+use super::units;
+use crate::warning::say;
+
+/// How often the service looks at its files, and calls one other host.
+const ROUND: Duration = Duration::from_secs(5);
+const CONNECTIONS_MAX: u64 = 256;
+
+/// Serves until the host is removed, and then takes its set-up down.
+pub(super) async fn run(store: &Store) -> Result<()> {
+    let (all, id) = (store.membership()?, store.authority()?.id());
+    // The lock server starts after this, and would refuse an expired certificate.
+    if !all.roster.removed.contains(&id) {
+        publish(store)?;
+    }
+    systemd::notify("READY=1");
+    let at = format!("{}:{PORT}", any_address(&all.own));
+    let socket = TcpListener::bind(&at).await;
+    serve(
+        store,
+        socket.with_context(|| format!("cannot listen on {at}"))?,
+    )
+    .await?;
+    say("this host was removed from its cluster, and deletes its keys and its server's data");
+    units::take_down(store)
+}
+
+/// Returns once the host is removed.
+pub(super) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
+    let own = Arc::new(store.authority()?);
+    let service = Arc::new(Service {
+        acceptor: calls::acceptor(&own)?,
+        own,
+        store: store.clone(),
+        changed: Notify::new(),
+    });
+    let mut listener = Listener::new(socket, Port::Http).at_most(CONNECTIONS_MAX);
+    let answering = async {
+        loop {
+            // The caller learns of its failure. In the log, a flood of them would hide all else.
+            tokio::spawn(Arc::clone(&service).answer(listener.accept().await));
+        }
+    };
+    tokio::select! {
+        ended = service.keep_up() => ended,
+        never = answering => never,
+    }
+}
+
+fn publish(store: &Store) -> Result<()> {
+    if store.publish(now())? {
+        say("renewed this host's certificate");
+    }
+    Ok(())
+}
+
+/// Exchanges rosters with the `hosts`, and returns the names of those that did not answer.
+pub(super) async fn exchange(
+    store: &Store,
+    own: &Arc<Authority>,
+    roster: &Roster,
+    hosts: impl IntoIterator<Item = (&Digest, &Host)>,
+) -> Result<Vec<String>> {
+    let (mut calls, mut silent) = (JoinSet::new(), Vec::new());
+    for (id, host) in hosts.into_iter().filter(|(id, _)| **id != own.id()) {
+        let (own, id, host) = (Arc::clone(own), id.clone(), host.clone());
+        let request = Request::Exchange(roster.clone());
+        calls.spawn(async move {
+            let reply = calls::call(&own, (&id, &host.address), &request).await;
+            (id, host.name, reply)
+        });
+    }
+    while let Some(called) = calls.join_next().await {
+        match called? {
+            (id, _, Ok(Reply::Done(theirs))) => store.change(|all| {
+                // It may have been removed during the call.
+                if all.roster.hosts.contains_key(&id) {
+                    all.roster.merge(theirs);
+                }
+            })?,
+            (_, name, _) => silent.push(name),
+        }
+    }
+    Ok(silent)
+}
+
+struct Service {
+    store: Store,
+    own: Arc<Authority>,
+    acceptor: TlsAcceptor,
+    changed: Notify,
+}
+
+impl Service {
+    /// Tells all hosts of each change, and one host in each round, in case that it has missed one.
+    async fn keep_up(&self) -> Result<()> {
+        let mut told = Roster::default();
+        for round in 0.. {
+            let roster = self.store.membership()?.roster;
+            if roster.removed.contains(&self.own.id()) {
+                break;
+            }
+            publish(&self.store)?;
+            let is_news = roster != told;
+            let all = roster.hosts.iter().enumerate();
+            let due = all.filter(|(index, _)| is_news || *index == round % roster.hosts.len());
+            let due = Vec::from_iter(due.map(|(_, host)| host));
+            exchange(&self.store, &self.own, &roster, due).await?;
+            told = roster;
+            if self.store.membership()?.roster == told {
+                let _ = timeout(ROUND, self.changed.notified()).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn answer(self: Arc<Self>, mut arrival: Arrival) -> Result<()> {
+        let mut stream = timeout(STEP_MAX, self.acceptor.accept(&mut arrival.socket)).await??;
+        let caller = calls::peer(stream.get_ref().1).context("it has no certificate")?;
+        let before = self.store.membership()?.roster;
+        let bytes_max = match before.hosts.contains_key(&caller) {
+            true => MESSAGE_BYTES_MAX,
+            false => STRANGER_BYTES_MAX,
+        };
+        let reply = if before.removed.contains(&caller) {
+            // Unread bytes would reset the connection before the caller has read the answer.
+            let _ = timeout(
+                STEP_MAX,
+                calls::receive::<Request>(&mut stream, MESSAGE_BYTES_MAX),
+            )
+            .await;
+            let mut verdict = Roster::default();
+            verdict.remove(&caller);
+            Reply::Done(verdict)
+        } else {
+            let request = timeout(STEP_MAX, calls::receive(&mut stream, bytes_max)).await??;
+            let done = self.decide(caller, request).await;
+            done.map_or_else(|why| Reply::Refused(format!("{why:#}")), Reply::Done)
+        };
+        let after = self.store.membership()?.roster;
+        // An admitted host calls the lock server next. A failure here ends `keep_up`, which reports it.
+        if after != before && after.hosts.contains_key(&self.own.id()) {
+            let _ = publish(&self.store);
+        }
+        let sent = timeout(STEP_MAX, calls::send(&mut stream, &reply)).await;
+        if after != before {
+            self.changed.notify_one();
+        }
+        sent?
+    }
+
+    async fn decide(&self, caller: Digest, request: Request) -> Result<Roster> {
+        let is_host = self.store.membership()?.roster.hosts.contains_key(&caller);
+        match request {
+            Request::Join {
+                secret,
+                host,
+                can_serve,
+            } => {
+                check(&host, &caller)?;
+                let admitted = format!("admitted {} at {}", host.name, host.address);
+                let (secret, host) = (digest(secret.as_bytes()), (caller, host));
+                let store = &self.store;
+                store.change(|all| all.admit(&secret, host, can_serve, now()))??;
+                say(admitted);
+            }
+            _ if !is_host => anyhow::bail!("the caller is not a host of this cluster"),
+            Request::Exchange(theirs) => self.store.change(|all| all.roster.merge(theirs))?,
+            Request::Unmount => spawn_blocking(units::remove_volumes).await??,
+        }
+        Ok(self.store.membership()?.roster)
+    }
+}
+
+/// Checks what a joining host says of itself, because it goes into every host's settings.
+fn check(host: &Host, caller: &Digest) -> Result<()> {
+    let shown = CertificateDer::pem_slice_iter(host.authority.as_bytes());
+    let shown: Result<Vec<_>, _> = shown.map(|one| one.map(|one| digest(&one))).collect();
+    ensure!(
+        shown.is_ok_and(|all| all == [caller.clone()])
+            && dlm_locks::Tls::new(&host.authority, None).is_ok()
+            && host.authority.ends_with('\n')
+            && keys::host_name(&host.name).as_ref() == Ok(&host.name)
+            && keys::address(&host.address).as_ref() == Ok(&host.address),
+        "the request is malformed; use dlm cluster join"
+    );
+    Ok(())
+}
