@@ -26,6 +26,9 @@ use super::pages::InService;
 /// How long the daemon's own call may take to reach a file. Only without `CAP_DAC_READ_SEARCH` does it need a lock.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
+/// How long the daemon waits before it repeats a call for which the machine had no memory or thread.
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
+
 /// The daemon's error for a call of its own that the machine has refused.
 pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
 
@@ -181,7 +184,10 @@ impl Daemon {
             return match result.recv_timeout(REACH_MAX) {
                 Ok(Ok(true)) => Outcome::Applied,
                 Ok(Ok(false)) => Outcome::Discarded,
-                Ok(Err(error)) if is_temporary(&error) => Outcome::Discarded,
+                Ok(Err(error)) if is_temporary(&error) => {
+                    sleep(SHORTAGE_PAUSE);
+                    Outcome::Discarded
+                }
                 // From then on its request is not the machine's.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
