@@ -3,8 +3,9 @@
 //! [`direct_io`] is the protocol for a task that holds one file's cluster lock and needs a page of another file. It
 //! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's
 //! format and the filesystem's operations. [`ranges`] builds byte-range locks from the lock manager's modes.
-//! [`kernel_cache`] keeps a mount's pages coherent, [`kernel_size`] its sizes and [`kernel_names`] its names. [`tenure`]
-//! keeps a volume to one cluster, and [`reservations`] keeps dead nodes off it. The crate uses no clock, I/O or thread.
+//! [`kernel_cache`] keeps a mount's pages coherent, [`kernel_size`] its sizes, [`kernel_names`] its names and
+//! [`kernel_places`] its directories' parents. [`tenure`] keeps a volume to one cluster, and [`reservations`] keeps
+//! dead nodes off it. The crate uses no clock, I/O or thread.
 #![no_std]
 
 extern crate alloc;
@@ -16,6 +17,7 @@ pub mod direct_io;
 pub mod gfs2;
 pub mod kernel_cache;
 pub mod kernel_names;
+pub mod kernel_places;
 pub mod kernel_size;
 pub mod limits;
 #[doc(hidden)]

@@ -109,7 +109,8 @@ impl Call {
         let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
             state.show(&dinode);
             state.has_attributes = true;
-            Progress::Ready(dinode, is_searchable && state.arrivals.is_empty())
+            let has_arrivals = daemon.inodes.places.lock().awaited(number, None).is_some();
+            Progress::Ready(dinode, is_searchable && !has_arrivals)
         } else {
             Progress::NeedsSize(dinode)
         };

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_cache::{KernelCache, Kind, Request, Timing};
+use fs_core::kernel_places::Input::Forgotten;
 use fs_core::kernel_size::{self, KernelSize};
 
 use super::appends::Overdue;
 use super::buffers::DirtyPages;
 use super::caller::{Caller, is_running};
 use super::directories::Names;
-use super::moved::{Places, Whereabouts};
-use super::own_calls::OwnCall;
+use super::own_calls::Places;
 use super::pages::InService;
 use super::sizes::SizeWork;
 use super::users::Link;
@@ -192,9 +192,6 @@ pub(super) struct InodeState {
     pub(super) loans: u64,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
-    pub(super) whereabouts: Whereabouts,
-    /// The calls that move directories into this one, each with the thread that needs it.
-    pub(super) arrivals: Vec<(u32, Arc<OwnCall>)>,
 }
 
 impl InodeState {
@@ -308,8 +305,6 @@ impl Inodes {
                     passes: 0,
                     loans: 0,
                     repairs: HashMap::new(),
-                    whereabouts: Whereabouts::default(),
-                    arrivals: Vec::new(),
                 }),
             })
         });
@@ -318,19 +313,18 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.link) = (None, None);
-            self.places.put(inum.address, &mut state.whereabouts, None);
-            state.whereabouts = Whereabouts::default();
+            self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)
     }
 
     pub(super) fn remove_if_unused(&self, number: u64) {
         let mut table = locked(&self.table);
-        let Some(mut state) = table.get(&number).map(|inode| inode.state()) else {
+        let Some(state) = table.get(&number).map(|inode| inode.state()) else {
             return;
         };
         if state.lookups == 0 && state.is_idle() {
-            self.places.put(number, &mut state.whereabouts, None);
+            self.places.note(Forgotten(number));
             drop(state);
             table.remove(&number);
         }

@@ -8,7 +8,7 @@ use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
-use fs_core::{kernel_cache, kernel_names, kernel_size};
+use fs_core::{kernel_cache, kernel_names, kernel_places, kernel_size};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
@@ -96,7 +96,7 @@ impl Call {
         let is_directory = dinode.is_directory();
         let mut entry = daemon.entry(Some(dinode));
         if daemon.is_shared {
-            self.found(&child.inode, name, is_directory);
+            self.found(inum.address, name, is_directory);
             entry.name_lifetime = self.note_found(name, inum);
         }
         entry
@@ -131,8 +131,8 @@ impl Call {
         state.is_nameless = name.is_none();
         state.link = name.map(|name| (self.inode.number, name.into()));
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
-            let (places, place) = (&self.daemon.inodes.places, self.place(name));
-            places.put(child.inode.number, &mut state.whereabouts, Some(place));
+            let made = kernel_places::Input::Made(self.place(name), child.inode.number);
+            self.daemon.inodes.places.note(made);
         }
         if state.shown.is_none() {
             state.see(self.daemon.now(), &dinode);
@@ -201,8 +201,15 @@ impl Call {
             fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &note)
         })?;
         self.daemon.note_change(to.0);
-        let places = (self.place(from), target.place(to.1));
-        self.note_renamed(places, [moved.forth, moved.back]);
+        self.daemon
+            .inodes
+            .places
+            .note(kernel_places::Input::Renamed {
+                from: self.place(from),
+                to: target.place(to.1),
+                forth: moved.forth,
+                back: moved.back,
+            });
         let links = [(moved.forth, to), (moved.back, (self.inode.number, from))];
         for (number, (directory, name)) in links {
             if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {

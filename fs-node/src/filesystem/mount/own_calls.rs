@@ -8,12 +8,13 @@ use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
+use fs_core::kernel_places::{Input, KernelPlaces, Outcome};
 use fs_core::kernel_size;
 use rustix::fs::{
     AtFlags, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW, openat, statx,
@@ -66,7 +67,28 @@ pub(super) struct OwnCall {
     pub(super) last_found: AtomicU64,
     has_arrived: AtomicBool,
     has_ended: AtomicBool,
-    has_worked: AtomicBool,
+}
+
+/// Each call equals only itself.
+impl PartialEq for OwnCall {
+    fn eq(&self, other: &Self) -> bool {
+        ptr::eq(self, other)
+    }
+}
+
+/// Where the kernel has the directories. Calls report their end to it, and may outlive the daemon. Lock it last.
+#[derive(Clone, Default)]
+pub(super) struct Places(Arc<Mutex<KernelPlaces<Arc<OwnCall>>>>);
+
+impl Places {
+    pub(super) fn lock(&self) -> MutexGuard<'_, KernelPlaces<Arc<OwnCall>>> {
+        locked(&self.0)
+    }
+
+    /// Steps the machine with an input that has no outputs.
+    pub(super) fn note(&self, input: Input<Arc<OwnCall>>) {
+        self.lock().step(input, &mut Vec::new());
+    }
 }
 
 impl OwnCalls {
@@ -76,17 +98,25 @@ impl OwnCalls {
 }
 
 impl OwnCall {
+    pub(super) fn new(errand: Errand) -> Arc<Self> {
+        Arc::new(Self {
+            errand,
+            ..Self::default()
+        })
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Returns whether it has ended with a lookup of this inode that the kernel accepted.
-    pub(super) fn has_found(&self, number: u64) -> bool {
-        self.has_worked.load(Ordering::SeqCst) && self.last_found.load(Ordering::SeqCst) == number
-    }
-
-    pub(super) fn has_failed(&self) -> bool {
-        self.has_ended() && !self.has_worked.load(Ordering::SeqCst)
+    fn end(self: &Arc<Self>, places: &Places, has_worked: bool) {
+        let outcome = match has_worked {
+            true => Outcome::Found(self.last_found.load(Ordering::SeqCst)),
+            false if self.has_arrived() => Outcome::Missed,
+            false => Outcome::Unable,
+        };
+        places.note(Input::Ended(Arc::clone(self), outcome));
+        self.has_ended.store(true, Ordering::SeqCst);
     }
 
     /// Notes the request that its errand is about. Returns whether that is the first.
@@ -112,29 +142,35 @@ impl Daemon {
         errand: Errand,
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
-        let call = Arc::new(OwnCall {
-            errand,
-            ..OwnCall::default()
-        });
+        let call = OwnCall::new(errand);
+        let result = self.start_call(&call, work);
+        (call, result)
+    }
+
+    pub(super) fn start_call<T: Send + 'static>(
+        &self,
+        call: &Arc<OwnCall>,
+        work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
+    ) -> Receiver<io::Result<T>> {
         let (done, result) = channel();
         // The thread must not own the daemon: dropping it there would close descriptors in the wrong table.
         let (calls, place) = (Arc::clone(&self.own_calls), self.kernel().place().clone());
-        let (own, failed) = (Arc::clone(&call), done.clone());
+        let (own, failed, places) = (Arc::clone(call), done.clone(), self.inodes.places.clone());
         let run = move || {
             let thread = *own.thread.get_or_init(own_thread);
             locked(&calls.0).insert(thread, Arc::clone(&own));
             let root = leave_descriptors().and_then(|()| place.open());
             let result = root.and_then(|root| work(root.as_fd()));
-            own.has_worked.store(result.is_ok(), Ordering::SeqCst);
+            let has_worked = result.is_ok();
             let _ = done.send(result);
-            own.has_ended.store(true, Ordering::SeqCst);
+            own.end(&places, has_worked);
             locked(&calls.0).remove(&thread);
         };
         if let Err(error) = thread::Builder::new().name("mount-call".into()).spawn(run) {
             let _ = failed.send(Err(error));
-            call.has_ended.store(true, Ordering::SeqCst);
+            call.end(&self.inodes.places, false);
         }
-        (call, result)
+        result
     }
 
     /// Returns an inode's last attributes for one of the daemon's own requests, and makes the kernel discard them.
@@ -265,17 +301,17 @@ pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,
     name: &[u8],
-    renames: &AtomicU64,
+    renames: impl Fn() -> u64,
     patience: Duration,
 ) -> io::Result<()> {
     let (directory, since) = (open(root, directory, OFlags::PATH)?, Instant::now());
     let flags = OFlags::PATH | OFlags::NOFOLLOW;
     let open = |name: &[u8]| openat(&directory, name, flags, Mode::empty());
     loop {
-        let before = renames.load(Ordering::SeqCst);
+        let before = renames();
         let _ = open(&NO_NAME);
         let found = match open(name) {
-            Ok(_) if renames.load(Ordering::SeqCst) != before => Err(Errno::STALE),
+            Ok(_) if renames() != before => Err(Errno::STALE),
             found => found,
         };
         match found {

@@ -18,6 +18,10 @@ pub enum Fault {
     FalseRename,
     /// The kernel has dropped a name with a mount on it.
     DetachedMount,
+    /// A call has failed with `ESTALE`, although no name has changed meanwhile.
+    FalseStale,
+    /// The machine is sure of a directory's parent, and the kernel has another.
+    MisplacedDirectory,
     /// A write at the end has landed on another record.
     Overwritten,
     /// A read has stopped at an old end.

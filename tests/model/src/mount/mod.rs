@@ -14,8 +14,8 @@
 //! Node 0 can pause. Its jobs may then still end from memory, or wait at the door. The other node gets its lock only
 //! once its driver has nothing else left to do, so no property rests on the length of a lease.
 //!
-//! [`names`] and [`sizes`] are smaller models beside it, for the two other machines. There a thread may apply its
-//! answer late. They share `lock.rs` and `faults.rs`.
+//! [`names`], [`places`] and [`sizes`] are smaller models beside it, for the other machines. There a thread may apply
+//! its answer late. They share `lock.rs` and `faults.rs`.
 //!
 //! # Abstractions
 //!
@@ -34,6 +34,7 @@ mod file;
 mod kernel;
 mod lock;
 pub mod names;
+pub mod places;
 mod program;
 mod search;
 pub mod sizes;

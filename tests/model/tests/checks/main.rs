@@ -5,6 +5,7 @@ mod mount;
 mod names;
 mod ordered;
 mod pause;
+mod places;
 mod policies;
 mod sabotage;
 mod simulated;

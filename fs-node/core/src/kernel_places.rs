@@ -1,0 +1,350 @@
+//! Follows where the kernel has each directory, under a FUSE mount whose directories other nodes move.
+//!
+//! The kernel keeps one place for a directory. If a lookup finds it under a new parent, the kernel only tries the locks
+//! that a move needs. If it misses one, as it always does inside a rename, the lookup gives `ESTALE`, and the call starts
+//! over once. So the driver *fetches* the directory: it looks the new name up on a thread of its own, until that works.
+//!
+//! ```text
+//! program                           machine                   fetching thread
+//! looks "new/d" up             ──►  Found, Later: Start  ──►  takes the lock of "new", unless the program has it
+//! gets "d", or else a stand-in ◄──                            looks "new/d" up until the kernel has moved it
+//! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
+//! ```
+//!
+//! A *stand-in* has the directory's attributes under another number, so the kernel moves nothing for it. After a rename,
+//! the kernel moves what it had looked up, even a stand-in, or a directory that another node has replaced since. That is
+//! a *blind* rename.
+//!
+//! | rule | without it |
+//! |---|---|
+//! | A lookup under a new parent gets a stand-in if that parent stays locked. | A rename fails, unless it can start over. |
+//! | A thread's next search of the parent waits for its fetch. | The second attempt misses the same locks. |
+//! | A directory may be anywhere until its fetch has found it, and after a blind rename. | Its next lookup gets no fetch. |
+//! | A fetch proves nothing if it began beside an earlier one of that directory. | A late answer for the earlier name moves it back unnoticed. |
+//! | A fetch begins again if a blind rename has overtaken it. | The kernel has moved the directory away again. |
+//!
+//! `tests/model/src/mount/places.rs` runs this machine against a model of the kernel.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::mem::take;
+
+/// A directory, and a name in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Place {
+    pub parent: u64,
+    pub name_hash: u64,
+}
+
+/// What a lookup's fetch has shown about the parent's lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Probe {
+    #[default]
+    Untried,
+    Free,
+    Taken,
+}
+
+/// What a lookup gives the kernel for a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    Itself,
+    StandIn,
+    /// Nothing yet: it waits for a [`Probe`].
+    Later,
+}
+
+/// Who looks a name up. `C` is the driver's handle for one of its own calls.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Asker<C> {
+    /// A program's thread. The machine uses the `spare` handle if it starts a fetch.
+    Program { thread: u32, spare: C },
+    /// The driver, whose call then counts as the fetch.
+    Driver(C),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input<C> {
+    /// This node has made this directory.
+    Made(Place, u64),
+    /// A lookup has found this directory, under the glocks.
+    Found(Place, u64, Answer, Asker<C>),
+    /// A lookup has found something else.
+    FoundFile(Place),
+    /// This node has moved the inode `forth`, and in an exchange `back`. The kernel has both parents locked.
+    Renamed {
+        from: Place,
+        to: Place,
+        forth: Option<u64>,
+        back: Option<u64>,
+    },
+    /// One of the driver's calls has ended.
+    Ended(C, Outcome),
+    /// The kernel has the inode no longer.
+    Forgotten(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    /// The kernel has accepted the last lookup, which gave it this inode.
+    Found(u64),
+    /// The name was gone, or the kernel has kept refusing the move.
+    Missed,
+    /// The driver cannot look names up there, as without root.
+    Unable,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output<C> {
+    /// Start this call, which looks up the name of the input.
+    Start(C),
+    /// The lookup depends on this fetch. Drop the parent's attributes, so that its next search sends a request.
+    Await(C),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Whereabouts<C> {
+    /// After the fetch, if there is one.
+    place: Place,
+    fetch: Option<Fetch<C>>,
+    /// Whether the next rename may move a stand-in, and leave the directory itself behind.
+    has_stand_in: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Fetch<C> {
+    call: C,
+    outcome: Option<Outcome>,
+    /// Whether a program has got the directory itself, which usually moves it. Only a driver that cannot fetch relies
+    /// on that.
+    is_shown: bool,
+    /// Whether an earlier fetch still ran at its start. That one outlasts all earlier lookups of its name.
+    has_rival: bool,
+}
+
+/// A directory on its way, and a thread that needs it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Arrival<C> {
+    parent: u64,
+    thread: u32,
+    call: C,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KernelPlaces<C> {
+    directories: BTreeMap<u64, Whereabouts<C>>,
+    /// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere.
+    found: BTreeMap<Place, u64>,
+    /// The fetches that run, with their directories.
+    fetching: Vec<(u64, C)>,
+    arrivals: Vec<Arrival<C>>,
+    blind_renames: u64,
+}
+
+impl<C> Default for KernelPlaces<C> {
+    fn default() -> Self {
+        Self {
+            directories: BTreeMap::new(),
+            found: BTreeMap::new(),
+            fetching: Vec::new(),
+            arrivals: Vec::new(),
+            blind_renames: 0,
+        }
+    }
+}
+
+impl<C: Clone + PartialEq> KernelPlaces<C> {
+    /// Decides about a program's lookup that finds the directory `number` in `parent`.
+    #[must_use]
+    pub fn answer(&self, parent: u64, number: u64, probe: Probe) -> Answer {
+        let is_there =
+            !self.directories.contains_key(&number) || self.parent_of(number) == Some(parent);
+        match probe {
+            _ if is_there => Answer::Itself,
+            Probe::Untried => Answer::Later,
+            Probe::Free => Answer::Itself,
+            Probe::Taken => Answer::StandIn,
+        }
+    }
+
+    /// Returns the parent under which the kernel has a directory, if that is certain.
+    #[must_use]
+    pub fn parent_of(&self, number: u64) -> Option<u64> {
+        let place = self.directories.get(&number)?.place;
+        (!self.is_elsewhere(number, place)).then_some(place.parent)
+    }
+
+    /// Returns a directory's last fetch, which may have ended.
+    #[must_use]
+    pub fn fetch_of(&self, number: u64) -> Option<&C> {
+        Some(&self.directories.get(&number)?.fetch.as_ref()?.call)
+    }
+
+    /// Returns a fetch that a search of `parent` has to wait for. Without a `thread`, that of any thread counts.
+    #[must_use]
+    pub fn awaited(&self, parent: u64, thread: Option<u32>) -> Option<&C> {
+        let mut all = self.arrivals.iter().filter(|it| it.parent == parent);
+        let found = all.find(|it| thread.is_none_or(|thread| thread == it.thread));
+        found.map(|it| &it.call)
+    }
+
+    /// Counts the blind renames. A fetch has worked only if this stood still during its last lookup.
+    #[must_use]
+    pub const fn blind_renames(&self) -> u64 {
+        self.blind_renames
+    }
+
+    pub fn step(&mut self, input: Input<C>, out: &mut Vec<Output<C>>) {
+        match input {
+            Input::Made(place, number) => self.put(number, place),
+            Input::Found(place, number, answer, asker) => {
+                self.note_found((place, number), answer, asker, out)
+            }
+            Input::FoundFile(place) => _ = self.found.remove(&place),
+            Input::Renamed {
+                from,
+                to,
+                forth,
+                back,
+            } => {
+                let moves = [(forth, from, to), (back, to, from)].map(|(number, from, to)| {
+                    let number = number.filter(|&number| self.follows_rename(number, from))?;
+                    Some((number, to))
+                });
+                self.found.remove(&from);
+                self.found.remove(&to);
+                for (number, to) in moves.into_iter().flatten() {
+                    self.put(number, to);
+                }
+            }
+            Input::Ended(call, outcome) => {
+                self.arrivals.retain(|it| it.call != call);
+                for (number, _) in self.fetching.extract_if(.., |(_, it)| *it == call) {
+                    let fetch = self
+                        .directories
+                        .get_mut(&number)
+                        .and_then(|it| it.fetch.as_mut());
+                    if let Some(fetch) = fetch.filter(|it| it.call == call) {
+                        fetch.outcome = Some(outcome);
+                    }
+                }
+            }
+            Input::Forgotten(number) => {
+                self.leave(number);
+                self.directories.remove(&number);
+            }
+        }
+    }
+
+    fn note_found(
+        &mut self,
+        (place, number): (Place, u64),
+        answer: Answer,
+        asker: Asker<C>,
+        out: &mut Vec<Output<C>>,
+    ) {
+        let is_elsewhere = self.is_elsewhere(number, place);
+        let is_same = self
+            .directories
+            .get(&number)
+            .is_some_and(|it| it.place == place);
+        self.put(number, place);
+        let whereabouts = self.directories.get_mut(&number).expect("it was just put");
+        whereabouts.has_stand_in |= answer == Answer::StandIn;
+        let last = whereabouts.fetch.take();
+        if !is_elsewhere {
+            return;
+        }
+        let running = last.filter(|it| is_same && it.outcome.is_none());
+        let fetch = whereabouts.fetch.insert(running.unwrap_or_else(|| {
+            let (Asker::Driver(call) | Asker::Program { spare: call, .. }) = &asker;
+            if matches!(asker, Asker::Program { .. }) {
+                out.push(Output::Start(call.clone()));
+            }
+            let has_rival = self.fetching.iter().any(|it| it.0 == number);
+            self.fetching.push((number, call.clone()));
+            Fetch {
+                has_rival,
+                call: call.clone(),
+                outcome: None,
+                is_shown: false,
+            }
+        }));
+        if let Asker::Program { thread, .. } = asker {
+            fetch.is_shown |= answer == Answer::Itself;
+            let (parent, call) = (place.parent, fetch.call.clone());
+            out.push(Output::Await(call.clone()));
+            let arrival = Arrival {
+                parent,
+                thread,
+                call,
+            };
+            if !self.arrivals.contains(&arrival) {
+                self.arrivals.push(arrival);
+            }
+        }
+    }
+
+    /// Returns whether the kernel moves this known directory in a rename from `from`. If not, that rename is blind.
+    fn follows_rename(&mut self, number: u64, from: Place) -> bool {
+        let Some(whereabouts) = self.directories.get_mut(&number) else {
+            return false;
+        };
+        let is_blind = take(&mut whereabouts.has_stand_in) || self.is_elsewhere(number, from);
+        self.blind_renames += u64::from(is_blind);
+        !is_blind
+    }
+
+    /// Returns whether the kernel may have a directory at another place.
+    fn is_elsewhere(&self, number: u64, place: Place) -> bool {
+        let has_arrived = |fetch: &Fetch<C>| match fetch.outcome {
+            _ if fetch.has_rival => false,
+            // The name may belong to another inode by the time of the fetch.
+            Some(Outcome::Found(found)) => found == number,
+            Some(Outcome::Unable) => fetch.is_shown,
+            Some(Outcome::Missed) | None => false,
+        };
+        let known = self.directories.get(&number);
+        known.is_some_and(|it| {
+            self.found.get(&place) != Some(&number) || !it.fetch.iter().all(has_arrived)
+        })
+    }
+
+    fn put(&mut self, number: u64, place: Place) {
+        self.leave(number);
+        self.found.insert(place, number);
+        let new = Whereabouts {
+            place,
+            fetch: None,
+            has_stand_in: false,
+        };
+        self.directories.entry(number).or_insert(new).place = place;
+    }
+
+    fn leave(&mut self, number: u64) {
+        if let Some(old) = self.directories.get(&number)
+            && self.found.get(&old.place) == Some(&number)
+        {
+            self.found.remove(&old.place);
+        }
+    }
+
+    /// Checks that the tables agree, and that none has entries that nothing would remove.
+    ///
+    /// # Panics
+    /// If not.
+    pub fn check_invariants(&self) {
+        for (place, number) in &self.found {
+            assert_eq!(
+                self.directories.get(number).map(|it| it.place),
+                Some(*place)
+            );
+        }
+        for (number, whereabouts) in &self.directories {
+            let mut running = whereabouts.fetch.iter().filter(|it| it.outcome.is_none());
+            assert!(running.all(|it| self.fetching.contains(&(*number, it.call.clone()))));
+        }
+        let is_running = |call| self.fetching.iter().any(|(_, it)| it == call);
+        assert!(self.arrivals.iter().all(|it| is_running(&it.call)));
+    }
+}

@@ -1,0 +1,386 @@
+//! A model of directories that another node moves between two parents, under one node's mount.
+//!
+//! [`KernelPlaces`] is the real one. The kernel has a lock for each parent, and one for all renames between parents. It
+//! moves a directory that a lookup finds under a new parent only if it gets the old parent's lock and that for renames at
+//! once. A thread applies its answer at any later step.
+//!
+//! # Abstractions
+//!
+//! The other node's moves take one step, and no name is cached. A rename replaces nothing. The driver takes a parent for
+//! locked only if it is, and none of its waits runs out. The kernel has all directories from the start: the machine misses
+//! a late answer to the very first lookup of one.
+
+use fs_core::kernel_places::{Answer, Asker, Input, KernelPlaces, Outcome, Output, Place, Probe};
+
+use super::faults::{Fault, Found, World, search};
+use super::kernel::only_if;
+use crate::master::Masters;
+
+/// Names 0 and 1 are in the first parent, and 2 and 3 in the second.
+pub type Name = u8;
+
+const fn parent(name: Name) -> u64 {
+    name as u64 / 2
+}
+
+const fn place(name: Name) -> Place {
+    Place {
+        parent: parent(name),
+        name_hash: name as u64,
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Op {
+    Stat(Name),
+    Rename(Name, Name),
+}
+
+impl Op {
+    const fn names(self) -> [Name; 2] {
+        match self {
+            Self::Stat(name) => [name; 2],
+            Self::Rename(from, to) => [from, to],
+        }
+    }
+}
+
+/// A deliberate bug in the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Sabotage {
+    /// Takes every parent for free.
+    NoStandIn,
+    /// Lets a search go on beside its thread's fetch.
+    NoWait,
+    /// Tells the machine that every fetch has found its directory.
+    TrustsFetches,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Scene {
+    /// Where the directories are at the start. The kernel has them there.
+    pub names: Vec<Name>,
+    /// The other node's moves, of which the first precedes the programs.
+    pub moves: Vec<(Name, Name)>,
+    pub programs: Vec<Vec<Op>>,
+    /// Whether each program's first call fails at its first `ESTALE`, as those of the kernel's own callers do.
+    pub has_no_retry: bool,
+    pub sabotage: Option<Sabotage>,
+}
+
+/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+pub fn check(scene: &Scene) -> Result<usize, Found> {
+    let mut node = Node {
+        stored: [None; 4],
+        places: scene.names.clone(),
+        moves: Vec::from_iter(scene.moves.iter().rev().copied()),
+        threads: Vec::from_iter(scene.programs.iter().map(|ops| Thread::new(ops, false))),
+        machine: KernelPlaces::default(),
+        sabotage: scene.sabotage,
+        fault: None,
+    };
+    for (number, &name) in (0..).zip(&scene.names) {
+        node.stored[usize::from(name)] = Some(number);
+        node.step_machine(Input::Made(place(name), number), name);
+    }
+    node.move_there();
+    node.threads
+        .iter_mut()
+        .for_each(|it| it.is_retry = scene.has_no_retry);
+    search(&Masters::new(), node)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Step {
+    /// Checks the parents' permissions.
+    Search,
+    Lock,
+    Ask(Probe),
+    /// Waits until the fetch on this thread has got the parent's lock, or cannot.
+    Probe(usize),
+    /// Applies the answer with this directory, or with a stand-in.
+    Apply(Option<u64>),
+    /// Applies an answer that only confirms the kernel's entry, and so moves nothing.
+    Confirm(u64),
+    /// Has the daemon rename, if the name is still there. The kernel has looked this directory up.
+    Change(Option<u64>),
+    /// Moves that directory in the kernel.
+    Move(Option<u64>),
+    /// Ends a fetch.
+    End(Outcome),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Thread {
+    /// The last is under way.
+    ops: Vec<Op>,
+    step: Step,
+    is_fetch: bool,
+    /// For a fetch: whether it has got the lock once, and the count of blind renames before its lookup.
+    has_arrived: bool,
+    blind_renames: u64,
+    is_retry: bool,
+    /// Whether a name has changed during the call. It may then lose its race twice.
+    has_raced: bool,
+}
+
+impl Thread {
+    fn new(ops: &[Op], is_fetch: bool) -> Self {
+        Self {
+            ops: Vec::from_iter(ops.iter().rev().copied()),
+            step: Step::Search,
+            is_fetch,
+            has_arrived: false,
+            blind_renames: 0,
+            is_retry: false,
+            has_raced: false,
+        }
+    }
+
+    /// Returns the call, if it has its locks: shared for a lookup, and exclusive for a rename.
+    fn locked(&self) -> Option<Op> {
+        let has_locks = !matches!(self.step, Step::Search | Step::Lock | Step::End(_));
+        self.ops.last().copied().filter(|_| has_locks)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Node {
+    stored: [Option<u64>; 4],
+    /// Where the kernel has each directory.
+    places: Vec<Name>,
+    moves: Vec<(Name, Name)>,
+    threads: Vec<Thread>,
+    /// A call's handle is the index of its thread.
+    machine: KernelPlaces<usize>,
+    sabotage: Option<Sabotage>,
+    fault: Option<Fault>,
+}
+
+impl Node {
+    /// Steps the machine, and returns the fetch that a lookup of `name` depends on.
+    fn step_machine(&mut self, input: Input<usize>, name: Name) -> Option<usize> {
+        let (mut outputs, mut awaited) = (Vec::new(), None);
+        self.machine.step(input, &mut outputs);
+        self.machine.check_invariants();
+        for output in outputs {
+            match output {
+                Output::Start(_) => self.threads.push(Thread::new(&[Op::Stat(name)], true)),
+                Output::Await(fetch) => awaited = Some(fetch),
+            }
+        }
+        awaited
+    }
+
+    /// Renames on the volume, and returns the directory if that has worked.
+    fn rename(&mut self, from: Name, to: Name) -> Option<u64> {
+        only_if(self.stored[usize::from(to)].is_none())?;
+        let number = self.stored[usize::from(from)].take()?;
+        self.stored[usize::from(to)] = Some(number);
+        for thread in &mut self.threads {
+            thread.has_raced |=
+                !thread.is_fetch && (thread.is_retry || thread.step != Step::Search);
+        }
+        Some(number)
+    }
+
+    fn move_there(&mut self) {
+        if let Some((from, to)) = self.moves.pop() {
+            self.rename(from, to);
+        }
+    }
+
+    fn holders(&self, directory: u64) -> impl Iterator<Item = Op> {
+        let all = self.threads.iter().filter_map(Thread::locked);
+        all.filter(move |op| op.names().map(parent).contains(&directory))
+    }
+
+    fn is_exclusive(&self, directory: u64) -> bool {
+        self.holders(directory)
+            .any(|op| matches!(op, Op::Rename(..)))
+    }
+
+    fn can_lock(&self, op: Op) -> bool {
+        match op {
+            // The kernel sends one lookup of a name at a time.
+            Op::Stat(name) => {
+                !self.is_exclusive(parent(name))
+                    && self.holders(parent(name)).all(|other| other != op)
+            }
+            Op::Rename(..) => op
+                .names()
+                .into_iter()
+                .all(|name| self.holders(parent(name)).next().is_none()),
+        }
+    }
+
+    fn advance(&mut self, id: usize) -> Option<()> {
+        let op = *self.threads[id].ops.last()?;
+        let [name, to] = op.names();
+        self.threads[id].step = match self.threads[id].step {
+            Step::Search => {
+                let is_held = |name| {
+                    self.machine
+                        .awaited(parent(name), Some(id as u32))
+                        .is_some()
+                };
+                only_if(!is_held(name) && !is_held(to) || self.sabotage == Some(Sabotage::NoWait))?;
+                self.threads[id].blind_renames = self.machine.blind_renames();
+                Step::Lock
+            }
+            // A fetch first asks for a name that nobody else looks up.
+            Step::Lock if self.threads[id].is_fetch && !self.threads[id].has_arrived => {
+                only_if(!self.is_exclusive(parent(name)))?;
+                self.threads[id].has_arrived = true;
+                Step::Lock
+            }
+            Step::Lock => only_if(self.can_lock(op)).map(|()| Step::Ask(Probe::Untried))?,
+            Step::Ask(probe) => self.look_up(id, name, probe),
+            Step::Probe(fetch) if self.threads[fetch].has_arrived => Step::Ask(Probe::Free),
+            Step::Probe(_) if self.sabotage == Some(Sabotage::NoStandIn) => Step::Ask(Probe::Free),
+            Step::Probe(_) => {
+                only_if(self.is_exclusive(parent(name))).map(|()| Step::Ask(Probe::Taken))?
+            }
+            Step::Apply(found) => self.apply(id, op, found, true),
+            Step::Confirm(number) => self.apply(id, op, Some(number), false),
+            Step::Change(found) => match self.rename(name, to) {
+                None => self.end_call(id),
+                forth => {
+                    let (from, to, back) = (place(name), place(to), None);
+                    self.step_machine(
+                        Input::Renamed {
+                            from,
+                            to,
+                            forth,
+                            back,
+                        },
+                        name,
+                    );
+                    Step::Move(found)
+                }
+            },
+            Step::Move(found) => {
+                found.inspect(|&number| self.places[number as usize] = to);
+                self.end_call(id)
+            }
+            Step::End(outcome) => {
+                self.step_machine(Input::Ended(id, outcome), name);
+                self.end_call(id)
+            }
+        };
+        Some(())
+    }
+
+    fn look_up(&mut self, id: usize, name: Name, probe: Probe) -> Step {
+        let is_fetch = self.threads[id].is_fetch;
+        let Some(number) = self.stored[usize::from(name)] else {
+            return match is_fetch {
+                true if self.sabotage == Some(Sabotage::TrustsFetches) => {
+                    Step::End(Outcome::Found(0))
+                }
+                true => Step::End(Outcome::Missed),
+                false => self.end_call(id),
+            };
+        };
+        let (thread, spare) = (id as u32, self.threads.len());
+        let (answer, asker) = match is_fetch {
+            true => (Answer::Itself, Asker::Driver(id)),
+            false => (
+                self.machine.answer(parent(name), number, probe),
+                Asker::Program { thread, spare },
+            ),
+        };
+        let fetch = self.step_machine(Input::Found(place(name), number, answer, asker), name);
+        match answer {
+            Answer::Itself if self.places[number as usize] == name => Step::Confirm(number),
+            Answer::Itself => Step::Apply(Some(number)),
+            Answer::StandIn => Step::Apply(None),
+            Answer::Later => fetch.map_or(Step::Ask(Probe::Free), Step::Probe),
+        }
+    }
+
+    fn apply(&mut self, id: usize, op: Op, found: Option<u64>, moves: bool) -> Step {
+        let moved = found.filter(|_| moves);
+        let here = parent(op.names()[0]);
+        let old = moved.map_or(here, |number| parent(self.places[number as usize]));
+        // With two parents, whoever has the lock for renames has the old parent's too.
+        let is_stale = old != here && self.is_exclusive(old);
+        if let Some(number) = moved.filter(|_| !is_stale) {
+            self.places[number as usize] = op.names()[0];
+        }
+        let thread = &mut self.threads[id];
+        match op {
+            _ if thread.is_fetch
+                && (is_stale || thread.blind_renames != self.machine.blind_renames()) =>
+            {
+                Step::Search
+            }
+            _ if thread.is_fetch => Step::End(found.map_or(Outcome::Missed, Outcome::Found)),
+            _ if is_stale && !thread.is_retry => {
+                thread.is_retry = true;
+                Step::Search
+            }
+            _ if is_stale => {
+                self.fault = (!thread.has_raced).then_some(Fault::FalseStale);
+                self.end_call(id)
+            }
+            Op::Stat(_) => self.end_call(id),
+            Op::Rename(..) => Step::Change(found),
+        }
+    }
+
+    fn end_call(&mut self, id: usize) -> Step {
+        let thread = &mut self.threads[id];
+        thread.ops.pop();
+        (thread.is_retry, thread.has_raced, thread.blind_renames) = (false, false, 0);
+        Step::Search
+    }
+}
+
+impl World for Node {
+    /// A thread's next step, or else the other node's move.
+    type Action = Option<usize>;
+
+    fn candidates(&self) -> Vec<Self::Action> {
+        let threads = (0..self.threads.len()).map(Some);
+        Vec::from_iter(threads.chain((!self.moves.is_empty()).then_some(None)))
+    }
+
+    fn act(&mut self, _: &Masters, action: Self::Action) -> Option<()> {
+        match action {
+            Some(id) => self.advance(id)?,
+            None => self.move_there(),
+        }
+        let is_wrong = |(number, &real)| {
+            self.machine
+                .parent_of(number)
+                .is_some_and(|it| it != parent(real))
+        };
+        if self.has_ended() && (0..).zip(&self.places).any(is_wrong) {
+            self.fault = Some(Fault::MisplacedDirectory);
+        }
+        Some(())
+    }
+
+    fn describe(&self, action: Self::Action) -> String {
+        let Some(id) = action else {
+            return format!("the other node: {:?}", self.moves.last());
+        };
+        let Thread {
+            ops,
+            step,
+            is_fetch,
+            ..
+        } = &self.threads[id];
+        let kind = if *is_fetch { "fetch" } else { "thread" };
+        format!("{kind} {id}, {:?}: {step:?}", ops.last())
+    }
+
+    fn fault(&self) -> Option<Fault> {
+        self.fault
+    }
+
+    fn has_ended(&self) -> bool {
+        self.threads.iter().all(|it| it.ops.is_empty())
+    }
+}
