@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
+use std::io::{IsTerminal, stdout};
 use std::mem::take;
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ pub(crate) async fn run(
     let lines = Vec::from_iter(lines);
     if !arguments.json && !lines.is_empty() {
         let lines = lines.join("\n  ");
-        output::write(None, &format!("this machine's mounts:\n  {lines}\n\n"))?;
+        output::write(None, &fit(format!("this machine's mounts:\n  {lines}\n\n")))?;
     }
     let shown = show_cluster(servers, arguments, &here).await;
     if arguments.json && shown.is_err() {
@@ -147,12 +148,12 @@ async fn show_cluster(
             mounts_here: here,
         })
     } else {
-        text(&servers.to_string(), &status, cluster.as_ref())
+        fit(text(&servers.to_string(), &status, cluster.as_ref())
             + &troubles(&mounts)
             + &machines(&status, &programs)
             + &guards(&protection)
             + &section("the servers' settings differ", &disagreements)
-            + &section("warnings", &warnings)
+            + &section("warnings", &warnings))
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -366,6 +367,27 @@ fn section(title: &str, lines: &[String]) -> String {
     format!("\n{title}:\n  {}\n", lines.join("\n  "))
 }
 
+/// Breaks long lines for a terminal. A script gets each sentence in one line.
+fn fit(text: String) -> String {
+    match stdout().is_terminal() {
+        true => text.lines().map(wrap).collect(),
+        false => text,
+    }
+}
+
+fn wrap(line: &str) -> String {
+    let (mut wrapped, mut width) = (String::new(), 0);
+    for word in line.split_inclusive(' ') {
+        if width > 0 && width + word.trim_end().chars().count() > COLUMNS {
+            wrapped = wrapped.trim_end().to_owned() + "\n    ";
+            width = 4;
+        }
+        wrapped += word;
+        width += word.chars().count();
+    }
+    wrapped + "\n"
+}
+
 /// Lists names in lines of at most `room` characters. A longer name gets a line of its own.
 fn fold(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
@@ -420,6 +442,18 @@ mod tests {
             }],
             ..ServerStatus::default()
         }
+    }
+
+    #[test]
+    fn a_long_line_is_broken_between_its_words() {
+        let (fits, long) = (format!("  {}", "ä".repeat(78)), "word ".repeat(40));
+        assert_eq!(wrap(&fits), fits + "\n");
+        assert!(
+            wrap(&long)
+                .lines()
+                .all(|line| line.trim_end().len() <= COLUMNS)
+        );
+        assert!(wrap(&long).split_whitespace().eq(long.split_whitespace()));
     }
 
     #[test]
