@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use dlm_admin::environment;
+use dlm_locks::Servers;
 
 use crate::cli::{Cli, Command};
 use crate::error::CommandError;
@@ -93,13 +94,17 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
             return lock::run(|| cli.servers(), arguments, is_keeper).await;
         }
         glockwork_net::files::raise_limit();
-        // These write the certificate that the others read.
-        if let Command::Cluster(arguments) = &cli.command {
-            return cluster::run(arguments).await.map(|()| ExitCode::SUCCESS);
-        }
-        let servers = cli.servers()?;
+        // Not every user can read the key of the machine's settings, and `dlm cluster` has yet to write it.
+        let servers = match &cli.command {
+            Command::Cluster(_) | Command::Completions(_) | Command::Manual(_) => {
+                Servers::default()
+            }
+            Command::Agent(arguments) if arguments.is_local() => Servers::default(),
+            _ => cli.servers()?,
+        };
         match &cli.command {
-            Command::Lock(_) | Command::Cluster(_) => unreachable!("it has run above"),
+            Command::Lock(_) => unreachable!("it has run above"),
+            Command::Cluster(arguments) => cluster::run(arguments).await?,
             Command::Agent(arguments) => agent::run(servers, arguments).await?,
             Command::Graph(arguments) => return graph::run(&servers, arguments).await,
             Command::Top(arguments) => return top::run(&servers, arguments).await,

@@ -108,6 +108,13 @@ fn each_pattern(
     parts.map(|pattern| (*user, pattern.to_owned()))
 }
 
+impl AgentArguments {
+    /// Returns whether the command only asks this machine's agent.
+    pub(crate) const fn is_local(&self) -> bool {
+        self.action.is_some()
+    }
+}
+
 pub(crate) async fn run(servers: Servers, arguments: &AgentArguments) -> Result<(), CommandError> {
     if let Some(action) = &arguments.action {
         return local::run(&arguments.directory, action);
