@@ -1,5 +1,6 @@
 //! Renders the page and its parts. The first load and later events use the same function for a part.
 
+use glockwork_views::graph::filter::GraphFilter;
 use glockwork_views::graph::part::LeftOut;
 use glockwork_views::graph::{GraphSnapshot, Lock, Resource, svg, text, time};
 use glockwork_views::{ClusterServer, ClusterSession, ClusterStatus, Coverage};
@@ -201,7 +202,14 @@ pub(super) fn graph(seen: GraphResult) -> String {
     html.push_str(
         "<figure role=\"img\" aria-label=\"who waits for whom; the same is below in words\">",
     );
-    html.push_str(&svg::render(&graph));
+    // Among many waits, a deadlock would be too small to read, or off the screen.
+    let cycles_only = !graph.cycles.is_empty();
+    let filter = GraphFilter {
+        cycles_only,
+        ..GraphFilter::default()
+    };
+    let cycles = cycles_only.then(|| filter.apply(GraphSnapshot::clone(&graph)));
+    html.push_str(&svg::render(cycles.as_ref().unwrap_or(&graph)));
     html.push_str("</figure>\n");
     html.push_str(&resources(&graph, left_out));
     html
