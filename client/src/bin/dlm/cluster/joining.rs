@@ -11,9 +11,10 @@ use dlm_locks::{DEFAULT_PORT, Servers};
 
 use super::calls::{self, PORT, Reply, Request};
 use super::keys::{self, Authority, Token, digest, now};
+use super::progress::{advice, until};
 use super::roster::{Host, Membership, Roster};
 use super::store::Store;
-use super::{units, until};
+use super::units;
 
 /// An address of each family that stands for "elsewhere" in a look at the routes (RFC 5737, RFC 3849).
 const ELSEWHERE: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
@@ -193,7 +194,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     };
     Ok(format!(
         "{report}{name} is in the cluster at {at}, and {role}.\n{}",
-        super::advice(&cluster)
+        advice(&cluster)
     ))
 }
 

@@ -9,10 +9,11 @@ use dlm_locks::{DEFAULT_PORT, Servers};
 
 use super::calls::{self, Reply, Request};
 use super::keys;
+use super::progress::{advice, until};
 use super::roster::Host;
 use super::service::exchange;
 use super::store::Store;
-use super::{units, until};
+use super::units;
 
 /// Removes a host. Its key goes last, because its mounts and its server need that for an orderly end.
 pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
@@ -68,7 +69,7 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
             "Its files wait for its fence. Once it is powered off, run: dlm fence confirm {session}\n"
         );
     }
-    Ok(report + super::advice(&cluster))
+    Ok(report + advice(&cluster))
 }
 
 /// Finds a host's server by its address too: two hosts that joined at once, through different hosts, can share a number.

@@ -4,6 +4,7 @@ mod calls;
 mod joining;
 mod keys;
 mod leaving;
+mod progress;
 mod roster;
 mod service;
 mod store;
@@ -15,11 +16,11 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
-use dlm_admin::inspect::{self, ClusterStatus};
+use dlm_admin::inspect;
 use dlm_admin::machine;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
+use self::progress::advice;
 use self::store::Store;
 use crate::error::CommandError;
 use crate::table::Table;
@@ -32,10 +33,6 @@ Examples:
   dlm cluster init         # on the first host
   dlm cluster invite two   # on any host of the cluster
   dlm cluster join TOKEN   # on two";
-
-/// How long a command waits for the lock servers to follow it.
-const WAIT_MAX: Duration = Duration::from_secs(60);
-const WAIT_STEP: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArguments {
@@ -165,24 +162,4 @@ async fn list(store: &Store, is_json: bool) -> Result<String> {
         true => output::json(&json!({ "hosts": documents })),
         false => table.to_string() + cluster.as_ref().map_or("", advice),
     })
-}
-
-/// Says what a cluster lacks that cannot lose a server.
-const fn advice(cluster: &ClusterStatus) -> &'static str {
-    match cluster.servers.len() {
-        1 => "Add two more hosts with dlm cluster invite, so that one of them may fail.\n",
-        2 => machine::TWO_SERVERS,
-        _ => "",
-    }
-}
-
-/// Repeats an attempt until it succeeds, or returns its last error after [`WAIT_MAX`].
-async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let end = Instant::now() + WAIT_MAX;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < end => sleep(WAIT_STEP).await,
-            result => return result,
-        }
-    }
 }

@@ -12,9 +12,10 @@ use tokio::task::JoinHandle;
 
 use super::calls::{PORT, Reply, Request, call};
 use super::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
+use super::progress::until;
 use super::roster::{Host, Membership, Roster};
 use super::store::Store;
-use super::{joining, service, until};
+use super::{joining, service};
 
 struct Machine {
     name: &'static str,
