@@ -16,6 +16,7 @@ use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::free_address;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
+use rustix::process::Signal;
 
 use crate::caller::Caller;
 use crate::programs::git;
@@ -393,6 +394,33 @@ fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
             assert_eq!(site.read(&format!("{last}/file")), first.as_bytes());
         }
     });
+}
+
+/// The daemon cannot tell the listing that has the old directory locked from a rename, so it gives stand-ins.
+#[test]
+fn a_moved_file_opens_while_a_call_waits_in_its_old_directory() {
+    let Some(stage) = Stage::small() else { return };
+    // A cached name would make the lookup itself wait, for a check of the old directory.
+    let [one, other] = stage.pair(&["--no-name-cache"]);
+    stage.sh(&other.dir, "mkdir left right; echo text >left/file");
+    let kept = File::open(one.path("left/file")).unwrap();
+    let mut left = fs::read_dir(one.path("left")).unwrap();
+    stage.sh(&other.dir, "mv left/file right/");
+    // This node now has all glocks but that of the old directory.
+    stage.sh(&one.dir, "ls -f right");
+    kept.metadata().unwrap();
+    other.signal(Signal::STOP);
+    let opened = thread::scope(|scope| {
+        scope.spawn(|| left.next());
+        thread::sleep(Duration::from_millis(200));
+        let opening = scope.spawn(|| fs::read(one.path("right/file")));
+        thread::sleep(Duration::from_millis(500));
+        other.signal(Signal::CONT);
+        opening.join().unwrap()
+    });
+    assert_eq!(opened.unwrap(), b"text\n");
+    drop((kept, left));
+    stage.finish([one, other]);
 }
 
 /// Each of the two names makes the daemon suspect a move between the rename's lookups.

@@ -4,7 +4,8 @@
 //! carries the name. If the inode itself could mislead the kernel, such a lookup gets a *stand-in*: the inode's
 //! attributes under a number that is used once. The kernel takes it for another inode, sends the request, and drops it at
 //! the next lookup. The daemon takes a lookup for such a call's if a directory's lock stays taken meanwhile. If it is
-//! wrong, the call gets `ESTALE` when it uses the stand-in, and the kernel repeats it.
+//! wrong, the call gets `ESTALE` when it uses the stand-in, and the kernel repeats it once. So that error waits
+//! until the second lookup needs no stand-in.
 //!
 //! [`fs_core::kernel_names`] asks for a stand-in if a rename could find one inode under both its names, and
 //! [`fs_core::kernel_places`] if a directory has a new parent. This file also runs the fetches of that machine.
@@ -21,7 +22,7 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
-use super::daemon::{Call, LOOK, until};
+use super::daemon::{Call, Daemon, LOOK, until};
 use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{Errand, OwnCall, look_up};
@@ -30,6 +31,9 @@ use super::own_calls::{Errand, OwnCall, look_up};
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The same if the fetch waits for a lock. The retry would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
+
+/// How long the refusal of a stand-in waits for a locked directory. A `link` may hold that lock itself.
+const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
 /// Marks the numbers of stand-ins. Their low bits are the inode's, and those in between count.
 const STAND_IN: u64 = 1 << 63;
@@ -58,6 +62,46 @@ pub(super) enum Obstacle {
 pub(super) struct Waited {
     swept: Vec<u64>,
     probe: Probe,
+}
+
+impl Daemon {
+    /// Calls `reply` for a request about an inode that the daemon does not have. For a stand-in, it first waits until the
+    /// inode is in doubt no longer. A rename asks about a directory with its locks held, so only opening one waits.
+    pub(super) fn refuse(
+        self: &Arc<Self>,
+        number: u64,
+        is_opendir: bool,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
+        let found = behind.and_then(|inode| {
+            let state = inode.state();
+            let may_wait = is_opendir || !state.shown.iter().any(Dinode::is_directory);
+            Some((inode.number, state.link.clone().filter(|_| may_wait)?))
+        });
+        let Some((number, (parent, name))) = found else {
+            return reply();
+        };
+        self.spawn(&self.helpers, move |daemon, _| {
+            let since = Instant::now();
+            let doubt = || daemon.names().doubt((parent, &name), number);
+            until(|| {
+                let may_wait = since.elapsed() < REFUSAL_MAX && daemon.check_serving().is_ok();
+                let locked = doubt().filter(|_| may_wait);
+                locked
+                    .map(|directory| daemon.sweep_doubts(directory))
+                    .is_none()
+            });
+            reply();
+        });
+    }
+
+    /// Waits until a sweep has ended a directory's doubts, or has found it locked.
+    fn sweep_doubts(self: &Arc<Self>, directory: u64) {
+        let (done, swept) = channel::<()>();
+        self.await_names((directory, Need::Move), move |_| drop(done));
+        let _ = swept.recv();
+    }
 }
 
 impl Call {
@@ -110,9 +154,7 @@ impl Call {
     pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
         match obstacle {
             Obstacle::Doubt(directory) => {
-                let (done, swept) = channel::<()>();
-                (self.daemon).await_names((directory, Need::Move), move |_| drop(done));
-                let _ = swept.recv();
+                self.daemon.sweep_doubts(directory);
                 waited.swept.push(directory);
             }
             Obstacle::Fetch(call) if is_kept_out(&call) => waited.probe = Probe::Taken,
@@ -123,8 +165,11 @@ impl Call {
     /// Makes the answer with a stand-in.
     pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
-        if dinode.is_directory() && daemon.inodes.get(number).is_some() {
-            self.found_directory(number, name, Answer::StandIn);
+        if let Some(child) = daemon.inodes.get(number) {
+            child.state().set_link(self.inode.number, name);
+            if dinode.is_directory() {
+                self.found_directory(number, name, Answer::StandIn);
+            }
         }
         dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
         daemon.entry(Some(dinode))

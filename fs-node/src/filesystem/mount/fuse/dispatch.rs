@@ -193,9 +193,10 @@ impl Arrival {
         if let Some(errno) = self.refusal {
             return reply(Err(errno));
         }
+        let is_opendir = self.kind == "opendir";
         self.admit(move |daemon| match daemon.call(caller, number) {
             Ok(call) => submit(call, reply),
-            Err(errno) => reply(Err(errno)),
+            Err(errno) => daemon.refuse(number, is_opendir, move || reply(Err(errno))),
         });
     }
 
