@@ -14,6 +14,7 @@ use clap::Parser;
 use dlm_admin::inspect::{self, Guard, Overview};
 use dlm_admin::machine::{self, Readers, put, systemctl};
 use dlm_locks::{Client, ConnectOptions, Mode, Servers};
+use fs_node::store::LeaseTimer;
 use fs_node::store::reservations::{self, SharedDisk};
 use glockwork_volume::{Access, Device};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
@@ -124,7 +125,7 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
         let turn = take_turn(&client).await?;
         anyhow::Ok((turn, inspect::overview(&servers).await?))
     });
-    let added = turn.and_then(|(_turn, overview)| add_in_turn(args, &cluster, &overview));
+    let added = turn.and_then(|(_turn, overview)| add_in_turn(args, &client, &cluster, &overview));
     runtime.block_on(client.close());
     added
 }
@@ -140,7 +141,12 @@ async fn take_turn(client: &Client) -> Result<dlm_locks::Guard> {
     Ok(turn.await?)
 }
 
-fn add_in_turn(args: &AddArgs, cluster: &ClusterArgs, overview: &Overview) -> Result<ExitCode> {
+fn add_in_turn(
+    args: &AddArgs,
+    client: &Client,
+    cluster: &ClusterArgs,
+    overview: &Overview,
+) -> Result<ExitCode> {
     let volume = lasting_name(&args.volume)?;
     let unit = Unit::of(resolve(&args.directory)?);
     let head = format!(
@@ -160,7 +166,7 @@ fn add_in_turn(args: &AddArgs, cluster: &ClusterArgs, overview: &Overview) -> Re
     }
     let mut text = old.clone().unwrap_or_default();
     if old.is_none() || args.fence.is_some() || !args.options.is_empty() {
-        let mut options = prepare_volume(args, cluster, overview)?;
+        let mut options = prepare_volume(args, client, cluster, overview)?;
         options.extend(args.options.iter().map(|list| format!("-o {list}")));
         text = format!("{head}OPTIONS=--rejoin {}\n", options.join(" "));
     }
@@ -270,6 +276,7 @@ fn find_cluster() -> Result<(ClusterArgs, Servers)> {
 /// Makes the volume if asked to, chooses its fence, and returns the mount's flags for that.
 fn prepare_volume(
     args: &AddArgs,
+    client: &Client,
     cluster: &ClusterArgs,
     overview: &Overview,
 ) -> Result<Vec<String>> {
@@ -287,7 +294,7 @@ fn prepare_volume(
         if needs_disk && let Err(why) = SharedDisk::find(path) {
             return Err(no_choice(&why));
         }
-        create(path, args.journals)?;
+        create(path, args.journals, client)?;
     }
     let device = Device::find(path, Access::Read).map_err(|error| {
         anyhow!(
@@ -342,7 +349,10 @@ fn prepare_volume(
 }
 
 /// Makes a volume on a device that has no other data.
-fn create(path: &Path, journals: usize) -> Result<()> {
+fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
+    // If this process is stopped for a lease, another host gets the turn and may mount its own volume there.
+    let timer = LeaseTimer::start(client)?;
+    let _permit = timer.permit()?;
     let count = journals.to_string();
     let words = ["fs-node", "mkfs", "-q", "--if-missing", "-j", &count, "--"].map(Into::into);
     let words = words.into_iter().chain([path.as_os_str().to_owned()]);
