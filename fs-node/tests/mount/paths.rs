@@ -396,9 +396,24 @@ fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
     });
 }
 
-/// The daemon cannot tell the listing that has the old directory locked from a rename, so it gives stand-ins.
 #[test]
 fn a_moved_file_opens_while_a_call_waits_in_its_old_directory() {
+    use_moved_file(|file| assert_eq!(fs::read(file).unwrap(), b"text\n"));
+}
+
+#[test]
+fn a_moved_file_gets_a_link_while_a_call_waits_in_its_old_directory() {
+    use_moved_file(|file| {
+        let second = file.with_file_name("second");
+        fs::hard_link(file, &second).unwrap();
+        assert_eq!(fs::read(&second).unwrap(), b"text\n");
+        assert_eq!(fs::metadata(file).unwrap().nlink(), 2);
+    });
+}
+
+/// Calls `work` with a file that the other node has moved, while a listing has its old directory locked. The daemon
+/// cannot tell that listing from a rename, so it gives stand-ins.
+fn use_moved_file(work: impl FnOnce(&Path) + Send) {
     let Some(stage) = Stage::small() else { return };
     // A cached name would make the lookup itself wait, for a check of the old directory.
     let [one, other] = stage.pair(&["--no-name-cache"]);
@@ -410,15 +425,13 @@ fn a_moved_file_opens_while_a_call_waits_in_its_old_directory() {
     stage.sh(&one.dir, "ls -f right");
     kept.metadata().unwrap();
     other.signal(Signal::STOP);
-    let opened = thread::scope(|scope| {
+    thread::scope(|scope| {
         scope.spawn(|| left.next());
         thread::sleep(Duration::from_millis(200));
-        let opening = scope.spawn(|| fs::read(one.path("right/file")));
+        scope.spawn(|| work(&one.path("right/file")));
         thread::sleep(Duration::from_millis(500));
         other.signal(Signal::CONT);
-        opening.join().unwrap()
     });
-    assert_eq!(opened.unwrap(), b"text\n");
     drop((kept, left));
     stage.finish([one, other]);
 }

@@ -137,6 +137,8 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
+    /// The numbers of its stand-ins that the kernel has not forgotten.
+    pub(super) stand_ins: Vec<u64>,
     /// Open files, and those of them that can be mapped for stores.
     pub(super) handles: u32,
     pub(super) mappers: u32,
@@ -274,6 +276,7 @@ impl Inodes {
                     thread: 0,
                     lister: 0,
                     lookups: 0,
+                    stand_ins: Vec::new(),
                     handles: 0,
                     mappers: 0,
                     opened: 0,
@@ -312,7 +315,7 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.shown, state.link) = (None, None);
+            (state.shown, state.link, state.stand_ins) = (None, None, Vec::new());
             self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)

@@ -32,7 +32,7 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The same if the fetch waits for a lock. The retry would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
-/// How long the refusal of a stand-in waits for a locked directory. A `link` may hold that lock itself.
+/// How long the refusal of a stand-in waits for a locked directory. The caller may hold that lock itself.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
 /// Marks the numbers of stand-ins. Their low bits are the inode's, and those in between count.
@@ -165,13 +165,14 @@ impl Call {
     /// Makes the answer with a stand-in.
     pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
+        dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
         if let Some(child) = daemon.inodes.get(number) {
             child.state().set_link(self.inode.number, name);
+            child.state().stand_ins.push(dinode.inum.address);
             if dinode.is_directory() {
                 self.found_directory(number, name, Answer::StandIn);
             }
         }
-        dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
         daemon.entry(Some(dinode))
     }
 

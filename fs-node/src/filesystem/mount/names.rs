@@ -12,8 +12,8 @@ use fs_core::{kernel_cache, kernel_names, kernel_places, kernel_size};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
-use super::inodes::Errno;
-use super::moved::{Waited, Way};
+use super::inodes::{ESTALE, Errno};
+use super::moved::{Waited, Way, behind_stand_in};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 
@@ -146,12 +146,21 @@ impl Call {
         })
     }
 
-    pub(super) fn link(&self, number: u64, name: &[u8]) -> Result<Entry, Errno> {
+    pub(super) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
         self.note_lock();
+        let number = behind_stand_in(node).unwrap_or(node);
         let target = self.with(number)?;
+        if number != node && !target.inode.state().stand_ins.contains(&node) {
+            return Err(ESTALE);
+        }
         let _pin = target.pin()?;
         self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
         target.inode.state().is_nameless = false;
+        if number != node {
+            // The kernel has locked only the stand-in, so the answer must not set the inode's size.
+            self.daemon.drop_attributes(number);
+            return Ok(self.stand_in(name, target.look_at_any()?.1));
+        }
         let dinode = target.impose_attributes()?;
         target.inode.state().has_attributes = true;
         self.remember(&dinode);
@@ -300,11 +309,15 @@ impl Daemon {
         }
     }
 
-    pub(super) fn forget(self: &Arc<Self>, number: u64, lookups: u64) {
+    pub(super) fn forget(self: &Arc<Self>, node: u64, lookups: u64) {
+        let number = behind_stand_in(node).unwrap_or(node);
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
         let mut state = inode.state();
+        if number != node {
+            return state.stand_ins.retain(|&it| it != node);
+        }
         state.lookups = state.lookups.saturating_sub(lookups);
         if state.lookups > 0 {
             return;
