@@ -14,7 +14,7 @@
 //!
 //! The file is a few cells of one page, and a record is one cell. The model of pages covers contents and recalls, so a
 //! read only compares with the size here. A version is a flag on each request that it has overtaken. `flock` takes no
-//! time. The daemon can always call its own mount. There is no `O_APPEND`, and no change of permissions.
+//! time. The daemon can always call its own mount. There is no change of permissions.
 
 mod daemon;
 
@@ -51,6 +51,8 @@ pub enum Op {
     Record,
     /// Writes a cell, again and again if the daemon refuses that.
     Write(u8),
+    /// Writes a cell through the cache, on a handle to which `fcntl` has given `O_APPEND`.
+    Append,
     /// Submits a write with `--async-direct-io`, and waits for its completion.
     WriteDirect(u8),
     /// Reads to the end.
@@ -78,6 +80,8 @@ pub enum Sabotage {
     KeepsAttributes,
     /// Notes only after a direct write that it may raise the kernel's size.
     LateExtension,
+    /// Notes the kernel's end of a misplaced append only when it serves the append, and not again with the answer.
+    ForgetsAppend,
 }
 
 /// The programs of two nodes, and their circumstances.
@@ -169,9 +173,15 @@ enum Work {
     Getattr,
     Lock,
     Fill,
-    Write { at: u8, is_record: bool },
+    Write {
+        at: u8,
+        is_record: bool,
+    },
+    Append(u8),
     WriteDirect(u8),
     Resize(u8),
+    /// Answers a misplaced append, which ends here for the kernel.
+    AnswerAppend(u8),
     Touch,
     Own(Call),
 }
@@ -210,11 +220,11 @@ enum Step {
         at: u8,
         is_record: bool,
     },
-    /// Copies a write's bytes into the page.
-    Copy {
-        at: u8,
-        is_record: bool,
-    },
+    BeginAppend,
+    /// Copies a write's bytes into this cell of the page.
+    Copy(u8, Work),
+    /// The daemon has dropped the page with a misplaced append, which ends here for the kernel.
+    Repaired(u8),
     EndWrite(u8),
     /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
     Submit(u8),
@@ -256,6 +266,7 @@ impl Thread {
             Op::Seek => vec![Begin, LockFile(false), Ask, EndSeek { writes: false }],
             Op::Record => vec![Begin, LockFile(false), Ask, EndSeek { writes: true }],
             Op::Write(at) => vec![Step::BeginWrite { at, is_record }],
+            Op::Append => vec![Step::BeginAppend],
             Op::WriteDirect(at) => vec![Step::Submit(at)],
             Op::Read => vec![Begin, Ask, Step::EndRead],
             Op::Fault => vec![Begin, Step::NeedPage, Step::EndFault],
@@ -420,16 +431,22 @@ impl Pair {
             Step::BeginWrite { at, is_record } => {
                 only_if(!here.is_locked)?;
                 (here.is_locked, here.is_unstable) = (true, at >= here.size);
-                self.then(id, &[Step::Copy { at, is_record }]);
+                self.then(id, &[Step::Copy(at, Work::Write { at, is_record })]);
             }
-            Step::Copy { at, is_record } => {
+            Step::BeginAppend => {
+                only_if(!here.is_locked)?;
+                (here.is_locked, here.is_unstable) = (true, true);
+                let at = here.size;
+                self.then(id, &[Step::Copy(at, Work::Append(at))]);
+            }
+            Step::Copy(at, work) => {
                 match here.page {
                     Page::Absent => here.page = Page::Locked,
                     Page::Locked => return None,
                     Page::Valid => here.written = Some(at),
                 }
                 here.writer_has_page = here.page == Page::Locked;
-                self.then(id, &[Step::Send(Work::Write { at, is_record })]);
+                self.then(id, &[Step::Send(work)]);
             }
             Step::EndWrite(end) => {
                 if take(&mut here.writer_has_page) {

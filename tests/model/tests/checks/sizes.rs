@@ -4,7 +4,7 @@ use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Ti
 use glock_core::Tick;
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::sizes::Op::{
-    Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write, WriteDirect,
+    Append, Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write, WriteDirect,
 };
 use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
@@ -148,6 +148,22 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
         Fault::ShortRead,
     );
     assert_found(grown, Some(Sabotage::LateExtension), Fault::StaleSize);
+}
+
+/// The kernel appends at the end that it knows, and takes that append's end for the size.
+#[test]
+fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
+    let after = |size, there, beside: &[Op]| Scene {
+        before: vec![(1, vec![there])],
+        ..scene(size, &[&[Append, Read], beside], &[])
+    };
+    for (size, there) in [(3, Truncate(1)), (2, Truncate(1)), (1, Write(2))] {
+        for beside in [Stat, Op::Fault, Seek, Read] {
+            assert_clean(&after(size, there, &[beside]));
+        }
+    }
+    let sabotage = Some(Sabotage::ForgetsAppend);
+    assert_found(after(2, Truncate(1), &[Stat]), sabotage, Fault::StaleSize);
 }
 
 #[test]

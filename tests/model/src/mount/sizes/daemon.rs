@@ -17,6 +17,9 @@ const POOL: usize = 2;
 const RAISER: usize = 2;
 const PROBER: usize = 3;
 
+/// The id of a wait that only starts a correction.
+const NOBODY: u64 = u64::MAX;
+
 impl Pair {
     pub(super) fn step_machine(&mut self, node: usize, input: Input) {
         let mut outputs = Vec::new();
@@ -63,6 +66,7 @@ impl Pair {
                 self.then(id, &steps);
             }
             Output::Probe => self.then(helper(PROBER), &[Step::Probe]),
+            Output::Release(NOBODY, _) => {}
             Output::Release(id, verdict) => self.release(id as usize, verdict),
             Output::ArmTimer(_) => self.nodes[node].is_armed = true,
         }
@@ -74,6 +78,7 @@ impl Pair {
         match (step, verdict) {
             (Some(Step::Parked(Work::Getattr, _)), _) => self.touch(node, self.nodes[node].size),
             (Some(Step::Parked(Work::Lock, _)), _) => {}
+            (Some(Step::Parked(Work::AnswerAppend(end), _)), _) => self.answer_append(id, end),
             (Some(Step::Parked(work, _)), Verdict::Go) => self.then(id, &[Step::Take(work)]),
             (Some(Step::Parked(work, _)), _) => self.refuse(id, work),
             _ => panic!("only a waiting request is released"),
@@ -87,6 +92,10 @@ impl Pair {
         let steps = match work {
             Work::Write { at, is_record } => {
                 vec![Step::EndWrite(0), Step::BeginWrite { at, is_record }]
+            }
+            Work::Append(_) => {
+                self.step_machine(self.threads[id].node, Input::Hidden(false));
+                vec![Step::EndWrite(0), Step::BeginAppend]
             }
             _ => vec![Step::Unlock, Step::LockFile(true), Step::Send(work)],
         };
@@ -125,11 +134,11 @@ impl Pair {
         );
         match work {
             Work::Getattr | Work::Lock => self.step_machine(node, Input::Heard(thread)),
-            Work::Write { .. } | Work::Resize(_) | Work::Touch => {
+            Work::Write { .. } | Work::Append(_) | Work::Resize(_) | Work::Touch => {
                 self.step_machine(node, Input::Locked)
             }
             Work::WriteDirect(at) => return self.write_direct(id, at),
-            Work::Fill | Work::Own(_) => {}
+            Work::Fill | Work::Own(_) | Work::AnswerAppend(_) => {}
         }
         if matches!(work, Work::Getattr | Work::Touch | Work::Own(_))
             || !self.machines[node].is_current()
@@ -150,13 +159,14 @@ impl Pair {
                     self.require(!has_zeros, Fault::ZeroedWrite);
                     self.require(!is_record || at >= size, Fault::Overwritten);
                     self.resize(id, size.max(at + 1));
-                    self.change(id, &[], end);
+                    self.change(id, &[], [end; 2]);
                     self.then(id, &[Step::EndWrite(at + 1)]);
                 }
             }
+            Work::Append(at) => self.append(id, at),
             Work::Resize(size) if self.may_go(id, work, Need::Change) => {
                 self.resize(id, size);
-                self.change(id, &[seen(size), Input::Imposed(thread)], 0);
+                self.change(id, &[seen(size), Input::Imposed(thread)], [0; 2]);
                 self.then(id, &[Step::Impose(size)]);
             }
             Work::Touch => {
@@ -172,14 +182,57 @@ impl Pair {
         }
     }
 
-    fn change(&mut self, id: usize, inputs: &[Input], end: u64) {
+    fn change(&mut self, id: usize, inputs: &[Input], [kernel_end, file_end]: [u64; 2]) {
         let changed = Input::Changed {
             thread: self.has_ids.then_some(id as u32),
-            kernel_end: end,
-            file_end: end,
+            kernel_end,
+            file_end,
         };
         for &input in [Input::Changing].iter().chain(inputs).chain([&changed]) {
             self.step_machine(self.threads[id].node, input);
+        }
+    }
+
+    /// Serves an append that the kernel has placed at `at`. It lands at the end of the file.
+    fn append(&mut self, id: usize, at: u8) {
+        let node = self.threads[id].node;
+        let (end, has_zeros) = ((at + 1).into(), self.nodes[node].is_zeroed);
+        if !self.may_go(id, Work::Append(at), Need::Write { end, has_zeros }) {
+            return;
+        }
+        self.require(!has_zeros, Fault::ZeroedWrite);
+        self.resize(id, self.size + 1);
+        self.change(id, &[], [end, self.size.into()]);
+        if at + 1 == self.size {
+            self.step_machine(node, Input::Hidden(false));
+            self.then(id, &[Step::EndWrite(at + 1)]);
+        } else {
+            self.threads[id].keeps = true;
+            self.then(id, &[Step::Repaired(at + 1)]);
+        }
+    }
+
+    /// Lets a misplaced append wait until the kernel's size is large enough, and has one that is too large corrected.
+    fn end_repair(&mut self, id: usize, end: u8) {
+        let (node, thread) = (self.threads[id].node, self.has_ids.then_some(id as u32));
+        self.threads[id].keeps = false;
+        self.then(id, &[Step::Parked(Work::AnswerAppend(end), self.size)]);
+        self.step_machine(node, Input::Hidden(false));
+        self.step_machine(node, Input::Wait(id as u64, thread, Need::Change));
+        if end > self.size {
+            self.step_machine(node, Input::Wait(NOBODY, None, Need::Answer));
+        }
+    }
+
+    fn answer_append(&mut self, id: usize, end: u8) {
+        self.then(id, &[Step::EndWrite(end)]);
+        if end > self.size && self.sabotage != Some(Sabotage::ForgetsAppend) {
+            let changed = Input::Changed {
+                thread: self.has_ids.then_some(id as u32),
+                kernel_end: end.into(),
+                file_end: 0,
+            };
+            self.step_machine(self.threads[id].node, changed);
         }
     }
 
@@ -200,6 +253,7 @@ impl Pair {
                 self.then(id, &[Step::Take(work)]);
             }
             Step::Parked(..) => return None,
+            Step::Repaired(end) => self.end_repair(id, end),
             Step::Landed(end) => {
                 self.step_machine(node, Input::DirectEnded(None, end.into()));
                 if self.sabotage != Some(Sabotage::KeepsAttributes) {
@@ -245,6 +299,12 @@ impl Pair {
                 self.threads[id].has_thread = is_pooled;
                 match work {
                     Work::Write { .. } => self.nodes[node].written = None,
+                    Work::Append(at) => {
+                        self.nodes[node].written = None;
+                        let is_append = self.machines[node].may_append_at(at.into());
+                        self.require(is_append, Fault::Overwritten);
+                        self.step_machine(node, Input::Hidden(true));
+                    }
                     Work::WriteDirect(at) => {
                         let is_told = self.sabotage != Some(Sabotage::LateExtension);
                         let end = u64::from(is_told) * u64::from(at + 1);
@@ -257,7 +317,8 @@ impl Pair {
                 self.lock.hold(masters, node, id, state);
                 self.then(id, &[Step::Serve(work)]);
                 // Only a write can be read before a cut, and served after it.
-                if self.lock.is_held_by(id) && !matches!(work, Work::Write { .. }) {
+                if self.lock.is_held_by(id) && !matches!(work, Work::Write { .. } | Work::Append(_))
+                {
                     return self.advance(masters, id);
                 }
             }
