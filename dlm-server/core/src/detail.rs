@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_every_size_have_all_locks_in_order_and_no_more_than_fit() {
+    fn pages_list_all_locks_in_order_and_respect_their_size() {
         let table = table();
         let all = |details: &[ResourceDetail]| -> Vec<_> {
             let locks = details.iter().flat_map(|resource| {

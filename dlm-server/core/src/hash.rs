@@ -1,14 +1,13 @@
 //! Hashing with a seed.
 //!
-//! Names and lock ids come from outside. With a seed that is not known outside, nobody can choose many of
-//! them that meet in one place of an index. The function is a folded multiplication (as in wyhash): not
-//! one for secrets, but without the seed its collisions cannot be named in advance. Nothing iterates an
-//! index, so that no behaviour depends on the seed.
+//! Clients choose names and lock ids. A secret seed keeps them from choosing many that collide in an index. The
+//! function is a folded multiplication, as in wyhash. It is not cryptographic, but its collisions cannot be predicted
+//! without the seed. Nothing iterates an index, so no behaviour depends on the seed.
 
 /// Two arbitrary odd numbers with about as many ones as zeros.
 const FACTORS: [u64; 2] = [0x9e37_79b9_7f4a_7c15, 0xa076_1d64_78bd_642f];
 
-/// A hash function: one of 2^64.
+/// The hash function for one seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hasher {
     keys: [u64; 2],
@@ -22,14 +21,14 @@ impl Hasher {
         }
     }
 
-    /// The hash of two numbers.
+    /// Hashes two numbers.
     #[inline]
     pub(crate) const fn pair(self, first: u64, second: u64) -> u64 {
         let mixed = fold(first ^ self.keys[0], second ^ self.keys[1]);
         fold(mixed ^ FACTORS[0], self.keys[0] | 1)
     }
 
-    /// The hash of a number and some bytes.
+    /// Hashes a number and some bytes.
     #[inline]
     pub(crate) fn bytes(self, number: u64, bytes: &[u8]) -> u64 {
         let mut hash = self.pair(number, bytes.len() as u64);
@@ -43,7 +42,7 @@ impl Hasher {
     }
 }
 
-/// Both halves of the product, one over the other.
+/// Returns the XOR of both halves of the 128-bit product.
 const fn fold(a: u64, b: u64) -> u64 {
     let product = (a as u128) * (b as u128);
     (product as u64) ^ ((product >> 64) as u64)
@@ -55,7 +54,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn the_seed_and_every_byte_count() {
+    fn the_hash_depends_on_the_seed_and_on_every_byte() {
         let mut hashes = BTreeSet::new();
         let (mut bytes, mut expected) = ([0; 40], 0);
         for seed in 0..4 {
@@ -77,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_in_a_row_spread_over_all_places() {
+    fn consecutive_numbers_spread_over_the_buckets() {
         let hasher = Hasher::new(7);
         let places: BTreeSet<u64> = (0..1024).map(|n| hasher.pair(1, n) >> 54).collect();
         assert!(

@@ -1,49 +1,46 @@
-//! How much a lock table takes before it refuses.
+//! Limits on a lock table's size and on its tokens.
 
-/// The limits of one [`LockTable`](crate::LockTable). Reaching one is a named refusal, never growth.
+/// The limits of one [`LockTable`](crate::LockTable). Each has its own refusal; the table never grows beyond them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The most locks of one session, whether held or waited for
     /// ([`Refusal::LocksPerSession`](crate::Refusal::LocksPerSession)).
     pub locks_per_session_max: usize,
-    /// The most locks that convert or wait on one resource
-    /// ([`Refusal::QueueLength`](crate::Refusal::QueueLength)). What can be granted at once, and what
-    /// does not wait (`NOQUEUE`), is not counted.
+    /// The most locks that convert or wait on one resource ([`Refusal::QueueLength`](crate::Refusal::QueueLength)). It
+    /// does not apply to operations that are granted at once or have `NOQUEUE`.
     pub queue_length_max: usize,
     /// The most resources with a lock on them ([`Refusal::Resources`](crate::Refusal::Resources)).
     pub resources_max: usize,
 }
 
-/// A filesystem node caches a lock for each inode and resource group in use; some hundred thousand
-/// are common, and a million with their resources are a few hundred megabytes of the server's memory.
+/// A filesystem node caches a lock for each inode and resource group in use, often several hundred thousand. A million
+/// locks with their resources take a few hundred megabytes on the server.
 pub const LOCKS_PER_SESSION_MAX_DEFAULT: usize = 1 << 20;
 
-/// A node queues once on a resource however many of its tasks wait, so that a queue longer than the
-/// cluster has nodes comes from programs; beyond some ten thousand no waiter would live to see its grant.
+/// A node queues once on a resource, however many of its tasks wait. So only programs make a queue longer than the
+/// number of nodes, and beyond some ten thousand waiters the wait is too long to be useful.
 pub const QUEUE_LENGTH_MAX_DEFAULT: usize = 1 << 14;
 
 /// Room for four full sessions without a resource in common, in about a gigabyte.
 pub const RESOURCES_MAX_DEFAULT: usize = 1 << 22;
 
-// A session alone may fill one queue: otherwise the queue's limit could never be tested by one client.
+// One session must be able to fill a queue, so that one client can test the queue's limit.
 const _: () = assert!(QUEUE_LENGTH_MAX_DEFAULT < LOCKS_PER_SESSION_MAX_DEFAULT);
-// A session may take all its locks on resources of its own: otherwise its limit would be a promise that
-// the table cannot keep.
+// A session must be able to reach its limit even if each of its locks is on a different resource.
 const _: () = assert!(LOCKS_PER_SESSION_MAX_DEFAULT <= RESOURCES_MAX_DEFAULT);
-// Places are numbered with 32 bits, and a queue counts its modes with 32 bits.
+// Slab keys and a queue's mode counts have 32 bits.
 const _: () = assert!(RESOURCES_MAX_DEFAULT < u32::MAX as usize);
 const _: () = assert!(QUEUE_LENGTH_MAX_DEFAULT < u32::MAX as usize);
 
-/// A token is an epoch of so few bits above these, which count the grants of that epoch: enough for a
-/// million a second over twelve days.
+/// A token's low bits, which count the grants within an epoch; the bits above them hold the epoch. This is enough for a
+/// million grants a second for twelve days.
 pub const TOKEN_COUNT_BITS: u32 = 40;
 
-/// With fewer tokens than this left the slot wants a new epoch. At a million grants a second that is a
-/// day ahead.
+/// With fewer tokens left, the master asks for a new epoch. At a million grants a second they last 19 hours.
 pub const TOKENS_LEFT_MIN: u64 = 1 << 36;
 
-/// With fewer tokens than this left nothing is served any more. One step grants at most a queue of each
-/// lock of a session.
+/// With fewer tokens left, the master accepts no operation. The reserve covers one step, which grants at most a full
+/// queue for each lock of a session.
 pub const TOKENS_RESERVED: u64 = 1 << 35;
 
 const _: () = assert!(

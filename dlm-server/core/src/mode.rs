@@ -1,10 +1,10 @@
 //! The six lock modes and their tables.
 //!
-//! The tables are the specification: no code compares modes but through them.
+//! The tables are the specification: code compares modes only through them.
 
 use core::fmt;
 
-/// A lock's mode, from the weakest to the strongest of the VMS lock manager's six.
+/// A lock's mode: one of the VMS lock manager's six, ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Mode {
@@ -42,14 +42,14 @@ impl Mode {
     /// All modes, the weakest first.
     pub const ALL: [Self; 6] = [Self::Nl, Self::Cr, Self::Cw, Self::Pr, Self::Pw, Self::Ex];
 
-    /// Whether a lock of this mode and one of `other` may be granted at once.
+    /// Returns whether locks in this mode and in `other` may be held at the same time.
     #[must_use]
     pub const fn compatible(self, other: Self) -> bool {
         COMPATIBLE[self as usize][other as usize]
     }
 
-    /// Whether a conversion from `self` to `to` gives something up and takes nothing, so that it can
-    /// always be granted: everything compatible with `self` is compatible with `to`.
+    /// Returns whether a conversion to `to` is a down-conversion, which can always be granted: every mode that is
+    /// compatible with `self` is compatible with `to`.
     #[must_use]
     pub const fn is_down_to(self, to: Self) -> bool {
         let mut other = 0;
@@ -62,7 +62,7 @@ impl Mode {
         true
     }
 
-    /// The mode of this number (fs/dlm's), if there is one.
+    /// Returns the mode with this fs/dlm number, if there is one.
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         if number < 6 {
@@ -72,7 +72,7 @@ impl Mode {
         }
     }
 
-    /// The two-letter name.
+    /// Returns the two-letter name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         ["NL", "CR", "CW", "PR", "PW", "EX"][self as usize]
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_cw_and_pr_are_in_the_middle() {
+    fn every_conversion_to_a_lower_mode_is_down_except_pr_to_cw() {
         for from in Mode::ALL {
             for to in Mode::ALL {
                 let middle = matches!((from, to), (Mode::Cw, Mode::Pr) | (Mode::Pr, Mode::Cw));

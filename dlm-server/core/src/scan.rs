@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_that_stay_are_read_once_and_in_order_whichever_lock_goes_between_two_parts() {
+    fn remaining_locks_are_read_once_and_in_order_if_one_is_removed_between_parts() {
         let name = ResourceName::new(b"r").expect("a name");
         for (max, gone, when) in (0..4 * 11 * 12).map(|n| (1 + n % 4, 1 + n / 4 % 11, n / 44)) {
             let (mut table, gone) = (crowded(&name), LockId(gone as u64));

@@ -1,28 +1,26 @@
-//! Slots: the pieces that a cluster's resources are divided into, each with one master.
+//! Slots: the partitions of a cluster's resources, each with one master.
 //!
-//! A client and every server compute a resource's slot for themselves, so the function is a part of the
-//! protocol and written down bit for bit:
+//! Clients and servers each compute a resource's slot, so the function is part of the protocol. Its exact definition:
 //!
 //! 1. `h` is 0xcbf29ce484222325. For each byte of the lockspace's base, which is its id shifted right by 20
 //!    bits (four bytes, the lowest first), then for each byte of the name:
 //!    `h = (h xor byte) * 0x100000001b3`, modulo 2^64. That is FNV-1a.
 //! 2. `h = h xor (h >> 32)`, then `h = h * 0x9e3779b97f4a7c15` modulo 2^64: the low bits of FNV-1a alone
-//!    do not depend on the high bits of what went in.
+//!    do not depend on the high bits of the input.
 //! 3. The slot is the number in the eight highest bits of `h`.
 //!
-//! The lowest 20 bits of the id, its generation, are left out: a lockspace that has ended and is opened
-//! again has its resources in the same slots, where the count of their tokens goes on.
+//! The id's lowest 20 bits, its generation, are left out. So a reopened lockspace has its resources in the same slots,
+//! and their tokens keep growing.
 //!
-//! The function has no seed: who wants to put many resources into one slot can, and gains that one
-//! server masters them all. Within a slot's table they are found through a seeded hash.
+//! The function has no seed. A client can put many resources into one slot, but the only effect is that one server
+//! masters them all. Within a slot, the table finds them through a seeded hash.
 
 use core::fmt;
 
 use crate::ids::{LockspaceId, ResourceName};
 
-/// How many slots a cluster has, for as long as it lives. A server that is lost is taken over by the
-/// others evenly where there are many more slots than servers, and each slot costs a few messages in
-/// every recovery: with 64 servers each has four.
+/// The number of slots, fixed for a cluster's lifetime. Many more slots than servers let the survivors share a lost
+/// server's load evenly, but each slot costs a few messages in every recovery. With 64 servers, each has four.
 pub const SLOTS: u16 = 256;
 
 /// One of [`SLOTS`] slots, counted from 0.
@@ -37,13 +35,13 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl SlotId {
-    /// The slot of this number, where there is one.
+    /// Returns the slot with this number, if there is one.
     #[must_use]
     pub fn new(number: u32) -> Option<Self> {
         u8::try_from(number).ok().map(Self)
     }
 
-    /// The slot of a resource.
+    /// Computes a resource's slot.
     #[must_use]
     pub fn of(lockspace: LockspaceId, name: &ResourceName) -> Self {
         let base = lockspace.base().number().to_le_bytes();
@@ -55,19 +53,18 @@ impl SlotId {
         Self((hash >> 56) as u8)
     }
 
-    /// Its number.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.0 as u32
     }
 
-    /// Its place in a list of all slots.
+    /// Returns the slot's index in a list of all slots.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    /// All slots in order.
+    /// Returns all slots in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..=u8::MAX).map(Self)
     }
@@ -96,7 +93,7 @@ mod tests {
         SlotId::of(LockspaceId(lockspace), &name).number()
     }
 
-    /// Computed by hand from the text at the head of this file; a change here breaks every client.
+    /// The values were computed by hand from the definition at the top of this file. Changing them breaks every client.
     #[test]
     fn the_function_is_a_part_of_the_protocol() {
         let known = [
@@ -114,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lockspace_that_is_opened_again_has_its_resources_where_they_were() {
+    fn a_reopened_lockspace_keeps_its_slots() {
         for number in 0..100_u32 {
             let name = number.to_le_bytes();
             let first = slot(3 << GENERATION_BITS | 1, &name);
@@ -130,7 +127,7 @@ mod tests {
             let name = std::format!("{:8x}{:16x}", 2, 0x102ab + number);
             counts[slot(7 << GENERATION_BITS | 1, name.as_bytes()) as usize] += 1;
         }
-        // Six standard deviations of a throw of dice.
+        // Six standard deviations of a uniformly random assignment.
         let (least, most) = (each - 190, each + 190);
         assert!(
             counts.iter().all(|count| (least..most).contains(count)),
@@ -139,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_as_many_as_said() {
+    fn slot_ids_cover_exactly_the_number_of_slots() {
         assert_eq!(SlotId::all().count(), usize::from(SLOTS));
         assert_eq!(SlotId::new(u32::from(SLOTS)), None);
         assert!(SlotId::all().all(|slot| SlotId::new(slot.number()) == Some(slot)));

@@ -2,41 +2,40 @@
 
 use core::fmt;
 
-/// How an operation that the lock manager accepted ended.
+/// The result of an operation.
 ///
-/// The words are fs/dlm's completion statuses; `errno` of each is what its user would have seen.
+/// The variants follow fs/dlm's completion statuses. The codes in parentheses are what a user of fs/dlm would see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Status {
     /// The lock is held in the mode asked for, or in the alternative one (0).
     Granted,
     /// `NOQUEUE` was set and it cannot be granted now (-EAGAIN). A conversion keeps its old mode.
     TryFailed,
-    /// The operation and others wait for each other, and this one was refused (-EDEADLK): a conversion
-    /// keeps its old mode, a new lock is gone.
+    /// The operation failed because it is part of a deadlock (-EDEADLK). A conversion keeps its old mode; a new lock is
+    /// removed.
     Deadlock,
     /// The request was cancelled: a new lock is gone, a conversion keeps its old mode (-DLM_ECANCEL).
     Cancelled,
     /// The lock is gone (-DLM_EUNLOCK). It also ends the operation that was in progress on the lock.
     Unlocked,
-    /// The cancel found nothing that waits: it was granted, or refused, before (0, nothing changed).
+    /// The cancel found nothing waiting, because the operation was already granted or refused (0). Nothing changed.
     NothingToCancel,
     /// The cancel ended a waiting request or conversion, which was answered [`Status::Cancelled`].
     CancelDone,
-    /// The request found an orphan, and the lock is the caller's now, under the number that the answer
-    /// names: the orphan's own.
+    /// The request adopted an orphan. The lock keeps the orphan's id, which the reply carries.
     Adopted,
     /// It was not accepted, and nothing changed.
     Refused(Refusal),
 }
 
-/// Why an operation was not accepted. Each is the caller's to mend, and nothing changed.
+/// Why an operation was refused. Nothing changed, and the remedy is up to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// A resource's name has at most 64 bytes (-EINVAL).
+    /// The resource's name is longer than 64 bytes (-EINVAL).
     NameLength,
-    /// A value has at most as many bytes as the lockspace's value blocks (-EINVAL).
+    /// The value is longer than the lockspace's value blocks (-EINVAL).
     ValueLength,
-    /// This flag does not go with this operation or with another flag given (-EINVAL).
+    /// A flag conflicts with the operation or with another flag (-EINVAL).
     Flags,
     /// The lock id is in use in this session already (-EINVAL).
     LockIdInUse,
@@ -46,24 +45,24 @@ pub enum Refusal {
     NoSuchOrphan,
     /// The session's orphans of this name are held in other modes (-EAGAIN).
     OrphanMode,
-    /// No lockspace of this id was opened by this session (-EINVAL).
+    /// The session has not opened this lockspace (-EINVAL).
     NoSuchLockspace,
     /// The lock has an operation in progress; wait for its answer or cancel it (-EBUSY).
     Busy,
-    /// A conversion of the lock was cancelled before, and none was asked for since (-EINVAL).
+    /// The lock was already cancelled, and no conversion was requested since (-EINVAL).
     AlreadyCancelled,
-    /// The session holds or waits for as many locks as it may; unlock some.
+    /// The session has reached its limit of held and waiting locks; unlock some.
     LocksPerSession,
-    /// As many locks queue on this resource as may; try again later.
+    /// The resource's queue is full; try again later.
     QueueLength,
-    /// The server holds as many resources as it may; try again later.
+    /// The server has reached its limit of resources; try again later.
     Resources,
     /// The session is not known to the server (any more); join again.
     NoSuchSession,
 }
 
 impl Refusal {
-    /// What went wrong and what the caller can do, in one line.
+    /// Returns one line that says what went wrong and what the caller can do.
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! Keeps characters without a picture out of what people read. Some of them turn the rest of a line round.
+//! Escapes invisible characters in text that people read. Some of them reverse the direction of the rest of a line.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -6,7 +6,7 @@ use alloc::string::String;
 
 /// Writes each invisible character beyond ASCII as `\uNNNN`.
 ///
-/// That is JSON's spelling, so a program can pass all its output through here: a JSON document keeps its value.
+/// That is JSON's escape syntax, so a program can pass all its output through here: a JSON document keeps its value.
 #[must_use]
 pub fn visible(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
@@ -27,11 +27,11 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
-/// Decides whether a character of a name is shown as it is. A combining mark needs text before it to sit on.
+/// Returns whether a character of a name is shown unescaped. A combining mark must follow text for that.
 pub(crate) fn is_shown(character: char, follows_text: bool) -> bool {
     match character {
         ' '..='~' => character != '\\',
-        // Letters and marks without a picture: the grapheme joiner, fillers, and variation selectors.
+        // Invisible letters and marks: the grapheme joiner, fillers, and variation selectors.
         '\u{34f}'
         | '\u{115f}'
         | '\u{1160}'
@@ -42,8 +42,8 @@ pub(crate) fn is_shown(character: char, follows_text: bool) -> bool {
         | '\u{fe00}'..='\u{fe0f}'
         | '\u{ffa0}'
         | '\u{e0100}'..='\u{e01ef}' => false,
-        // The standard library has Unicode's tables. It escapes controls, format characters (those that set the
-        // direction of text among them), other spaces, what is private or unassigned, and a mark that begins a text.
+        // The standard library has Unicode's tables. It escapes controls, format characters (including direction
+        // controls), other spaces, private and unassigned characters, and a combining mark at the start of a text.
         _ => {
             let text: String = follows_text
                 .then_some('a')

@@ -1,8 +1,7 @@
-//! Tokens of a resource whose lockspace ends and is opened again, in a cluster whose slots move: they grow.
+//! Checks that a resource's tokens keep growing while its lockspace ends and is reopened, and while slots move.
 //!
-//! The cluster's state gives out the numbers of lockspaces, and each slot has a table under its epoch, as
-//! its master has. A failure prints the steps that led to it, shrunk, and keeps its seed in
-//! `proptest-regressions`.
+//! The cluster state allocates the lockspace ids, and each slot has one table per epoch, as at a real master. A failure
+//! prints the shrunk steps and saves its seed in `proptest-regressions`.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +24,7 @@ struct World {
     session: SessionId,
     /// The largest token of each resource, by the name of its lockspace.
     tokens: BTreeMap<(String, u8), Token>,
-    /// Every number that a lockspace had.
+    /// All lockspace ids issued so far.
     numbers: Vec<LockspaceId>,
 }
 
@@ -87,7 +86,7 @@ impl World {
         }
     }
 
-    /// Takes a resource in EX and gives it back; the token that it was held under.
+    /// Locks a resource in EX and unlocks it. Returns the grant's token.
     fn lock(&mut self, lockspace: LockspaceId, resource: u8) -> Token {
         let name = ResourceName::new(&[resource]).expect("a name");
         let slot = SlotId::of(lockspace, &name);
@@ -137,7 +136,7 @@ impl World {
         }
     }
 
-    /// What `dlm lock` does: opens, takes, gives back, and leaves or says goodbye.
+    /// Acts like `dlm lock`: opens the lockspace, locks, unlocks, and then leaves the lockspace or ends the session.
     fn visit(&mut self, name: &str, resource: u8, leaves: bool) -> Result<(), TestCaseError> {
         let lockspace = self.open(name);
         prop_assert!(!self.numbers.contains(&lockspace), "{lockspace:?} twice");
@@ -159,7 +158,7 @@ impl World {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Somebody takes a resource of a lockspace that nobody has open before and after.
+    /// The session opens a lockspace, locks one resource, and ends the lockspace again.
     Visit {
         lockspace: u8,
         resource: u8,
@@ -167,7 +166,7 @@ enum Step {
     },
     /// The slot's master is lost, and its table with it.
     Recover(u8),
-    /// A server goes on from a snapshot.
+    /// The state is restored from a snapshot.
     Snapshot,
 }
 

@@ -1,4 +1,4 @@
-//! When a grant takes a new token, and when it shares one.
+//! Tests of when a grant takes a new token and when it shares one.
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{RequestFlags, ResourceName, SessionId, Status, Tick};
@@ -32,7 +32,7 @@ impl Locks {
         out
     }
 
-    /// A new lock on `r`; the token that it is granted under.
+    /// Requests a new lock on `r`, and returns the grant's token.
     fn lock(&mut self, lock: u64, mode: Mode) -> u64 {
         let out = self.step(Input::Request {
             session: SESSION,
@@ -47,7 +47,7 @@ impl Locks {
         granted(&out)
     }
 
-    /// A conversion; the token that it is granted under.
+    /// Converts a lock, and returns the grant's token.
     fn convert(&mut self, lock: u64, mode: Mode) -> u64 {
         let (op, lock) = (OpId(self.ops), LockId(lock));
         let (flags, owner) = (RequestFlags::empty(), Owner(0));
@@ -95,14 +95,14 @@ fn locks_held_together_in_a_shared_mode_share_a_token() {
         assert_eq!(
             locks.convert(2, mode),
             first,
-            "or one would look late to the storage"
+            "or storage would take one for a late writer"
         );
         assert_eq!(locks.lock(3, mode), first);
     }
 }
 
 #[test]
-fn a_grant_after_one_that_excludes_it_takes_a_new_token() {
+fn a_grant_after_a_conflicting_grant_takes_a_new_token() {
     let mut locks = Locks::new();
     let ex = locks.lock(1, Mode::Ex);
     let pr = locks.convert(1, Mode::Pr);
@@ -128,6 +128,6 @@ fn a_conversion_that_changes_what_others_may_hold_takes_a_new_token() {
     assert_eq!(
         locks.convert(1, Mode::Nl),
         first,
-        "the other one still keeps everybody out"
+        "the other PR lock still excludes the same modes"
     );
 }

@@ -12,15 +12,15 @@ use super::ClusterState;
 use super::timing::Timing;
 use crate::ids::{Incarnation, ServerId, SessionId};
 
-/// The shortest lease of a session whose lease nobody knows: three times what the largest cluster needs. A dead session
-/// blocks others for this long, so the hour that the settings allow would stop clusters that changed nothing.
+/// The minimum for a session whose lease is unknown: three times what the largest cluster needs. A dead session blocks
+/// others this long, so assuming the settings' maximum of an hour would stall clusters that changed no setting.
 pub const ASSUMED_LEASE_US_MIN: u64 = 60_000_000;
 
 /// The length of a session's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLease {
     pub us: u64,
-    /// Whether the log does not have it. The client's own may then be shorter.
+    /// Whether the length is assumed because the log lacks it. The client's actual lease may then be shorter.
     pub is_assumed: bool,
 }
 
@@ -30,9 +30,9 @@ pub struct SessionLease {
 /// leaders and their snapshots pass on without understanding it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSettings {
-    /// What it gives to the sessions that it admits.
+    /// The lease of the sessions that the process admits.
     pub session_us: u64,
-    /// Its own.
+    /// The process's own lease.
     pub server_us: u64,
     /// Whether an older server of the cluster reported these.
     pub are_inherited: bool,
@@ -117,13 +117,14 @@ impl ClusterState {
         }
     }
 
-    /// Lists the servers that, as leaders, count each session's own lease. An older one counts its setting for all.
+    /// Lists the servers that, as leaders, time each session by its own lease. An older server uses its setting for
+    /// all.
     pub fn lease_readers(&self) -> impl Iterator<Item = ServerId> {
         self.lease_readers.iter().copied()
     }
 
-    /// Restores the [`lease_readers`](Self::lease_readers) after [`from_parts`](Self::from_parts). The snapshot of an
-    /// older server lists none, but shows those that run.
+    /// Restores the [`lease_readers`](Self::lease_readers) after [`from_parts`](Self::from_parts). An older server's
+    /// snapshot lists none, but the running ones can be recognized by their nonces.
     pub fn restore_lease_readers(&mut self, stored: impl IntoIterator<Item = ServerId>) {
         let running = self.servers.iter().filter_map(|(&server, known)| {
             LeaseSettings::in_nonce(known.process()?.nonce).map(|_| server)

@@ -1,12 +1,11 @@
-//! The numbers of lockspaces: none is given out twice, and a name that comes back keeps its base.
+//! Allocates lockspace ids. No id is issued twice, and a name that is reopened keeps its base.
 //!
-//! A lockspace ends with its last session, which may be after every single lock (`dlm lock` in a script).
-//! The base decides on the slots of its resources, and the tokens of a slot only grow: so the tokens of a
-//! resource do too for as long as its lockspace's name has the same base. What is remembered for that is
-//! bounded, and the name that ended first is forgotten.
+//! A lockspace ends with its last session, which may be after every lock (`dlm lock` in a script). The base determines
+//! the slots of its resources, and a slot's tokens only grow. So a resource's tokens grow as long as its lockspace's
+//! name keeps the same base. Only a limited number of ended names is remembered; the oldest is forgotten first.
 //!
-//! What is never forgotten is how far the generations of a base are. So a base that goes to another name
-//! does not bring back a number that a master may still know.
+//! A base's next generation is never forgotten. So giving the base to another name cannot repeat an id that a master
+//! may still know.
 
 use alloc::collections::BTreeMap;
 
@@ -14,32 +13,30 @@ use super::limits::ENDED_LOCKSPACES_MAX;
 use super::text::Name;
 use crate::ids::{GENERATION_MAX, LockspaceBase, LockspaceId, LogIndex};
 
-/// Which numbers lockspaces have had, and the names of those that ended.
+/// The lockspace ids issued so far, and the names of ended lockspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockspaceNumbers {
-    /// Where the search for a new name's base begins: after the one that was given out last.
+    /// The base at which the search for a new name's base starts: the successor of the last one allocated.
     pub base_next: LockspaceBase,
-    /// The generation that a base begins with which no lockspace has had.
+    /// The first generation of a base that was never used.
     pub generation_first: u32,
-    /// The next generation of every base that a lockspace has had. None at or above it was given out; above
-    /// [`GENERATION_MAX`] there is none.
+    /// The next generation of each used base. All issued ones are lower. Above [`GENERATION_MAX`], the base is used up.
     pub generations: BTreeMap<LockspaceBase, u32>,
-    /// The lockspaces that ended and are remembered, by the base that each begins with when it is opened
-    /// again. At most [`ENDED_LOCKSPACES_MAX`].
+    /// The remembered ended lockspaces, by the base that each gets if it is reopened. At most [`ENDED_LOCKSPACES_MAX`].
     pub ended: BTreeMap<LockspaceBase, EndedLockspace>,
 }
 
-/// A lockspace that nobody has open any more.
+/// A lockspace that no session has open any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndedLockspace {
-    /// Its name; no other has it, open or ended.
+    /// Unique among open and ended lockspaces.
     pub name: Name,
-    /// The entry with which it ended.
+    /// The log entry that ended it.
     pub at: LogIndex,
 }
 
 impl LockspaceNumbers {
-    /// Before the first lockspace: that gets 1.
+    /// Creates the initial state, in which the first lockspace gets the id 1.
     pub(super) const fn new() -> Self {
         Self {
             base_next: LockspaceId(0).base(),
@@ -49,15 +46,15 @@ impl LockspaceNumbers {
         }
     }
 
-    /// The generation that the next lockspace of a base has, where there is one left.
+    /// Returns the generation for the base's next lockspace. It exceeds `GENERATION_MAX` if the base is used up.
     #[must_use]
     pub fn generation_next(&self, base: LockspaceBase) -> u32 {
         let known = self.generations.get(&base).copied();
         known.unwrap_or(self.generation_first)
     }
 
-    /// The number of a lockspace that is opened; `open` are the bases of those that are. `None`, and
-    /// nothing changes, where every base is in use or has no generation left.
+    /// Allocates the id for a lockspace that is being opened. `open` tells whether an open lockspace has a base.
+    /// Returns `None` and changes nothing if every base is in use or has no generation left.
     pub(super) fn take(
         &mut self,
         name: &Name,
@@ -82,7 +79,7 @@ impl LockspaceNumbers {
         Some(id)
     }
 
-    /// The lockspace has ended with the entry at `at`.
+    /// Remembers a lockspace that the entry `at` has ended, and forgets the oldest if there are too many.
     pub(super) fn end(&mut self, lockspace: LockspaceId, name: Name, at: LogIndex) {
         let ended = EndedLockspace { name, at };
         self.ended.insert(lockspace.base(), ended);
@@ -93,7 +90,7 @@ impl LockspaceNumbers {
         }
     }
 
-    /// Goes so many generations on with every base.
+    /// Advances the next generation of every base by `by`.
     pub(super) fn force(&mut self, by: u32) {
         let nexts = self.generations.values_mut();
         for next in nexts.chain([&mut self.generation_first]) {

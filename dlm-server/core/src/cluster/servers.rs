@@ -13,34 +13,32 @@ use crate::ids::{Incarnation, LogIndex, ServerId};
 /// A member of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Where the other servers find it.
+    /// The address for other servers.
     pub peer_endpoint: Endpoint,
-    /// What it is in the group.
     pub role: Role,
-    /// What it spoke when it started the last time. It counts while the server is down, too: when it comes
-    /// back it has to understand the log.
+    /// The protocol versions that it supported at its last start. They count even while the server is down, because it
+    /// must understand the log when it returns.
     pub versions: Option<Versions>,
-    /// Its process.
     pub life: Life,
 }
 
-/// What a server is in the group.
+/// A server's role in the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It has the log and does not vote. It may master slots.
+    /// It receives the log but does not vote. It may master slots.
     Learner,
     /// It votes.
     Voter,
-    /// It is about to be removed: its slots move away. It leaves this role only by being removed.
+    /// It is about to be removed, so its slots move away. Only the removal ends this role.
     Leaving,
 }
 
 /// A server's process, as far as the cluster knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// None: it never started, or was lost.
+    /// The server never started, or its process was lost.
     Down,
-    /// One that holds a lease, as far as anybody has shown the contrary.
+    /// The process has not been declared lost, so it may hold a lease.
     Running(Process),
 }
 
@@ -49,23 +47,21 @@ pub enum Life {
 pub struct Process {
     /// The entry that announced it.
     pub incarnation: Incarnation,
-    /// What it chose for itself, so that announcing it twice is announcing it once.
+    /// Chosen by the process; makes its announcement idempotent.
     pub nonce: u128,
-    /// Where clients find it.
+    /// The address for clients.
     pub endpoint: Endpoint,
 }
 
-/// The versions of the protocol that one side speaks, both ends included.
+/// The inclusive range of protocol versions that a client or server supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// The oldest.
     pub min: u32,
-    /// The newest.
     pub max: u32,
 }
 
 impl Server {
-    /// Its process, where one runs.
+    /// Returns the server's process, if it is running.
     #[must_use]
     pub const fn process(&self) -> Option<&Process> {
         match &self.life {
@@ -76,7 +72,7 @@ impl Server {
 }
 
 impl ClusterState {
-    /// The versions that all servers speak which ever started; `None` where there are none.
+    /// Returns the versions that all servers support, ignoring those that never started. `None` if none has started.
     #[must_use]
     pub fn versions(&self) -> Option<Versions> {
         let each = self.servers.values().filter_map(|server| server.versions);
@@ -86,15 +82,15 @@ impl ClusterState {
         })
     }
 
-    /// The newest version that all servers speak, and so the newest that a command may need; no server
-    /// that starts later may speak only older ones. 1 before any started: the commands that announce a
-    /// server are of the first version.
+    /// Returns the newest version that all servers support, which is the newest that a command may require. A server
+    /// that supports only older ones is refused from then on. Before any server has started this is 1, the version of
+    /// the commands that announce a server.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.versions().map_or(1, |versions| versions.max)
     }
 
-    /// The server whose running process this is.
+    /// Returns the server whose running process has this incarnation.
     #[must_use]
     pub fn server_of(&self, incarnation: Incarnation) -> Option<ServerId> {
         let mut running = self.running();
@@ -103,7 +99,7 @@ impl ClusterState {
             .map(|master| master.server)
     }
 
-    /// The running processes in the order of their servers.
+    /// Returns the running processes, ordered by server id.
     pub fn running(&self) -> impl Iterator<Item = Master> {
         self.servers.iter().filter_map(|(&server, one)| {
             one.process().map(|process| Master {
@@ -142,9 +138,9 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// **A removal that was promised is not forgotten**: what another had proposed before it, a learner's
-    /// vote say, does not take its place. And one voter always stays: two that are removed at the same
-    /// moment do not both find the other one there.
+    /// Checks a role change. **An accepted removal is never undone**, not even by a command that was proposed before
+    /// it, such as a learner's promotion. One voter always remains: if the last two are removed concurrently, the
+    /// second removal is refused.
     fn may_be(&self, server: ServerId, role: Role) -> Result<(), CommandRefusal> {
         let known = self.servers.get(&server).map(|known| known.role);
         match (known, role) {
@@ -222,7 +218,7 @@ impl ClusterState {
             incarnation,
         });
         if let Some((before, _)) = before {
-            // The new process is the server with the fewest slots, and so takes most of them again.
+            // The new process has the fewest slots, so it gets most of the old process's slots.
             self.incarnation_lost(at, server, before, effects);
         }
         self.place_masterless(at, effects);
@@ -245,7 +241,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// What is to be done when this process is no server's any more.
+    /// Reports a process as lost, and recovers its slots.
     fn incarnation_lost(
         &mut self,
         at: LogIndex,

@@ -1,4 +1,4 @@
-//! Scripts: what becomes of servers, sessions and the dead, step by step.
+//! Scripted tests of how commands change servers, slots and sessions.
 
 mod bad_states;
 mod fencing;
@@ -14,11 +14,11 @@ use super::*;
 use crate::ids::{Epoch, Incarnation};
 use crate::slot::SlotId;
 
-/// A cluster that is told one command after the other.
+/// A cluster state to which a test applies commands.
 struct Cluster {
     state: ClusterState,
     at: u64,
-    /// What the last command had for an effect.
+    /// The effects of the last command.
     effects: Vec<Effect>,
 }
 
@@ -44,7 +44,7 @@ impl Cluster {
         cluster
     }
 
-    /// Every command goes to a second state too, and through the check of two states.
+    /// Applies a command, runs `check_step`, and checks that a copy of the state gives the same result.
     fn apply(&mut self, command: Command) -> Reply {
         self.at += 1;
         self.effects.clear();
@@ -80,7 +80,7 @@ impl Cluster {
         }))
     }
 
-    /// Every master serves what it has.
+    /// Reports all slots of every running master as served.
     fn serve(&mut self) {
         let masters: Vec<Master> = self.state.running().collect();
         for master in masters {
@@ -98,7 +98,7 @@ impl Cluster {
         self.apply(Command::ServerLost { incarnation })
     }
 
-    /// How many slots each server has.
+    /// Counts each server's slots. Slots without a master count for server 0.
     fn counts(&self) -> BTreeMap<u64, usize> {
         let mut counts = BTreeMap::new();
         for (_, slot) in self.state.slots() {
@@ -108,7 +108,7 @@ impl Cluster {
         counts
     }
 
-    /// Moves until nothing is due; says how many moves that were.
+    /// Moves slots until no move is due. Returns the number of moves.
     fn settle(&mut self) -> usize {
         let mut moves = 0;
         loop {
@@ -156,7 +156,7 @@ impl Cluster {
         })
     }
 
-    /// Opens a lockspace that wants replay, or one that does not; says which journals are owed.
+    /// Opens a lockspace, with or without journal replay. Returns its id and the dead sessions to replay.
     fn open(
         &mut self,
         session: SessionId,

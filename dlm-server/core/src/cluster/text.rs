@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_can_be_made_one() {
+    fn lossy_conversion_always_gives_a_valid_text() {
         for text in ["", "node 1", "a\nb", &"é".repeat(40), &"x".repeat(300)] {
             let taken = Name::lossy(text);
             assert_eq!(Name::new(taken.as_str()), Ok(taken));

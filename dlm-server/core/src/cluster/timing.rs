@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sums_are_what_the_text_says() {
+    fn failover_times_match_the_module_documentation() {
         assert_eq!(Timing::DEFAULT.failover_us(), 480_000);
         assert_eq!(Timing::DEFAULT.failover_of_leader_us(), 1_000_000);
     }
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_that_do_not_fit_are_named() {
+    fn inconsistent_durations_report_the_violated_rule() {
         let good = Timing::DEFAULT;
         let bad = [
             Timing { tick_us: 0, ..good },
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_never_end_do_not_overflow() {
+    fn huge_durations_do_not_overflow() {
         let timing = Timing::DEFAULT;
         assert_eq!(timing.session_ends(Tick(u64::MAX)), Tick(u64::MAX));
         let none = Timing {

@@ -1,4 +1,4 @@
-//! Graphs whose cycles, or lack of them, can be seen by eye.
+//! Tests on graphs that are small enough to check by hand.
 
 mod cycle_model;
 mod nodes;
@@ -24,7 +24,7 @@ fn task(session: u64, owner: u64) -> Task {
     }
 }
 
-/// A lock of session `session` for its task `owner`; one session has one lock on a resource here.
+/// Makes a lock of the task `owner`. The lock's id is the owner's number.
 fn lock(session: u64, owner: u64, granted: Option<Mode>, requested: Option<Mode>) -> LockView {
     let queue = match (granted, requested) {
         (Some(_), None) => Queue::Granted,
@@ -64,7 +64,7 @@ fn resource(text: &str, locks: Vec<LockView>) -> ResourceView {
     }
 }
 
-/// A local holder, or waiter, of a glock.
+/// Makes a local holder or waiter of a glock.
 fn holder(serial: u64, owner: u64, mode: Mode, granted: bool) -> HolderReport {
     let role = Role::Operation;
     HolderReport {
@@ -105,7 +105,7 @@ fn table_of(count: u64) -> LockTable {
     table
 }
 
-/// The edges as `1.2>3.4 r Holds`: task 2 of session 1 waits for task 4 of session 3 on `r`.
+/// Formats the edges. `1.2>3.4 r Holds` means that task 2 of session 1 waits for task 4 of session 3 on `r`.
 fn drawn(graph: &Graph) -> Vec<String> {
     graph.edges.iter().map(draw).collect()
 }
@@ -116,7 +116,7 @@ fn draw(edge: &Edge) -> String {
     format!("{waiter}>{holder} {} {:?}", edge.name, edge.reason)
 }
 
-/// The cycles, each as the edges in its order, which must be one.
+/// Formats each cycle's edges in order, after checking that they do form a cycle.
 fn cycles(graph: &Graph) -> Vec<Vec<String>> {
     for cycle in &graph.cycles {
         let ring = cycle.iter().zip(cycle.iter().cycle().skip(1));
@@ -131,7 +131,7 @@ fn cycles(graph: &Graph) -> Vec<Vec<String>> {
     graph.cycles.iter().map(edges).collect()
 }
 
-/// Edges of nothing but tasks of session 1: `(waiter, holder, reason)`.
+/// Builds a graph of session 1's tasks from `(waiter, holder, reason)` edges.
 fn graph_of(arcs: &[(u64, u64, Reason)]) -> Graph {
     let edges: Vec<Edge> = arcs
         .iter()

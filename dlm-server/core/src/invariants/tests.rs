@@ -77,7 +77,7 @@ fn assert_broken(table: &LockTable, property: &str) {
 }
 
 #[test]
-fn two_locks_that_exclude_each_other_are_seen() {
+fn conflicting_grants_are_detected() {
     let mut table = table(&[Mode::Pr, Mode::Pr]);
     lock(&mut table, 2).granted = Some(Mode::Ex);
     let held = &mut resource(&mut table).held;
@@ -87,7 +87,7 @@ fn two_locks_that_exclude_each_other_are_seen() {
 }
 
 #[test]
-fn a_waiter_that_nothing_stops_is_seen() {
+fn a_grantable_waiter_is_detected() {
     let mut table = table(&[Mode::Ex, Mode::Pr]);
     lock(&mut table, 1).granted = Some(Mode::Pr);
     let held = &mut resource(&mut table).held;
@@ -97,14 +97,14 @@ fn a_waiter_that_nothing_stops_is_seen() {
 }
 
 #[test]
-fn a_holder_in_the_way_that_was_not_told_is_seen() {
+fn a_missing_blocking_callback_is_detected() {
     let mut table = table(&[Mode::Ex, Mode::Pr]);
     lock(&mut table, 1).told = Mode::Nl;
     assert_broken(&table, "blockers-called");
 }
 
 #[test]
-fn conversions_that_wait_for_each_other_are_seen() {
+fn a_conversion_deadlock_is_detected() {
     let mut table = table_converting(&[Mode::Pr, Mode::Pr], Mode::Ex);
     let key = table.find(SESSION, LockId(2)).expect("a lock");
     let LockTable {
@@ -127,7 +127,7 @@ fn conversions_that_wait_for_each_other_are_seen() {
 }
 
 #[test]
-fn a_lock_that_does_not_fit_its_queue_is_seen() {
+fn a_malformed_queue_is_detected() {
     let mut table1 = table(&[Mode::Ex, Mode::Pr]);
     lock(&mut table1, 2).granted = Some(Mode::Nl);
     assert_broken(&table1, "queues-in-shape");
@@ -138,7 +138,7 @@ fn a_lock_that_does_not_fit_its_queue_is_seen() {
 }
 
 #[test]
-fn a_token_that_does_not_grow_is_seen() {
+fn a_wrong_token_is_detected() {
     let mut table1 = table(&[Mode::Pr, Mode::Pr]);
     lock(&mut table1, 1).token = Token(9);
     assert_broken(&table1, "tokens-grow");
@@ -155,7 +155,7 @@ fn a_token_that_does_not_grow_is_seen() {
 }
 
 #[test]
-fn counts_that_do_not_agree_are_seen() {
+fn wrong_counts_are_detected() {
     let mut table1 = table(&[Mode::Pr]);
     resource(&mut table1).held.add(Mode::Nl);
     assert_broken(&table1, "counts-agree");
@@ -172,7 +172,7 @@ fn counts_that_do_not_agree_are_seen() {
 }
 
 #[test]
-fn a_lock_without_its_session_is_seen() {
+fn a_lock_without_its_session_is_detected() {
     let mut table1 = table(&[Mode::Pr]);
     table1.sessions.clear();
     assert_broken(&table1, "session-owns-its-locks");
@@ -183,7 +183,7 @@ fn a_lock_without_its_session_is_seen() {
 }
 
 #[test]
-fn what_is_not_found_under_its_name_is_seen() {
+fn an_incomplete_index_is_detected() {
     let mut table1 = table(&[Mode::Pr]);
     table1.index.clear_locks();
     assert_broken(&table1, "index-complete");
@@ -198,7 +198,7 @@ fn what_is_not_found_under_its_name_is_seen() {
 }
 
 #[test]
-fn who_stands_before_one_that_came_earlier_is_seen() {
+fn a_queue_out_of_order_is_detected() {
     let mut table1 = table(&[Mode::Ex, Mode::Pr, Mode::Pr]);
     let (first, second) = (lock(&mut table1, 2).serial, lock(&mut table1, 3).serial);
     lock(&mut table1, 2).serial = second;
@@ -212,7 +212,7 @@ fn who_stands_before_one_that_came_earlier_is_seen() {
 
 #[test]
 #[should_panic(expected = "compatible-grants does not hold")]
-fn what_is_broken_ends_the_step_that_sees_it() {
+fn a_step_panics_on_a_broken_invariant() {
     let mut table = table(&[Mode::Pr, Mode::Pr]);
     let held = &mut resource(&mut table).held;
     held.remove(Mode::Pr);
@@ -221,7 +221,7 @@ fn what_is_broken_ends_the_step_that_sees_it() {
 }
 
 #[test]
-fn a_value_that_does_not_fit_is_seen() {
+fn a_malformed_or_stray_value_is_detected() {
     let value = ValueBlock::new(b"short").expect("a value");
     let mut table1 = table(&[Mode::Pr]);
     resource(&mut table1).set_value(Stored {
@@ -237,7 +237,7 @@ fn a_value_that_does_not_fit_is_seen() {
 }
 
 #[test]
-fn more_than_the_limits_allow_is_seen() {
+fn an_exceeded_limit_is_detected() {
     let breaks: [fn(&mut Limits); 3] = [
         |limits| limits.resources_max = 0,
         |limits| limits.queue_length_max = 0,

@@ -14,7 +14,7 @@ pub(super) type Name = (LockspaceId, ResourceName);
 /// A claim and its session.
 pub(super) type One<'a> = (SessionId, &'a Claim);
 
-/// Beyond this many claims on a resource, twins are stored separately.
+/// Beyond this many claims on a resource, twins (see `Claims::twins`) are stored separately.
 const CROWD: usize = 1024;
 
 /// How many of the latest claims are searched for a twin's original.

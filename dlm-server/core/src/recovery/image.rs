@@ -378,7 +378,7 @@ mod tests {
     use crate::{Input, Limits, Output};
 
     #[test]
-    fn a_table_as_values_has_its_locks_in_their_order() {
+    fn an_image_lists_locks_in_queue_order() {
         let lockspace = LockspaceId(1);
         let mut table = LockTable::new(Limits::DEFAULT, 1);
         let mut out: Vec<Output> = Vec::new();

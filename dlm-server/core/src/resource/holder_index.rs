@@ -18,7 +18,7 @@ const MANY: usize = if cfg!(debug_assertions) { 2 } else { 64 };
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HolderIndex {
-    /// The locks beyond the [`FEW_MAX`] that a resource counts of a mode.
+    /// For each mode, the holders beyond the [`FEW_MAX`] that the resource itself counts.
     beyond: ModeCounts,
     /// The granted locks by held mode, last callback and serial. The highest serial is first in the queue.
     told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn all_holders_are_told_once_and_then_none_is_asked() {
+    fn each_holder_gets_one_callback_and_is_not_scanned_again() {
         let (mut table, called) = table();
         // One output is the request's own `Queued`.
         assert_eq!(called.len() as u64, HOLDERS + 1);

@@ -1,18 +1,17 @@
-//! A resource's name as a resource keeps it: short ones in place.
+//! The compact form in which a resource stores its name.
 
 use alloc::boxed::Box;
 
 use crate::ids::ResourceName;
 
-/// Names up to this long are kept in place; glocks have 24 bytes.
+/// Names up to this length are stored inline. A glock's name has 24 bytes.
 const SHORT_BYTES_MAX: usize = 30;
 
-/// A name in 32 bytes, where [`ResourceName`] has 65.
+/// A name that takes 32 bytes, whereas a [`ResourceName`] takes 65.
 #[derive(Clone, Debug)]
 pub(crate) enum Name {
-    /// The bytes, and how many of them count.
+    /// The length, and the padded bytes.
     Short(u8, [u8; SHORT_BYTES_MAX]),
-    /// Longer than that.
     Long(Box<ResourceName>),
 }
 
@@ -48,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_every_length_come_back() {
+    fn names_of_every_length_round_trip() {
         for len in 0..=64 {
             let name = ResourceName::new(&std::vec![len; len.into()]).expect("a name");
             assert_eq!(Name::new(&name).to_name(), name);

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_that_may_pass_the_one_that_stands_first_is_granted() {
+    fn noorder_requests_are_granted_in_queue_order() {
         let lockspace = LockspaceId(1);
         let session = SESSION;
         let mut table = LockTable::new(Limits::DEFAULT, 1);

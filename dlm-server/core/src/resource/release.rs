@@ -1,4 +1,4 @@
-//! How a lock goes, or stops waiting: cancelled, unlocked, purged, or left by its owner.
+//! Ends a lock or its wait: by a cancel, an unlock, a purge, or the end of its owner.
 
 use super::{Lock, LockFlags, LockKey, Resource, Step};
 use crate::deadlock::Queue;
@@ -9,10 +9,9 @@ use crate::status::{Refusal, Status};
 use crate::value::ValueBlock;
 
 impl Lock {
-    /// Returns whether the lock can be unlocked with these flags.
+    /// Checks that the lock can be unlocked with these flags.
     ///
-    /// fs/dlm refuses a second `FORCEUNLOCK`, and takes one that came with the request or conversion for
-    /// the first.
+    /// fs/dlm refuses a second `FORCEUNLOCK`, and counts that flag on the request or conversion as the first.
     pub(crate) fn check_unlock(&self, flags: RequestFlags) -> Result<(), Refusal> {
         let forced = flags & self.flags & RequestFlags::FORCEUNLOCK;
         if flags.fit_unlock() && forced.is_empty() {
@@ -22,8 +21,8 @@ impl Lock {
         }
     }
 
-    /// Returns whether a cancel of the lock is accepted. fs/dlm remembers the last one until a conversion comes,
-    /// and refuses to do it again even if there is nothing to cancel.
+    /// Checks that the lock can be cancelled. fs/dlm remembers a cancel until the next conversion, and refuses a second
+    /// one even if there is nothing to cancel.
     pub(crate) fn check_cancel(&self, flags: RequestFlags) -> Result<(), Refusal> {
         if !flags.fit_unlock() {
             Err(Refusal::Flags)
@@ -36,8 +35,8 @@ impl Lock {
 }
 
 impl Resource {
-    /// Cancels what the lock waits for, on behalf of `op`. Returns whether the lock is gone: a waiting one is, a
-    /// converting one keeps its mode.
+    /// Cancels the lock's wait on behalf of `op`. Returns whether the lock is gone: a new lock is, while a converting
+    /// lock keeps its mode.
     pub(crate) fn cancel(
         &mut self,
         step: &mut Step<'_>,
@@ -66,7 +65,7 @@ impl Resource {
     fn stop_waiting(&mut self, step: &mut Step<'_>, key: LockKey, status: Status) -> bool {
         let lock = &step.locks[key];
         let (op, gone) = (lock.op, lock.granted.is_none());
-        // The sweep has traced a waiter that goes with its owner.
+        // The sweep has already traced a waiter that is removed with its owner.
         if !(gone && lock.marks.contains(LockFlags::ORPHAN)) {
             step.trace(key, Change::Failed { op, status });
         }

@@ -1,10 +1,9 @@
-//! Under which token a grant comes.
+//! Chooses a grant's fencing token.
 //!
-//! A grant's token is larger than that of every earlier grant that excludes it. Grants that could be
-//! held together may share a token, and locks that are held together in PR or in CW always do: of two
-//! nodes that write under CW neither may look like a late writer to the storage. So a grant takes a new
-//! token in two cases only: something was granted under the present one that excludes it, or it is a
-//! conversion after which others may hold other modes than before.
+//! A grant's token is larger than that of every earlier conflicting grant. Compatible grants may share a token, and
+//! locks held together in PR or in CW always do: if two nodes write under CW, storage must not take either for a late
+//! writer. So after a resource's first grant, only two cases need a new token: a conflicting mode was granted under the
+//! current token, or a conversion changes which modes other locks can get.
 
 use super::Resource;
 use super::queue::ModeSet;
@@ -12,8 +11,8 @@ use crate::ids::Token;
 use crate::mode::Mode;
 
 impl Resource {
-    /// The token for a grant of `wanted` to a lock that held `own` and stands in no queue now;
-    /// `counter` is the table's.
+    /// Returns the token for granting `wanted` to an unqueued lock that held `own`. `counter` is the table's last
+    /// token.
     pub(super) fn next_token(
         &mut self,
         own: Option<Mode>,

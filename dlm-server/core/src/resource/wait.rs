@@ -1,4 +1,4 @@
-//! A new lock, and an orphan that finds a new owner.
+//! Requests for new locks, and the adoption of orphans.
 
 use super::grant::Admission;
 use super::pending;
@@ -79,7 +79,7 @@ impl Request {
 impl Resource {
     /// Grants or queues a new lock. Returns `None` if the request failed.
     ///
-    /// A request that is granted on arrival changes nothing for what waits.
+    /// A request that is granted on arrival does not affect the waiters.
     pub(crate) fn request(
         &mut self,
         step: &mut Step<'_>,

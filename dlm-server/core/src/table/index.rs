@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_that_was_cut_up_has_what_it_had() {
+    fn splitting_and_merging_keep_all_entries() {
         let hash = |number: &u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut table = Parts::new();
         let all = 4 * WHOLE_MAX as u64;

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_marks_go_a_few_at_a_time_and_count_no_more() {
+    fn expired_marks_are_ignored_and_dropped_a_few_at_a_time() {
         let (mut remnants, space) = (Remnants::default(), LockspaceId(1));
         for number in 0..100 {
             remnants.insert(Tick(0), (space, name(number)));

@@ -1,8 +1,8 @@
 //! Restores locks from an earlier table, with their tokens, positions and values.
 //!
-//! A slot's table begins with an epoch. Its tokens and positions count from there, so that they are above
-//! those of every table that the slot had before. Which lock goes where is not decided here: it was
-//! claimed (`recovery/rebuild.rs`) or copied (`recovery/image.rs`).
+//! A slot gets a new table with each epoch. Its tokens and positions start from that epoch, so they exceed those of all
+//! the slot's earlier tables. The callers decide where each lock goes, from claims (`recovery/rebuild.rs`) or from a
+//! copy (`recovery/image.rs`).
 
 use alloc::vec::Vec;
 
@@ -55,7 +55,7 @@ impl LockTable {
         self.remnants.insert(since, name);
     }
 
-    /// Makes a resource that had locks on it before. Its limit was checked.
+    /// Recreates a resource of the earlier table. The caller has checked the limit on resources.
     pub(crate) fn restore_resource(
         &mut self,
         (lockspace, name): (LockspaceId, &ResourceName),
@@ -214,7 +214,7 @@ impl LockTable {
         });
     }
 
-    /// Makes a lock the newest of its session, if it is there.
+    /// Moves a lock to the end of its session's list, if the lock exists.
     pub(crate) fn order_last(&mut self, session: SessionId, lock: LockId) {
         self.locks.touch();
         if let Some(key) = self.index.lock(&self.locks, (session, lock)) {

@@ -1,9 +1,9 @@
-//! The table against a model that is slow and obvious (`model/`), on random operations.
+//! Compares the lock table with a slow, simple model (`model/`) on random operations.
 //!
-//! They must have the same outputs in the same order, and every lock in the same place. Tokens the model
-//! does not know; they are checked against their history.
+//! Both must give the same outputs in the same order, and have every lock in the same queue position. The model has no
+//! tokens, so each token is checked against the earlier ones.
 //!
-//! A million operations, and one sequence of them again:
+//! To run a million operations, or to repeat one sequence:
 //!
 //! ```console
 //! $ GLOCKWORK_LONG=1 cargo test -p dlm-core --test checks for_long
@@ -33,7 +33,7 @@ type Name = (LockspaceId, ResourceName);
 struct History(BTreeMap<(Name, Mode), Token>);
 
 impl History {
-    /// Takes a grant in, and checks that its token is above those of all earlier grants that exclude it.
+    /// Records a grant, and checks that its token exceeds those of all earlier conflicting grants.
     fn grant(&mut self, resource: Name, mode: Mode, token: Token) -> Result<(), TestCaseError> {
         for earlier in Mode::ALL {
             let smaller = self.0.get(&(resource.clone(), earlier));
@@ -61,7 +61,7 @@ fn without_token(mut output: Output) -> Output {
     output
 }
 
-/// Runs the operations on both. `reached` gets how they ended.
+/// Runs the operations on the table and the model, and compares them. Counts the replies by status in `reached`.
 fn agree(
     ops: &[Op],
     limits: Limits,
@@ -76,7 +76,7 @@ fn agree(
     let setup = setup(options);
     let all = setup.iter().chain(ops);
     for (number, op) in (1..).zip(all) {
-        // Now and then so much time passes that what is remembered of old resources is forgotten.
+        // Every 40 steps, the clock jumps far enough for the marks of freed resources to expire.
         let now = Tick(number + number / 40 * 11_000_000);
         let (input, for_model) = input(op, number, &table);
         let mut out = Vec::new();
@@ -103,7 +103,7 @@ fn agree(
             };
             *reached.entry(format!("{status:?}")).or_default() += 1;
             prop_assert_eq!(mode.is_some(), token > Token(0), "a token goes with a mode");
-            // A lock that is granted on the way out with its owner is gone by now.
+            // A lock that was granted during its owner's removal is already gone.
             let resource = model.resource_of(session, lock);
             if let (Status::Granted, Some(mode), Some(resource)) = (status, mode, resource) {
                 history.grant(resource, mode, token)?;
@@ -113,7 +113,7 @@ fn agree(
     Ok(())
 }
 
-/// So small that all of them are reached.
+/// Limits so small that the tests reach all of them.
 const SMALL: Limits = Limits {
     locks_per_session_max: 5,
     queue_length_max: 2,
@@ -129,16 +129,16 @@ proptest! {
     }
 
     #[test]
-    fn so_it_does_at_its_limits(ops in vec(op(), 1..120)) {
+    fn the_table_matches_the_model_at_its_limits(ops in vec(op(), 1..120)) {
         agree(&ops, SMALL, &mut BTreeMap::new())?;
     }
 }
 
-/// The most memory that a run may come to use: a hundred times what one sequence needs. A table or a
-/// model that grows without end is found here, and not by the machine.
+/// The memory limit of a run: a hundred times what one sequence needs. A leak in the table or the model then fails the
+/// test instead of exhausting the machine.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 
-/// The memory of this process, where the system tells it.
+/// Returns this process's resident memory, if the system reports it.
 fn memory_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status
@@ -148,7 +148,7 @@ fn memory_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The sequence of operations of this seed, a thousand on average; how many they were.
+/// Runs the seed's sequence of operations, a thousand on average. Returns their number.
 fn run_seed(seed: u64, limits: Limits, reached: &RefCell<BTreeMap<String, usize>>) -> usize {
     let config = ProptestConfig {
         failure_persistence: None,
@@ -172,7 +172,7 @@ fn run_seed(seed: u64, limits: Limits, reached: &RefCell<BTreeMap<String, usize>
     count.into_inner()
 }
 
-/// A million operations in all, or a small part of it.
+/// Runs a million operations with `GLOCKWORK_LONG=1`, and otherwise a few thousand.
 #[test]
 fn the_table_does_what_the_model_does_for_long() {
     let reached = RefCell::default();
@@ -202,7 +202,7 @@ fn the_table_does_what_the_model_does_for_long() {
     );
 }
 
-/// Every way in which an operation can end comes up: what never happens is not tested.
+/// The random operations must produce every status, or the comparison would not cover it.
 #[test]
 fn random_operations_reach_every_answer() {
     let reached = RefCell::default();
@@ -222,7 +222,7 @@ fn random_operations_reach_every_answer() {
     ]
     .map(|status| format!("{status:?}"))
     .into();
-    // A name that is too long is no name: it never gets here.
+    // `NameLength` is missing because `ResourceName::new` refuses a long name before the table sees it.
     expected.extend(
         [
             Refusal::ValueLength,

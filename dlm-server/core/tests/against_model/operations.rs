@@ -1,26 +1,26 @@
-//! Random operations: every input, every flag, right and wrong.
+//! Random operations, both valid and invalid, that cover every input and flag.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Input, LockId, LockTable, LockspaceId, LockspaceOptions, Mode, OpId, Owner};
 use dlm_core::{RequestFlags as F, ResourceName, SessionId, ValueBlock};
 use proptest::prelude::*;
 
-/// A step before it gets its operation's number.
+/// A step whose operation id is not assigned yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Input(Input),
     EndWait {
         session: SessionId,
         lock: LockId,
-        /// Not the wait that is, but the one before.
+        /// Whether to pass the serial of an earlier wait instead of the current one.
         stale: bool,
     },
 }
 
-/// Stands for an operation's number until [`input`] sets it.
+/// The placeholder for an operation id, until [`input`] sets it.
 const UNNUMBERED: OpId = OpId(0);
 
-/// Two sessions with a lockspace.
+/// Returns the steps that start two sessions and open a lockspace in both.
 pub(crate) fn setup(options: LockspaceOptions) -> Vec<Op> {
     let lockspace = LockspaceId(1);
     let mut inputs = vec![Input::ConfigureLockspace { lockspace, options }];
@@ -31,7 +31,7 @@ pub(crate) fn setup(options: LockspaceOptions) -> Vec<Op> {
     inputs.into_iter().map(Op::Input).collect()
 }
 
-/// Each flag with its own chance, in percent; they shrink to none.
+/// Draws each flag with its own probability, in percent. Shrinks towards no flags.
 fn flags(chances: &'static [(F, u32)]) -> impl Strategy<Value = F> {
     proptest::collection::vec(0..100_u32, chances.len()).prop_map(move |dice| {
         let drawn = chances
@@ -111,7 +111,7 @@ fn mode() -> impl Strategy<Value = Mode> {
     (0..6_u8).prop_map(|number| Mode::from_number(number).expect("six modes"))
 }
 
-/// One lockspace is open in every session, the other one has to be opened.
+/// Draws a lockspace: usually 1, which `setup` opens, and rarely 2, which a later step has to open.
 fn lockspace() -> impl Strategy<Value = LockspaceId> {
     prop_oneof![19 => Just(1_u32), 1 => Just(2)].prop_map(LockspaceId)
 }
@@ -166,7 +166,6 @@ fn convert() -> impl Strategy<Value = Input> {
     )
 }
 
-/// One operation.
 pub(crate) fn op() -> impl Strategy<Value = Op> {
     let op = UNNUMBERED;
     prop_oneof![
@@ -187,14 +186,14 @@ pub(crate) fn op() -> impl Strategy<Value = Op> {
         1 => (session(), lockspace()).prop_map(move |(session, lockspace)| {
             Op::Input(Input::LeaveLockspace { session, op, lockspace })
         }),
-        // What has ended or left comes back soon, or nothing would happen most of the time.
+        // Sessions restart and reopen lockspaces often, or most operations would be refused.
         12 => session().prop_map(|session| Op::Input(Input::SessionStarted { session })),
         16 => (session(), lockspace())
             .prop_map(|(session, lockspace)| Op::Input(Input::OpenLockspace { session, lockspace })),
     ]
 }
 
-/// The input for the table, and for the model.
+/// Returns the inputs for the table and for the model.
 pub(crate) fn input(op: &Op, number: u64, table: &LockTable) -> (Input, Input) {
     let mut input = match *op {
         Op::Input(ref input) => input.clone(),
@@ -217,7 +216,7 @@ pub(crate) fn input(op: &Op, number: u64, table: &LockTable) -> (Input, Input) {
     (input.clone(), input)
 }
 
-/// The end of a wait: with its serial for the table; the model is told whether it stands.
+/// Returns the inputs that end a wait. The table gets a serial; the model gets 0 if the wait is current, and else 1.
 fn end_wait(
     (session, lock): (SessionId, LockId),
     stale: bool,

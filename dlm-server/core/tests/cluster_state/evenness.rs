@@ -1,4 +1,4 @@
-//! Where slots go when servers come and go: evenly, and no move more than needed.
+//! Checks that slots stay evenly spread as servers come and go, with no more moves than necessary.
 
 use dlm_core::cluster::limits::MOVES_MAX;
 use dlm_core::cluster::{
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::steps::{endpoint, moves, serving};
 
-/// Servers only: some come, some go, some leave.
+/// A change to the servers.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Start(u64),
@@ -53,7 +53,7 @@ impl Servers {
         });
     }
 
-    /// One that leaves is removed, and added again.
+    /// Removes a leaving server and adds it again.
     fn comes_back(&mut self, server: u64) {
         if self.state.servers()[&ServerId(server)].role == Role::Leaving {
             let removed = ServerId(server);
@@ -74,8 +74,7 @@ impl Servers {
         }));
     }
 
-    /// Every master of the state has what it needs; then what is due moves; until nothing is. Says how
-    /// many slots moved.
+    /// Serves all slots and makes the due moves, until none is due. Returns the number of moves.
     fn settle(&mut self) -> Result<usize, TestCaseError> {
         let mut moved = 0;
         loop {
@@ -94,7 +93,7 @@ impl Servers {
         }
     }
 
-    /// The running servers that stay, or all that run where none stays, and how many slots each has.
+    /// Counts the slots of each running server that is not leaving, or of each running server if all are leaving.
     fn counts(&self) -> Vec<usize> {
         let stays = |one: &Master| self.state.servers()[&one.server].role != Role::Leaving;
         let mut takers: Vec<Master> = self.state.running().filter(stays).collect();
@@ -110,7 +109,7 @@ impl Servers {
         its.count()
     }
 
-    /// How many moves evenness and the servers that leave need at least.
+    /// Returns the fewest moves that balance the slots and drain the leaving servers.
     fn moves_least(&self) -> usize {
         let mut counts = self.counts();
         if counts.is_empty() {

@@ -116,7 +116,7 @@ proptest! {
     }
 
     #[test]
-    fn so_it_is_in_a_cluster_at_work(steps in vec(step_or_force(), 1..60)) {
+    fn replicas_agree_in_a_populated_cluster(steps in vec(step_or_force(), 1..60)) {
         run(&[setup(), steps].concat())?;
     }
 }

@@ -1,4 +1,4 @@
-//! Random steps, and the commands that each means in the state that it meets.
+//! Random steps, and their translation into commands for a given state.
 
 use dlm_core::cluster::{
     Attest, ClusterOptions, ClusterState, Command, Death, Endpoint, FenceOutcome, Fenced, Join,
@@ -10,24 +10,23 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// What is to happen, in terms of a state that is not known yet: numbers choose among what is there, and
-/// now and then miss it.
+/// A step, drawn before the state is known. Its numbers select among the state's items, and sometimes match none.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Plain(Command),
-    /// The process of the so-manieth running server is lost.
+    /// The process of the nth running server is lost.
     Lose(usize),
-    /// Each master serves what it has, or only every so-manieth slot.
+    /// The masters report every nth slot as served.
     Serve(usize),
-    /// What is due is begun.
+    /// The due moves begin.
     Move,
-    /// A slot moves, recovers, or has no tokens left, in its epoch.
+    /// A command on a slot: a move, a recovery, the exhaustion of its tokens, or a move with a stale epoch.
     Slot(u8, ServerId, u8),
-    /// The so-manieth fence that is wanted has this result.
+    /// The nth pending fence succeeds or fails.
     Fence(usize, bool),
-    /// The so-manieth replay that is wanted is done, or failed.
+    /// The nth pending replay succeeds or fails.
     Replay(usize, bool),
-    /// A client that is known comes back.
+    /// A client joins and attests this earlier session, if it exists.
     Attest(u128, SessionId),
 }
 
@@ -97,7 +96,7 @@ fn of_servers() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Three kinds of lockspaces: without, with a journal; with a fence command only.
+/// Returns the options for a kind of lockspace: 0 is plain, 1 is fenced and replayed, 2 is only fenced.
 fn options(kind: u8) -> ClusterOptions {
     ClusterOptions {
         fenced: kind > 0,
@@ -106,8 +105,8 @@ fn options(kind: u8) -> ClusterOptions {
     }
 }
 
-/// Two servers and four sessions, most of them with every lockspace open: a cluster in which something
-/// can happen.
+/// Returns the steps that set up two servers and four sessions, so that random steps have something to act on. Three
+/// sessions have every lockspace open.
 pub(crate) fn setup() -> Vec<Step> {
     let mut steps = Vec::new();
     for server in (1..3).map(ServerId) {
@@ -135,7 +134,7 @@ fn of_sessions() -> impl Strategy<Value = Command> {
         6 => (session(), opened).prop_map(|(session, (number, kind))| Command::OpenLockspace {
             session,
             name: Name::lossy(&format!("lockspace {number}")),
-            // Mostly the kind that goes with the number, so that they agree.
+            // Usually the kind equals the lockspace's number, so that the sessions' options agree.
             options: kind.map(|kind| options(if kind < 3 { kind } else { number })),
         }),
         1 => (session(), lockspace())
@@ -163,7 +162,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The few steps that leave nothing as it was.
+/// Draws a step, or rarely `ForceNewEpochs`, which loses all servers and kills all sessions.
 pub(crate) fn step_or_force() -> impl Strategy<Value = Step> {
     prop_oneof![
         200 => step(),
@@ -208,7 +207,7 @@ fn on_slot(state: &ClusterState, slot: u8, to: ServerId, what: u8) -> Command {
     }
 }
 
-/// What a step means in a state.
+/// Translates a step into commands for this state.
 pub(crate) fn commands(step: &Step, state: &ClusterState) -> Vec<Command> {
     match *step {
         Step::Plain(ref command) => vec![command.clone()],

@@ -209,7 +209,7 @@ fn invalid_claims_evict_their_session() {
 }
 
 #[test]
-fn a_session_that_says_nothing_is_reported_and_one_that_dies_closes_its_lockspaces() {
+fn a_silent_session_is_reported_and_a_dead_one_closes_its_lockspaces() {
     let mut master = recovering();
     step(&mut master, claims(A, vec![granted(1, Mode::Pr, token(1))]));
     let mut out = Vec::new();
@@ -262,7 +262,7 @@ fn a_session_that_says_nothing_is_reported_and_one_that_dies_closes_its_lockspac
 }
 
 #[test]
-fn what_comes_too_early_waits_in_its_order_and_up_to_a_limit() {
+fn early_operations_wait_in_order_up_to_a_limit() {
     let mut master = recovering();
     step(&mut master, claims(A, vec![granted(1, Mode::Pr, token(1))]));
     let max = CONFIG.waiting_per_session_max as u64;
@@ -377,7 +377,7 @@ fn a_purge_during_a_move_is_applied_after_the_move() {
 }
 
 #[test]
-fn an_image_that_does_not_fit_together_is_refused() {
+fn an_inconsistent_image_is_refused() {
     let (mut old, mut next) = moving();
     let mut chunk = first_chunk(&mut old, Vec::new());
     let again = chunk.entries.clone();

@@ -121,7 +121,7 @@ fn a_large_slot_is_recovered_opened_emptied_and_moved_in_pieces() {
 }
 
 #[test]
-fn a_crowd_is_recovered_called_and_removed_in_pieces() {
+fn many_holders_are_recovered_called_back_and_removed_in_pieces() {
     let name = names().1.remove(0);
     let mut master = large(std::iter::repeat(name), claims(B, vec![]), 3000);
     let out = bounded(&mut master, request(B, 1, Mode::Ex, F::empty()), 1100);

@@ -63,7 +63,7 @@ fn members(parts: &mut Parts, lockspace: LockspaceId) -> &mut BTreeSet<SessionId
 }
 
 #[test]
-fn a_state_comes_back_from_its_parts() {
+fn a_state_is_restored_from_its_parts() {
     let parts = good();
     let state = ClusterState::from_parts(parts.clone());
     assert_eq!(state.map(|state| state.parts()), Ok(parts));

@@ -74,7 +74,7 @@ fn an_older_servers_session_keeps_the_lease_that_was_first_assumed() {
 }
 
 #[test]
-fn an_older_servers_snapshot_keeps_what_it_has_reported() {
+fn an_older_servers_snapshot_keeps_the_inherited_lease() {
     let mut cluster = Cluster::new(2);
     cluster.start(1, settings(600, true).nonce(9));
     let session = join(&mut cluster, 7, Some(600));
@@ -83,7 +83,7 @@ fn an_older_servers_snapshot_keeps_what_it_has_reported() {
 }
 
 #[test]
-fn a_server_that_is_down_is_known_by_its_last_process() {
+fn a_servers_last_process_decides_whether_it_is_a_lease_reader() {
     let mut cluster = Cluster::new(2);
     let readers = |cluster: &Cluster| cluster.state.lease_readers().collect::<Vec<_>>();
     cluster.start(2, settings(5, false).nonce(9));

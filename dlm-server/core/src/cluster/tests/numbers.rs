@@ -1,4 +1,4 @@
-//! The numbers of lockspaces that come and go.
+//! Tests of the ids of lockspaces that end and are reopened.
 
 use super::*;
 use crate::ids::{BASES, GENERATION_BITS, GENERATION_MAX, LockspaceBase};
@@ -12,7 +12,7 @@ fn base(number: u32) -> LockspaceBase {
     LockspaceBase::new(number).expect("a base")
 }
 
-/// A cluster with a session that opens and leaves.
+/// Returns a cluster with one server and one session.
 fn cluster() -> (Cluster, SessionId) {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(1);
@@ -25,7 +25,7 @@ impl Cluster {
         assert_eq!(left, Reply::Done);
     }
 
-    /// Opens a lockspace and leaves it, with which it ends.
+    /// Opens a lockspace and leaves it, which ends it.
     fn visit(&mut self, session: SessionId, name: &str) -> LockspaceId {
         let (lockspace, _) = self.open(session, name, false);
         self.leave(session, lockspace);
@@ -40,13 +40,13 @@ impl Cluster {
 }
 
 #[test]
-fn a_name_that_comes_back_has_its_base_and_another_number() {
+fn a_reopened_name_keeps_its_base_and_gets_a_new_generation() {
     let (mut cluster, session) = cluster();
     assert_eq!(cluster.visit(session, "a"), id(0, 1));
     assert_eq!(cluster.visit(session, "a"), id(0, 2));
     assert_eq!(cluster.visit(session, "b"), id(1, 1));
     assert_eq!(cluster.visit(session, "a"), id(0, 3));
-    // An open one is another session's too, and no new one.
+    // A second session shares the open lockspace and its id.
     let (open, _) = cluster.open(session, "a", false);
     assert_eq!(open, id(0, 4));
     let other = cluster.join(2);
@@ -57,7 +57,7 @@ fn a_name_that_comes_back_has_its_base_and_another_number() {
 }
 
 #[test]
-fn what_a_lockspace_was_like_ends_with_it() {
+fn a_lockspaces_options_end_with_it() {
     let (mut cluster, session) = cluster();
     let (first, _) = cluster.open(session, "a", true);
     cluster.leave(session, first);
@@ -86,9 +86,9 @@ fn the_oldest_ended_lockspace_is_forgotten_first() {
     assert_eq!(cluster.open(session, "open all the time", false).0, kept);
 }
 
-/// Several end with one entry: which of them is forgotten is the same on every server.
+/// If one entry ends several lockspaces, every server must forget the same one.
 #[test]
-fn of_those_that_ended_together_the_lowest_base_is_forgotten() {
+fn the_lowest_base_is_forgotten_first_if_lockspaces_ended_together() {
     let (mut cluster, session) = cluster();
     for number in 0..LOCKSPACES_OF_SESSION_MAX {
         cluster.open(session, &std::format!("{number}"), false);
@@ -102,21 +102,21 @@ fn of_those_that_ended_together_the_lowest_base_is_forgotten() {
     assert_eq!(cluster.visit(session, "0").generation(), 1);
 }
 
-/// More names than there are bases: those of forgotten ones are given out again, and no number is.
+/// With more names than bases, the bases of forgotten names are reused, but no id is.
 #[test]
-fn a_base_that_goes_to_another_name_brings_no_number_back() {
+fn a_reused_base_never_repeats_an_id() {
     let (mut cluster, session) = cluster();
     let (kept, _) = cluster.open(session, "kept", false);
     assert_eq!(cluster.visit(session, "remembered"), id(1, 1));
     let last = BASES - 1;
-    // Only the bookkeeping of those bases, in place of visiting them all.
+    // Mark the other bases as used, instead of opening a lockspace on each.
     cluster.change(|numbers| {
         let used = (2..BASES).map(|number| (base(number), 2));
         numbers.generations.extend(used);
         numbers.base_next = base(last);
     });
     assert_eq!(cluster.visit(session, "a"), id(last, 2));
-    // The first two are in use.
+    // Bases 0 and 1 are in use.
     assert_eq!(cluster.visit(session, "b"), id(2, 2));
     assert_eq!(cluster.visit(session, "remembered"), id(1, 2));
     assert_eq!(cluster.visit(session, "c"), id(3, 2));
@@ -135,7 +135,7 @@ fn a_name_whose_generations_are_used_up_gets_another_base() {
 }
 
 #[test]
-fn no_number_left_is_a_refusal_that_forgets_nothing() {
+fn opening_is_refused_and_changes_nothing_if_no_id_is_left() {
     let (mut cluster, session) = cluster();
     cluster.visit(session, "a");
     let exhausted = (0..BASES).map(|number| (base(number), GENERATION_MAX + 1));

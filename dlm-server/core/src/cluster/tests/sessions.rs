@@ -1,9 +1,9 @@
-//! Joining, ending, lockspaces.
+//! Tests of how sessions join, end and open lockspaces.
 
 use super::*;
 
 #[test]
-fn joining_twice_with_a_nonce_is_joining_once() {
+fn joining_with_the_same_nonce_is_idempotent() {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(7);
     assert_eq!(cluster.join(7), session);
@@ -16,7 +16,7 @@ fn joining_twice_with_a_nonce_is_joining_once() {
 }
 
 #[test]
-fn a_version_that_all_speak_is_found_and_never_left() {
+fn the_common_protocol_version_never_decreases() {
     let mut cluster = Cluster::new(2);
     assert_eq!(
         cluster.start_speaking(1, 10, Versions { min: 1, max: 2 }),
@@ -27,7 +27,7 @@ fn a_version_that_all_speak_is_found_and_never_left() {
     assert_eq!(cluster.state.version(), 1);
     cluster.start_speaking(2, 20, Versions { min: 1, max: 3 });
     assert_eq!(cluster.state.version(), 2);
-    // Down or not, a server that comes back has to understand the log.
+    // A restarted server must understand the log, whether or not it was declared lost before.
     cluster.lose(1);
     let old = refused(CommandRefusal::Versions { min: 2, max: 2 });
     assert_eq!(cluster.start(1, 11), old);
@@ -63,7 +63,7 @@ fn goodbye_purges_the_session_at_once() {
 }
 
 #[test]
-fn a_lockspace_that_ended_comes_back_under_another_number() {
+fn a_reopened_lockspace_gets_a_new_id() {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(1);
     let (first, _) = cluster.open(session, "a", false);

@@ -1,4 +1,4 @@
-//! Where slots go when servers come and go.
+//! Tests of slot assignment as servers start, fail and leave.
 
 use std::vec;
 
@@ -17,7 +17,7 @@ fn the_first_server_has_all_slots_and_the_others_get_theirs_by_planned_moves() {
 }
 
 #[test]
-fn a_loss_moves_only_what_the_lost_server_had_and_every_move_is_an_epoch() {
+fn only_a_lost_servers_slots_move_and_each_gets_a_new_epoch() {
     let mut cluster = Cluster::new(3);
     cluster.settle();
     let before = cluster.state.clone();
@@ -59,7 +59,7 @@ fn a_restarted_server_takes_its_slots_again_and_recovers_them() {
         its && slot.origin == Origin::Lost && !slot.serving
     });
     assert_eq!(recovering.count(), 85);
-    // The same process once more.
+    // The same process announces itself again.
     assert_eq!(cluster.start(2, 22), Reply::Started { incarnation });
     assert_eq!(cluster.effects, []);
 }
@@ -117,7 +117,7 @@ fn a_removal_is_not_taken_back_and_one_voter_stays() {
 }
 
 #[test]
-fn a_table_whose_source_is_lost_on_the_way_is_recovered_where_it_was_going() {
+fn a_moving_slot_is_recovered_at_its_destination_if_its_source_is_lost() {
     let mut cluster = Cluster::new(2);
     let (slot, epoch, to) = cluster.state.moves_due()[0];
     cluster.apply(Command::MoveSlot { slot, epoch, to });
@@ -154,7 +154,7 @@ fn only_a_slot_that_is_served_moves() {
 }
 
 #[test]
-fn tokens_that_run_out_bump_the_epoch_where_the_slot_is() {
+fn a_slot_out_of_tokens_gets_a_new_epoch_at_the_same_master() {
     let mut cluster = Cluster::new(1);
     let slot = SlotId::new(7).unwrap();
     let was = *cluster.state.slot(slot);
@@ -171,7 +171,7 @@ fn tokens_that_run_out_bump_the_epoch_where_the_slot_is() {
 }
 
 #[test]
-fn a_slot_in_nobodys_reach_is_recovered_elsewhere() {
+fn an_unreachable_slot_is_recovered_on_another_server() {
     let mut cluster = Cluster::new(2);
     let slot = SlotId::new(7).unwrap();
     let epoch = cluster.state.slot(slot).epoch;

@@ -1,11 +1,11 @@
-//! Forced epochs, entries that come twice, limits.
+//! Tests of forced epochs, duplicate entries and limits.
 
 use std::vec::Vec;
 
 use super::*;
 
 #[test]
-fn forced_epochs_leave_no_number_that_may_have_been_used() {
+fn forced_epochs_skip_all_epochs_and_ids_that_may_have_been_used() {
     let mut cluster = Cluster::new(2);
     let session = cluster.join(1);
     cluster.open(session, "a", true);

@@ -1,4 +1,4 @@
-//! The search for cycles, against distances between all pairs of tasks.
+//! Checks the cycle search against the distances between all pairs of tasks.
 
 use super::*;
 use proptest::collection::vec as vec_of;
@@ -9,7 +9,7 @@ use Reason::{Holds, Queued};
 const TASKS: usize = 7;
 const FAR: usize = usize::MAX / 4;
 
-/// The distance from each task to each, by Floyd and Warshall; to itself it is the shortest cycle.
+/// Computes all distances (Floyd-Warshall). A task's distance to itself is the length of its shortest cycle.
 fn distances(arcs: &[(u64, u64, Reason)]) -> [[usize; TASKS]; TASKS] {
     let mut far = [[FAR; TASKS]; TASKS];
     for &(from, to, _) in arcs {
@@ -25,7 +25,7 @@ fn distances(arcs: &[(u64, u64, Reason)]) -> [[usize; TASKS]; TASKS] {
     far
 }
 
-/// The lengths of the shortest cycles, one for each deadlock, in the order of their smallest tasks.
+/// Returns the length of each deadlock's shortest cycle, ordered by the deadlock's smallest task.
 fn expected_lengths(arcs: &[(u64, u64, Reason)]) -> Vec<usize> {
     let far = distances(arcs);
     let mut lengths = Vec::new();
@@ -79,7 +79,7 @@ fn holds_are_preferred_to_queues_of_the_same_length() {
 }
 
 #[test]
-fn deadlocks_that_have_no_task_in_common_are_reported_apart() {
+fn disjoint_deadlocks_are_reported_separately() {
     let arcs = [
         (5, 6, Holds),
         (6, 5, Holds),
@@ -91,7 +91,7 @@ fn deadlocks_that_have_no_task_in_common_are_reported_apart() {
 }
 
 #[test]
-fn a_graph_may_be_deeper_than_a_stack() {
+fn a_deep_graph_does_not_overflow_the_stack() {
     const DEPTH: u64 = 100_000;
     let mut arcs: Vec<_> = (1..DEPTH).map(|n| (n, n + 1, Holds)).collect();
     assert!(graph_of(&arcs).cycles.is_empty());

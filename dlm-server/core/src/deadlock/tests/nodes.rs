@@ -1,4 +1,4 @@
-//! Nodes that report the tasks behind their locks.
+//! Tests with nodes that report the tasks behind their locks.
 
 use super::*;
 
@@ -9,7 +9,7 @@ const CW: Mode = Mode::Cw;
 
 #[test]
 fn direct_io_into_each_others_mappings_is_a_cycle_through_a_pin() {
-    // Each node writes its own file directly, from pages that it has mapped of the other's.
+    // Each node writes its own file with direct I/O, from a mapping of the other node's file.
     let views = [
         resource("a", vec![held(1, 0, CW), waiting(2, 0, PR)]),
         resource("b", vec![held(2, 0, PR), converting(1, 0, NL, CW)]),
@@ -42,7 +42,7 @@ fn direct_io_into_each_others_mappings_is_a_cycle_through_a_pin() {
     assert_eq!((edge.wants, edge.holds, edge.waited_us), (CW, PR, 7));
     assert_eq!((edge.waiter_serial, edge.holder_serial), (12, 21));
 
-    // Pages come and go under one hold, and it is the same hold; another holder is another one.
+    // A hold stays the same if its pin count changes, but not if its serial does.
     let mut later = reports.clone();
     later[1].glocks[1].holders[0].pins = 9;
     assert_eq!(confirm(&graph, &build(&views, &later)).cycles.len(), 1);
@@ -51,7 +51,7 @@ fn direct_io_into_each_others_mappings_is_a_cycle_through_a_pin() {
 }
 
 #[test]
-fn a_cached_lock_that_nobody_uses_is_in_nobodys_way() {
+fn a_cached_lock_without_holders_causes_no_edge() {
     let views = [resource("a", vec![held(1, 0, EX), waiting(2, 0, EX)])];
     let wants = node(2, vec![glock("a", vec![holder(1, 5, EX, false)])]);
     assert!(drawn(&build(&views, &[node(1, vec![]), wants.clone()])).is_empty());
@@ -60,19 +60,19 @@ fn a_cached_lock_that_nobody_uses_is_in_nobodys_way() {
     let graph = build(&views, &[node(1, vec![reader.clone()]), wants]);
     assert_eq!(drawn(&graph), ["2.5>1.4 a Holds"]);
 
-    // A node gives EX up down to PR only when its readers are gone, too.
+    // A node demotes EX to PR only after its own readers have finished too.
     let views = [resource("a", vec![held(1, 0, EX), waiting(2, 0, PR)])];
     let wants = node(2, vec![glock("a", vec![holder(1, 5, PR, false)])]);
     let graph = build(&views, &[node(1, vec![reader]), wants]);
     assert_eq!(drawn(&graph), ["2.5>1.4 a Holds"]);
     assert_eq!(
         graph.edges[0].holds, EX,
-        "what is in the way is the node's lock"
+        "the blocking mode is that of the node's lock"
     );
 }
 
 #[test]
-fn who_comes_after_a_demotion_that_is_due_waits_for_the_holders_before_it() {
+fn a_task_behind_a_pending_demotion_waits_for_the_current_holders() {
     let views = [resource("a", vec![held(1, 0, PR), waiting(2, 0, EX)])];
     let reader = holder(1, 4, PR, true);
     let late = glock("a", vec![reader, holder(2, 6, PR, false)]);
@@ -80,7 +80,7 @@ fn who_comes_after_a_demotion_that_is_due_waits_for_the_holders_before_it() {
     let graph = build(&views, &[node(1, vec![late.clone()]), wants.clone()]);
     assert_eq!(drawn(&graph), ["1.6>1.4 a Queued", "2.5>1.4 a Holds"]);
 
-    // While the node's lock queues it waits for what that waits for.
+    // While the node's lock is queued, the late task waits only for that lock's blockers.
     let views = [resource("a", vec![held(2, 0, EX), waiting(1, 0, PR)])];
     let graph = build(&views, &[node(1, vec![late]), wants]);
     assert!(drawn(&graph).is_empty());
@@ -134,7 +134,7 @@ fn a_task_can_wait_for_itself() {
 }
 
 #[test]
-fn a_waiter_with_nobody_in_its_way_is_about_to_be_served() {
+fn a_waiter_has_no_edge_before_its_node_sends_the_request() {
     let views = [resource("a", vec![held(1, 0, PR), held(2, 0, PR)])];
     let reports = [
         node(1, vec![glock("a", vec![holder(1, 4, EX, false)])]),
@@ -151,7 +151,7 @@ fn a_waiter_with_nobody_in_its_way_is_about_to_be_served() {
 }
 
 #[test]
-fn everyone_whom_the_grant_would_serve_waits_for_the_other_node() {
+fn every_task_that_the_grant_would_unblock_waits_for_the_other_node() {
     let views = [
         resource("a", vec![held(1, 0, EX), waiting(2, 0, PR)]),
         resource("b", vec![held(2, 0, EX), waiting(1, 0, EX)]),
@@ -169,7 +169,7 @@ fn everyone_whom_the_grant_would_serve_waits_for_the_other_node() {
                 glock("b", vec![holder(2, 4, EX, false)]),
             ],
         ),
-        // The second in the queue is the one whose hold closes the cycle.
+        // The cycle goes through task 6, which is second in the queue.
         node(
             2,
             vec![glock("a", queue), glock("b", vec![holder(4, 6, EX, true)])],
@@ -185,9 +185,9 @@ fn everyone_whom_the_grant_would_serve_waits_for_the_other_node() {
 }
 
 #[test]
-fn a_node_that_converts_cannot_give_up_before_its_turn() {
-    // Node 2 holds PR without a holder and converts to CW for its task 5; node 3 is in its way. Node 1
-    // waits for CW, which node 2's PR excludes and its CW does not.
+fn a_converting_node_blocks_others_until_its_conversion_ends() {
+    // Node 2 holds PR without a local holder, and converts to CW for task 5. Node 3 blocks that. Node 1 waits for CW,
+    // which conflicts with node 2's PR but not with its CW.
     let views = [resource(
         "a",
         vec![held(3, 0, PR), converting(2, 0, PR, CW), waiting(1, 0, CW)],
@@ -207,7 +207,7 @@ fn a_node_that_converts_cannot_give_up_before_its_turn() {
         ]
     );
 
-    // With a holder in the way, it is the holder that is waited for.
+    // If node 2 has a local holder, the edge leads to that holder instead.
     let mut reports = reports;
     reports[1].glocks[0]
         .holders

@@ -1,11 +1,11 @@
-//! Sessions that do not report: their locks are all there is.
+//! Tests with sessions that send no report, so that the graph has only their locks.
 
 use super::*;
 
 const EX: Mode = Mode::Ex;
 const PR: Mode = Mode::Pr;
 
-/// Two sessions that took two locks in opposite orders.
+/// Returns the resources of two sessions that took two locks in opposite orders.
 fn opposite_orders() -> Vec<ResourceView> {
     vec![
         resource("a", vec![held(1, 10, EX), waiting(2, 20, EX)]),
@@ -33,7 +33,7 @@ fn two_locks_in_opposite_orders_are_a_cycle() {
 }
 
 #[test]
-fn who_is_dead_is_waited_for_and_waits_for_nobody() {
+fn a_dead_session_blocks_others_but_has_no_waits() {
     let dead = BTreeSet::from([SessionId(2)]);
     let graph = build(&opposite_orders(), &[]).without_waits_of(&dead);
     assert_eq!(drawn(&graph), ["1.10>2.20 b Holds"]);
@@ -43,7 +43,7 @@ fn who_is_dead_is_waited_for_and_waits_for_nobody() {
 }
 
 #[test]
-fn the_tables_own_view_shows_it() {
+fn a_deadlock_is_found_in_a_real_tables_view() {
     let mut table = table_of(2);
     for (number, (session, on)) in (1..).zip([(1, "a"), (2, "b"), (1, "b"), (2, "a")]) {
         let request = Input::Request {
@@ -89,7 +89,7 @@ fn a_ring_of_five_is_one_cycle_of_five() {
 }
 
 #[test]
-fn a_lock_waits_for_what_excludes_it_and_for_the_one_before_it() {
+fn a_lock_waits_for_conflicting_locks_and_for_its_predecessor() {
     let locks = vec![
         held(1, 1, PR),
         held(2, 1, Mode::Nl),
@@ -103,17 +103,17 @@ fn a_lock_waits_for_what_excludes_it_and_for_the_one_before_it() {
         [
             "3.1>1.1 r Holds",
             "4.1>1.1 r Holds",
-            "4.1>3.1 r Holds", // the PR that it holds on to
+            "4.1>3.1 r Holds", // it keeps PR while it converts
             "4.1>3.1 r Queued",
-            "5.1>4.1 r Queued", // NL goes with everything, and waits for its turn
+            "5.1>4.1 r Queued", // NL conflicts with nothing, but waits for its turn
         ]
     );
     assert!(graph.cycles.is_empty());
 }
 
 #[test]
-fn a_queue_counts_where_the_order_of_service_closes_the_cycle() {
-    // Session 3 could have its CR beside session 1's, if the queue were not in order.
+fn queue_order_can_close_a_cycle() {
+    // Session 3's CR is compatible with session 1's, but is queued behind session 2's EX.
     let views = [
         resource(
             "a",
@@ -148,7 +148,7 @@ fn a_long_queue_has_a_bounded_number_of_edges() {
 }
 
 #[test]
-fn one_session_can_stand_in_its_own_way() {
+fn a_session_can_deadlock_with_itself() {
     let two_tasks = [
         resource("a", vec![held(1, 10, EX), waiting(1, 20, EX)]),
         resource("b", vec![held(1, 20, EX), waiting(1, 10, EX)]),
@@ -163,7 +163,7 @@ fn one_session_can_stand_in_its_own_way() {
 }
 
 #[test]
-fn a_session_without_named_tasks_is_not_believed_to_wait_for_itself() {
+fn a_self_edge_of_a_session_without_tasks_is_not_a_cycle() {
     let graph = build(
         &[resource("a", vec![held(1, 0, EX), waiting(1, 0, EX)])],
         &[],
@@ -181,7 +181,7 @@ fn a_cycle_is_confirmed_edge_for_edge() {
     assert_eq!(confirmed.cycles.len(), 1);
 
     for changed in [0, 1] {
-        // The same tasks, and another hold, or another wait, than before.
+        // The tasks are the same, but one hold or wait is new.
         let mut views = opposite_orders();
         views[0].locks[changed].serial += 1;
         let second = build_at(Tick(9000), &views, &[]);

@@ -1,11 +1,11 @@
-//! Who has to give way, and what comes of it.
+//! Tests of choosing a deadlock's victim and ending its wait.
 
 use super::*;
 use crate::deadlock::{Victim, victim};
 use crate::{Output, Status};
 
-/// A table in which sessions 1, 2, … each hold the resource of their own number, and wait for the next
-/// one's, asked for with these flags, session 1 first.
+/// Builds a table in which each session holds the resource with its number and waits for the next session's. The
+/// waiting requests have these flags, and session 1 makes the first.
 fn ring(flags: &[RequestFlags]) -> LockTable {
     let count = flags.len() as u64;
     let (mut table, none) = (table_of(count), RequestFlags::empty());
@@ -19,7 +19,7 @@ fn ring(flags: &[RequestFlags]) -> LockTable {
     table
 }
 
-/// The lock has the number of its resource.
+/// Requests EX on the resource `on`, which is also the lock's id.
 fn request(table: &mut LockTable, now: Tick, session: u64, on: u64, flags: RequestFlags) {
     let request = Input::Request {
         session: SessionId(session),
@@ -42,7 +42,7 @@ fn end_wait(victim: Victim) -> Input {
     }
 }
 
-/// The victims of all cycles that the table shows.
+/// Returns the victim of each cycle in the table.
 fn victims(table: &LockTable) -> Vec<Option<Victim>> {
     let view = table.view(None);
     let graph = build(&view, &[]);
@@ -51,7 +51,7 @@ fn victims(table: &LockTable) -> Vec<Option<Victim>> {
 }
 
 #[test]
-fn the_youngest_waiter_gives_way_and_the_others_go_on() {
+fn the_youngest_waiter_is_the_victim_and_ending_its_wait_breaks_the_cycle() {
     let mut table = ring(&[RequestFlags::empty(); 3]);
     let [Some(victim)] = victims(&table)[..] else {
         panic!("{:?}", victims(&table));
@@ -97,7 +97,7 @@ fn a_nodlckwt_waiter_is_never_the_victim() {
 }
 
 #[test]
-fn tasks_that_wait_for_each_other_on_their_own_node_are_its_own_matter() {
+fn a_deadlock_within_one_node_has_no_victim() {
     let holder = |serial, owner, granted| holder(serial, owner, Mode::Ex, granted);
     let glocks = vec![
         glock("a", vec![holder(1, 1, true), holder(2, 2, false)]),

@@ -1,7 +1,7 @@
-//! A lock table that is slow and obvious: plain lists, every rule a scan.
+//! A slow, simple model of the lock table: it has plain lists, and every rule scans them.
 //!
-//! It shares nothing with the table but the vocabulary and the table of compatible modes. It says which
-//! outputs a step has, in which order, and where every lock stands; tokens it does not know.
+//! It shares only the types and the compatibility matrix with the real table. It predicts each step's outputs, their
+//! order, and every lock's queue position. It has no tokens.
 
 pub(crate) mod resource;
 pub(crate) mod table;

@@ -1,7 +1,7 @@
-//! One resource of the model: three lists of locks, every rule a scan over them.
+//! One resource of the model: three lists of locks, which every rule scans.
 //!
-//! It is written from the rules as fs/dlm's comments and the recordings give them, lock by lock, without
-//! the counts, the shortcuts and the queues of the real one.
+//! It follows the rules in fs/dlm's comments and recordings lock by lock, without the real resource's counts, shortcuts
+//! and queue types.
 
 use std::collections::BTreeMap;
 
@@ -36,10 +36,10 @@ pub(crate) struct Resource {
     pub(crate) invalid: bool,
 }
 
-/// What a step collects.
+/// The outputs and context of one step.
 pub(crate) struct Step<'a> {
     pub(crate) out: &'a mut Vec<Output>,
-    /// While many locks go: the last callback to each since its last answer.
+    /// During a bulk removal: the last callback to each lock since its last reply.
     pub(crate) called: Option<&'a mut BTreeMap<Id, Mode>>,
     pub(crate) queue_length_max: usize,
 }
@@ -77,7 +77,7 @@ impl Step<'_> {
 
     fn call(&mut self, lock: &mut Lock, mode: Mode, told: Mode) {
         lock.told = told;
-        // A callback for a mode that goes with what the lock was last told it has is not delivered.
+        // A callback is not delivered to an orphan, or if its mode is compatible with the lock's granted mode.
         if lock.orphan || lock.granted.is_some_and(|held| held.compatible(mode)) {
             return;
         }
@@ -124,7 +124,7 @@ impl Resource {
                 return (queue, list.remove(index));
             }
         }
-        panic!("{id:?} stands nowhere")
+        panic!("{id:?} is in no list")
     }
 
     fn fits(&self, lock: &Lock, mode: Mode) -> bool {
@@ -136,8 +136,8 @@ impl Resource {
     fn can_in(&self, lock: &Lock, mode: Mode, arrives: bool) -> bool {
         let first_of = |list: &[Lock]| list.first().is_some_and(|first| first.id == lock.id);
         let converts = lock.granted.is_some();
-        // A conversion cannot have asked for this. It can have been adopted with it while it waited, and is
-        // granted beside its own kind only all the same.
+        // A conversion cannot request EXPEDITE, but gets the flag if it is adopted with it while it waits. It must then
+        // still be compatible with the other locks.
         if lock.flags.contains(F::EXPEDITE) && !converts {
             return true;
         }
@@ -188,7 +188,7 @@ impl Resource {
         }
     }
 
-    /// Grants a lock that stands nowhere.
+    /// Grants a lock that is in no list.
     fn grant(&mut self, step: &mut Step<'_>, mut lock: Lock, mode: Mode) {
         if Some(mode) != lock.requested {
             lock.status |= StatusFlags::ALTMODE;
@@ -279,7 +279,7 @@ impl Resource {
         }
     }
 
-    /// `lock` is the granted lock as it will be if the conversion is accepted.
+    /// Handles a conversion. `lock` is the granted lock as it will be if the conversion is accepted.
     pub(crate) fn convert(&mut self, step: &mut Step<'_>, mut lock: Lock, op: OpId) {
         let mut can = self.can(&lock, true);
         let may_queue = !lock.flags.contains(F::NOQUEUE);
@@ -325,7 +325,7 @@ impl Resource {
         }
     }
 
-    /// Grants conversions until none can be; the strongest mode of those that cannot.
+    /// Grants conversions until none is grantable. Returns the strongest mode that the remaining ones request.
     fn grant_converting(&mut self, step: &mut Step<'_>, cw: &mut bool) -> Option<Mode> {
         let mut after_demotion = false;
         loop {
@@ -368,7 +368,7 @@ impl Resource {
         }
     }
 
-    /// Something was given up: who can be granted is, and who is in the way is told.
+    /// Grants all grantable locks after a release, then sends callbacks to the holders that block the rest.
     pub(crate) fn settle(&mut self, step: &mut Step<'_>) {
         let mut cw = false;
         let mut strongest = self.grant_converting(step, &mut cw);
@@ -418,7 +418,7 @@ impl Resource {
         self.settle(step);
     }
 
-    /// Takes a lock away; its operation ends, if it has one.
+    /// Removes a lock, and answers its waiting operation, if any.
     pub(crate) fn remove(
         &mut self,
         step: &mut Step<'_>,

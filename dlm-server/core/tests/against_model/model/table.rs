@@ -1,4 +1,4 @@
-//! All resources of the model, in a list.
+//! The model's sessions and resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,18 @@ pub(crate) struct Model {
     lockspaces: BTreeMap<LockspaceId, LockspaceOptions>,
     sessions: BTreeMap<SessionId, Session>,
     resources: BTreeMap<Name, Resource>,
-    /// Resources that went with a value that was not valid, and when.
+    /// Resources that were freed with an invalid value, and when.
     marked: BTreeMap<Name, Tick>,
 }
 
 #[derive(Default)]
 struct Session {
     lockspaces: BTreeSet<LockspaceId>,
-    /// Its locks, the oldest first. Those that are left without an owner, or adopted, come last again.
+    /// Its locks, oldest first. A lock moves to the end when it is orphaned or adopted.
     locks: Vec<(LockId, Name)>,
 }
 
-/// Where every lock of a table stands.
+/// Returns each resource's locks in the real table, in queue order.
 pub(crate) fn places_of(table: &LockTable) -> BTreeMap<Name, Vec<Place>> {
     let mut places = BTreeMap::new();
     for resource in table.view(None) {
@@ -60,7 +60,7 @@ impl Model {
         }
     }
 
-    /// Where every lock stands.
+    /// Returns each resource's locks, in queue order.
     pub(crate) fn places(&self) -> BTreeMap<Name, Vec<Place>> {
         let place = |(queue, lock): (Queue, &Lock)| {
             let (session, id) = lock.id;
@@ -72,7 +72,7 @@ impl Model {
             .collect()
     }
 
-    /// The resource that a lock stands on.
+    /// Returns a lock's resource.
     pub(crate) fn resource_of(&self, session: SessionId, lock: LockId) -> Option<Name> {
         let locks = &self.sessions.get(&session)?.locks;
         let found = locks.iter().find(|(id, _)| *id == lock)?;
@@ -118,7 +118,7 @@ impl Model {
                 lock,
                 serial,
             } => {
-                // The model has no serials: the test passes 0 for a wait that stands.
+                // The model has no serials: the test passes 0 if it means the current wait.
                 let id = (session, lock);
                 if let (0, Some(name)) = (serial, self.resource_of(session, lock)) {
                     let queue = self.resources[&name].find(id).map(|(queue, _)| queue);
@@ -294,7 +294,7 @@ impl Model {
         let locks = its.iter().filter(|(_, on)| on == name);
         let locks = locks.map(|(id, _)| self.resources[name].find((session, *id)));
         let orphans: Vec<&Lock> = locks
-            .map(|found| found.expect("it stands").1)
+            .map(|found| found.expect("it exists").1)
             .filter(|lock| lock.orphan)
             .collect();
         let fitting = orphans.iter().find(|lock| lock.granted == asking.requested);
@@ -305,7 +305,7 @@ impl Model {
         };
         self.move_last(id);
         self.act(name, out, None, |resource, step| {
-            let lock = resource.find_mut(id).expect("it stands");
+            let lock = resource.find_mut(id).expect("it exists");
             lock.orphan = false;
             lock.owner = asking.owner;
             lock.flags = asking.flags;
@@ -323,11 +323,11 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let resource = self.resources.get_mut(&name).expect("it stands");
+        let resource = self.resources.get_mut(&name).expect("it exists");
         if flags.contains(F::VALBLK) {
-            resource.find_mut(id).expect("it stands").values_seen = true;
+            resource.find_mut(id).expect("it exists").values_seen = true;
         }
-        let (queue, lock) = resource.find(id).expect("it stands");
+        let (queue, lock) = resource.find(id).expect("it exists");
         let mut lock = lock.clone();
         if flags.intersects(F::CANCEL | F::EXPEDITE) || flags.contains(F::CONVDEADLK | F::NOQUEUE) {
             return Err(Refusal::Flags);
@@ -363,7 +363,7 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let (_, lock) = self.resources[&name].find(id).expect("it stands");
+        let (_, lock) = self.resources[&name].find(id).expect("it exists");
         let forced = lock.flags.contains(F::FORCEUNLOCK) && flags.contains(F::FORCEUNLOCK);
         if forced || !(F::VALBLK | F::IVVALBLK | F::FORCEUNLOCK).contains(flags) {
             return Err(Refusal::Flags);
@@ -387,8 +387,8 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let resource = self.resources.get_mut(&name).expect("it stands");
-        let (queue, lock) = resource.find(id).expect("it stands");
+        let resource = self.resources.get_mut(&name).expect("it exists");
+        let (queue, lock) = resource.find(id).expect("it exists");
         if !(F::CANCEL | F::VALBLK | F::IVVALBLK).contains(flags) {
             return Err(Refusal::Flags);
         }
@@ -402,7 +402,7 @@ impl Model {
             });
             return Ok(());
         }
-        resource.find_mut(id).expect("it stands").flags |= flags;
+        resource.find_mut(id).expect("it exists").flags |= flags;
         self.act(&name, out, None, |resource, step| {
             resource.end_wait(step, id, Status::Cancelled, Some(op));
         });
@@ -429,7 +429,7 @@ impl Model {
         }
     }
 
-    /// As the end of an owner, but that nothing outlives it.
+    /// Removes the session's locks in the lockspace as if their owners had ended, but leaves no orphans.
     fn leave_lockspace(
         &mut self,
         now: Tick,
@@ -469,14 +469,14 @@ impl Model {
         let (mut called, mut count) = (BTreeMap::new(), 0);
         for (id, name) in locks {
             let id = (session, id);
-            let resource = self.resources.get_mut(&name).expect("it stands");
-            let (queue, lock) = resource.find(id).expect("it stands");
+            let resource = self.resources.get_mut(&name).expect("it exists");
+            let (queue, lock) = resource.find(id).expect("it exists");
             if !wanted(&name, lock) {
                 continue;
             }
             let stays = lock.flags.contains(F::PERSISTENT) && !lock.orphan;
             if stays {
-                resource.find_mut(id).expect("it stands").orphan = true;
+                resource.find_mut(id).expect("it exists").orphan = true;
             }
             self.act(&name, out, Some(&mut called), |resource, step| {
                 if !stays {
@@ -531,7 +531,7 @@ impl Model {
         locks.push(lock);
     }
 
-    /// Forgets a lock that stands nowhere, and its resource if it is empty.
+    /// Forgets the lock if it is in no list, and frees its resource if that is empty.
     fn tidy(&mut self, now: Tick, id: Id, name: &Name) {
         if self.resources[name].find(id).is_none()
             && let Some(session) = self.sessions.get_mut(&id.0)
