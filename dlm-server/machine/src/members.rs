@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_come_back_as_what_they_were() {
+    fn members_round_trip_through_their_encoding() {
         let mut bytes = Vec::new();
         one().encode(&mut bytes);
         bytes.push(9);

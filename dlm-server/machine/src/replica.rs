@@ -157,7 +157,7 @@ impl Replica {
             written: 0,
             term_on_disk,
             disk_lag: DiskLag::default(),
-            // The previous process may have taken part in one until now.
+            // The previous process may have taken part in a quorum round until now.
             last_round: LastRound(now),
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),

@@ -94,7 +94,7 @@ fn cluster() -> ClusterId {
 }
 
 #[test]
-fn who_is_alone_founds_at_once() {
+fn a_single_server_founds_at_once() {
     for peers in [&[][..], &[1]] {
         let (number, founding) = created(&start(peers, false).expect("a plan"));
         assert_eq!(number, cluster_of(&BTreeMap::from([(ServerId(1), ME)])));
@@ -103,7 +103,7 @@ fn who_is_alone_founds_at_once() {
 }
 
 #[test]
-fn a_cluster_is_founded_when_all_know_all() {
+fn a_cluster_is_founded_when_all_servers_know_all_identities() {
     let mut founder = founder();
     let missing = Waiting::Introduced(servers(&[3]));
     hear(&mut founder, founding(2, &[2]));
@@ -134,7 +134,7 @@ fn a_cluster_is_founded_when_all_know_all() {
 }
 
 #[test]
-fn who_was_faster_founded_the_same() {
+fn a_slower_server_founds_the_same_cluster() {
     let mut founder = founder();
     hear(&mut founder, member(2, cluster().0, Standing::Member));
     let rest = waiting(&founder);
@@ -150,7 +150,7 @@ fn who_was_faster_founded_the_same() {
 }
 
 #[test]
-fn a_founder_of_a_cluster_that_lost_another_joins_it() {
+fn a_founder_joins_its_cluster_if_a_peer_was_wiped_after_the_founding() {
     let mut founder = founder();
     hear(&mut founder, member(2, cluster().0, Standing::Member));
     let identity = ServerIdentity(31);
@@ -176,7 +176,7 @@ fn a_wiped_server_does_not_come_back_under_its_number() {
 }
 
 #[test]
-fn a_cluster_that_was_founded_without_it_is_not_joined_unasked() {
+fn founding_fails_if_the_cluster_exists_without_this_server() {
     let mut founder = founder();
     hear(&mut founder, member(2, 5, Standing::Stranger));
     let error = founder.decide().expect_err("not a member");
@@ -185,7 +185,7 @@ fn a_cluster_that_was_founded_without_it_is_not_joined_unasked() {
 }
 
 #[test]
-fn who_joins_waits_until_it_is_a_member() {
+fn a_joining_server_waits_until_it_is_a_member() {
     let mut founder = start(&[2, 3], true).expect("a plan");
     assert_eq!(founder.introduction().founders, None);
     assert_eq!(waiting(&founder), Waiting::Founded);
@@ -208,7 +208,7 @@ fn who_joins_waits_until_it_is_a_member() {
 }
 
 #[test]
-fn two_clusters_are_named() {
+fn peers_in_two_clusters_cause_an_error_that_names_both() {
     let mut founder = founder();
     hear(&mut founder, member(2, 5, Standing::Member));
     hear(&mut founder, member(3, 6, Standing::Stranger));
@@ -219,7 +219,7 @@ fn two_clusters_are_named() {
 }
 
 #[test]
-fn what_was_set_up_wrongly_is_said() {
+fn misconfigured_peers_are_reported() {
     let (server, other) = (ServerId(1), ServerId(2));
     let asked = ServerId(3);
     let says = other;
@@ -245,7 +245,7 @@ fn what_was_set_up_wrongly_is_said() {
 }
 
 #[test]
-fn a_storage_that_was_replaced_does_not_come_back() {
+fn a_replaced_storage_identity_is_rejected() {
     let mut founder = founder();
     for identity in [20, 21] {
         let identity = ServerIdentity(identity);
@@ -260,11 +260,11 @@ fn a_storage_that_was_replaced_does_not_come_back() {
         let said = Introduction { identity, ..new(2) };
         founder.hear(None, said).is_err()
     });
-    assert_eq!(refused, Some(STORAGES_MAX), "not without end");
+    assert_eq!(refused, Some(STORAGES_MAX), "identities are limited");
 }
 
 #[test]
-fn plans_that_cannot_be_are_refused() {
+fn invalid_plans_are_refused() {
     assert_eq!(start(&[1], true), Err(FoundingError::NobodyToJoin));
     assert_eq!(start(&[0, 2], false), Err(FoundingError::Zero));
     let seven: Vec<u64> = (1..=7).collect();
@@ -276,11 +276,11 @@ fn plans_that_cannot_be_are_refused() {
         start(&eight, false),
         Err(FoundingError::TooMany { servers })
     );
-    assert!(start(&eight, true).is_ok(), "who joins may know many");
+    assert!(start(&eight, true).is_ok(), "a joiner may list more peers");
 }
 
 #[test]
-fn a_member_says_what_the_other_is() {
+fn a_members_introduction_reports_the_recipients_standing() {
     let identity = Identity {
         cluster: ClusterId(5),
         server: ServerId(2),

@@ -55,7 +55,7 @@ fn a_reader_gets_everything_once_and_is_told_what_it_missed() {
 }
 
 #[test]
-fn what_is_not_written_down_was_missed() {
+fn skipped_events_count_as_missed() {
     let mut history = LockHistory::default();
     history.write(entry(0, 0));
     history.skip(7);
@@ -68,7 +68,7 @@ fn what_is_not_written_down_was_missed() {
 
 /// Compares with a slow model that forgets nothing.
 #[test]
-fn the_resources_that_something_happened_to_last_are_remembered() {
+fn the_most_recently_used_resources_are_remembered() {
     let mut history = LockHistory::default();
     let mut model: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
     let mut used: Vec<usize> = Vec::new();
@@ -111,7 +111,7 @@ fn the_resources_that_something_happened_to_last_are_remembered() {
 }
 
 #[test]
-fn a_lockspace_that_was_opened_again_has_its_resources_past() {
+fn a_reopened_lockspace_keeps_its_resources_history() {
     let again = LockspaceId::new(LOCKSPACE.base(), 9).expect("a lockspace");
     let mut history = LockHistory::default();
     history.write(entry(0, 3));
@@ -124,7 +124,7 @@ fn a_lockspace_that_was_opened_again_has_its_resources_past() {
 }
 
 #[test]
-fn the_last_service_of_its_slot_stands_in_a_resources_past() {
+fn a_resources_history_includes_the_last_recovery_of_its_slot() {
     let slot = SlotId::of(LOCKSPACE, &name(3));
     let served = |epoch| service(Tick(2), (slot, Epoch(epoch)), EventKind::Recovered);
     let mut history = LockHistory::default();
@@ -161,7 +161,7 @@ fn waits_are_forgotten_with_their_slot_and_their_session() {
 }
 
 #[test]
-fn a_resource_remembers_all_of_an_event() {
+fn a_resources_history_keeps_every_field_of_an_event() {
     let name = name(7);
     let written = Entry {
         sequence: 1,

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_knows_of_a_whole_lease_that_ran_out_before_it() {
+    fn a_session_that_expired_under_an_earlier_leader_is_at_least_one_lease_old() {
         let mut ages = Ages::new();
         let (dead, session) = state(Some(Death::LeaseRanOut));
         ages.look(Tick(0), &dead, &[SessionId(1)], &TIMING);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_evicted_may_have_a_lease_yet() {
+    fn an_evicted_session_may_still_have_a_lease() {
         let mut ages = Ages::new();
         let (dead, session) = state(Some(Death::Evicted));
         let age = ages.of(Tick(0), session, &TIMING);

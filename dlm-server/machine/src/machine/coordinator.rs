@@ -32,7 +32,7 @@ const PROPOSE_AGAIN_US: u64 = 500_000;
 /// The leader reads the clock after at most this many ticks. A longer gap counts as only one tick more.
 const SLEEP_TICKS_MAX: u64 = 5;
 
-/// The same if it is the only server, and so sends no heartbeats.
+/// The same limit for a leader that is the only server, and so sends no heartbeats.
 const SLEEP_TICKS_ALONE_MAX: u64 = 21;
 
 /// How many sessions the leader declares dead in a tick, and how many fenced. Every server applies a tick's entries in
@@ -204,10 +204,10 @@ impl<R: Copy> Coordinator<R> {
         };
         let now = self.time(now);
         let before = self.asked.insert(incarnation, now);
-        // A lease that is shorter than the default has no time to wait for a heartbeat.
+        // A lease shorter than the default is too short to wait for the next heartbeat.
         self.hurries |= before.is_none_or(|before| before > self.began)
             || self.renewal_us < Timing::DEFAULT.server_renewal_us;
-        // A new leader's first round waits for the disks, which may take longer than a suspect has.
+        // A new leader's first round waits for the disks, which may outlast the rest of the previous leader's lease.
         if let Some((_, lease_us)) = self.suspect.take_if(|(one, _)| *one == incarnation)
             && !self.ran_out(self.counted, &renewal)
         {

@@ -47,7 +47,8 @@ impl ServerMachine {
         }
     }
 
-    /// Makes the coordinator of a server that has just won an election, which the last leader's silence has caused.
+    /// Makes the coordinator after an election win. The previous leader may be dead, so it gets only the rest of its
+    /// lease.
     fn new_coordinator(&self) -> Coordinator<ReplyTo> {
         let mut coordinator = Coordinator::new(self.config.timing, self.config.fence_command);
         let silent = self.last_leader.filter(|&last| last != self.config.server);

@@ -109,7 +109,7 @@ pub struct ServerMachine {
     incarnation: Option<Incarnation>,
     lease: Lease,
     leader: Option<ServerId>,
-    /// The same, but kept during an election.
+    /// The last known leader. Unlike `leader`, it is kept during an election.
     last_leader: Option<ServerId>,
     coordinator: Option<Coordinator<ReplyTo>>,
     /// When the leader next compares Raft's members with the state's servers.

@@ -90,7 +90,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_log_says_what_happened_to_whom() {
+    fn notices_name_their_subject_and_cause() {
         let session = SessionId(7);
         let slot = SlotId::new(13).expect("a slot");
         let why = Death::LeaseRanOut;

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_map_in_the_order_of_its_keys() {
+    fn it_behaves_like_an_ordered_map() {
         let (mut ours, mut tree) = (PerSlot::default(), BTreeMap::new());
         for turn in 0..4000_u32 {
             // Few slots and epochs, in a pseudo-random order.

@@ -175,7 +175,7 @@ mod tests {
 
     /// The session resends a waiting operation, which is granted meanwhile.
     #[test]
-    fn what_waited_when_the_slot_moved_is_known_when_it_is_answered_there() {
+    fn the_reply_to_an_operation_that_waited_across_a_move_is_cached() {
         let mut first = ReplyCache::default();
         first.queued(SESSION, OpId(1), LockId(1), 7);
         let (mut second, _) = moved(&mut first, vec![done(2)]);
@@ -194,7 +194,7 @@ mod tests {
 
     /// The reply goes over this server's stream, whose sequence numbers already exclude duplicates.
     #[test]
-    fn what_waited_here_only_is_not_kept() {
+    fn the_reply_to_an_operation_that_waited_only_here_is_not_cached() {
         let mut cache = ReplyCache::default();
         cache.queued(SESSION, OpId(1), LockId(1), 7);
         cache.done(SESSION, OpId(1), &done(1));
@@ -203,7 +203,7 @@ mod tests {
 
     /// The old master may be lost before it has delivered the callback.
     #[test]
-    fn a_callback_that_was_not_acknowledged_is_said_again() {
+    fn an_unacknowledged_callback_is_resent() {
         let (lock, mode) = (LockId(1), Mode::Pr);
         let blocking = Event::Blocking { lock, mode };
         let (_, again) = moved(&mut ReplyCache::default(), vec![blocking.clone()]);

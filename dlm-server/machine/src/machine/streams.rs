@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_stream_ends_the_older_and_an_older_one_is_nothing() {
+    fn a_newer_stream_ends_the_older_and_an_older_one_has_no_effect() {
         let mut streams = Streams::default();
         open(&mut streams, 2, 5, 0);
         let end = |stream| Output::StreamEnd {

@@ -1,9 +1,8 @@
-//! Where a server looks for the other servers.
+//! The addresses at which a server looks for the other servers.
 //!
-//! The log has the address at which each server last started, but a server that has moved can only put its
-//! new one there once it is reached. So there are three sources, and each may be the only one that is right:
-//! what the server said when it connected, what the settings say, and what the log says. They are tried in
-//! this order.
+//! The log has each server's address from its last start, but a server that has moved can only record its new address
+//! after the others reach it. So there are three sources, and any of them may be the only correct one. They are tried
+//! in this order: the server's greeting when it connected, the settings, and the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,10 +12,10 @@ use dlm_core::cluster::{ClusterState, Endpoint};
 
 use crate::members::{Members, ServerIdentity};
 
-/// The most greetings that are remembered: one of each member, and of a predecessor that still runs.
+/// The most greetings that are remembered: one for each member, and one for a predecessor that still runs.
 const GREETINGS_MAX: usize = 2 * SERVERS_MAX;
 
-/// What one server knows of the others' addresses, apart from its log.
+/// The other servers' addresses from the settings and from greetings.
 #[derive(Debug)]
 pub struct Addresses {
     configured: BTreeMap<ServerId, Endpoint>,
@@ -25,7 +24,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Begins with the setting `peer`.
+    /// Starts with the addresses from the setting `peer`.
     #[must_use]
     pub const fn new(configured: BTreeMap<ServerId, Endpoint>) -> Self {
         Self {
@@ -34,7 +33,7 @@ impl Addresses {
         }
     }
 
-    /// Notes where a server that has connected says it is.
+    /// Records the address that a server reported when it connected.
     pub fn greeted(&mut self, server: ServerId, identity: ServerIdentity, at: Endpoint) {
         self.greetings
             .retain(|known| (known.0, known.1) != (server, identity));
@@ -45,7 +44,7 @@ impl Addresses {
     /// Lists the addresses to try for a server, the likeliest first.
     #[must_use]
     pub fn of(&self, server: ServerId, members: &Members, state: &ClusterState) -> Vec<Endpoint> {
-        // A removed server that still runs must not draw away the messages for its successor.
+        // A removed server that still runs must not get the messages for a new member with the same number.
         let member = members.member(server);
         let said = self.greetings.iter().find(|(id, identity, _)| {
             *id == server && member.is_none_or(|member| member.identity == *identity)
@@ -75,7 +74,7 @@ mod tests {
     use crate::members::Member;
 
     #[test]
-    fn the_members_own_word_goes_first_and_a_namesakes_is_ignored() {
+    fn the_members_greeting_comes_first_and_another_identitys_is_ignored() {
         let (server, identity, at) = (ServerId(2), ServerIdentity(7), Endpoint::lossy);
         let voter = true;
         let members = Members::new([(server, Member { identity, voter })]);

@@ -1,9 +1,10 @@
 //! When the last quorum round of any earlier leader began, as far as a new leader can prove it.
 //!
-//! Every lease was acknowledged after a round, and a majority took part in that round. One of them has voted for the
-//! new leader, and has taken part in no older round since. So each vote says how long ago its sender last took part,
-//! and **no earlier leader has acknowledged a renewal that was sent after the latest of those times**. The wait for a
-//! dead leader's lease then overlaps the election instead of following it.
+//! Every lease was acknowledged after a round, and a majority took part in that round. At least one server of that
+//! majority voted for the new leader, and has taken part in no earlier leader's round since. So each vote reports how
+//! long ago its sender last took part in a round, and **no earlier leader has acknowledged a renewal that was sent
+//! after the latest of those times**. The wait for a dead leader's lease then overlaps the election instead of
+//! following it.
 //!
 //! The age is in the `context` of Raft's reply, which Raft itself leaves empty. A vote without it counts as age zero.
 
@@ -46,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn the_voter_that_heard_a_leader_last_decides() {
+    fn the_latest_round_among_the_voters_counts() {
         let (mut voter, mut candidate) = (LastRound(Tick(0)), LastRound(Tick(5_100)));
         voter.received(Tick(200), &message(MessageType::MsgHeartbeat));
         let mut vote = message(MessageType::MsgRequestVoteResponse);
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_server_may_have_heard_a_leader_just_now() {
+    fn a_vote_without_an_age_counts_as_age_zero() {
         let mut candidate = LastRound(Tick(0));
         candidate.received(Tick(500), &message(MessageType::MsgRequestVoteResponse));
         assert_eq!(candidate.0, Tick(500));

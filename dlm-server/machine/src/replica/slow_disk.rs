@@ -1,47 +1,47 @@
-//! A server whose disk holds it back gives way to the others.
+//! Detects a lagging disk, so that its server hands its work over to the others.
 //!
-//! A server applies an entry only when its own disk has it. If that disk hangs, a leader answers no call and a
-//! master does not hear of new sessions, while both go on renewing their leases.
+//! A server applies an entry only after its own disk has it. If that disk hangs, a leader answers no call and a master
+//! learns of no new session, although both keep renewing their leases.
 //!
-//! What counts is how long the disk lacks an entry that the cluster has *committed*, not how long a write
-//! takes: the commit proves that a majority gets on without this server. If all disks are slow, nobody gives
-//! way, because an election would need those disks and would cost every lease.
+//! The measure is how long the disk lacks an entry that the cluster has *committed*, not how long a write takes. The
+//! commit proves that a majority makes progress without this server. If all disks are slow, no server hands over,
+//! because an election would need those disks and would let every lease expire.
 
 use raft::StateRole;
 
 use super::Replica;
 
-/// How many of the shortest election timeouts the disk may be behind.
+/// How long the disk may lag, in multiples of the shortest election timeout.
 const PATIENCE: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskLag {
-    /// The last entry that the leader is known to have applied. Raft stops telling a follower what is
-    /// committed if that does not answer.
+    /// The last entry that the leader is known to have applied. Raft stops telling an unresponsive follower what is
+    /// committed.
     reported: u64,
-    /// The committed entry that the disk is waited for, and for how many ticks.
+    /// The committed entry that the disk has yet to write. `ticks` is how long the server has waited for it.
     awaited: u64,
     ticks: usize,
 }
 
 impl Replica {
-    /// Returns whether the cluster has gone on without this server's disk for too long.
+    /// Returns whether this server's disk has lacked a committed entry for too long.
     #[must_use]
     pub const fn disk_lags(&self) -> bool {
         self.disk_lag.ticks >= PATIENCE * self.config.election_ticks
     }
 
-    /// Returns whether rounds of the quorum have waited for this server's disk for two heartbeats.
+    /// Returns whether quorum rounds have waited for this server's disk for two heartbeats.
     pub(crate) fn rounds_wait_for_disk(&self) -> bool {
         !self.reads_waiting.is_empty() && self.disk_lag.ticks >= 2 * self.config.heartbeat_ticks
     }
 
-    /// Takes the leader's word that it has applied this entry.
+    /// Records the leader's report that it has applied this entry.
     pub(crate) fn leader_applied(&mut self, index: u64) {
         self.disk_lag.reported = self.disk_lag.reported.max(index);
     }
 
-    /// Counts one tick, so that a pause of the whole process is not held against its disk.
+    /// Updates the lag by one tick. It counts ticks, so that a pause of the whole process does not count as disk lag.
     pub(super) fn watch_disk(&mut self) {
         let lagged = self.disk_lags();
         let (log, lag) = (&self.raw.raft.raft_log, &mut self.disk_lag);
@@ -58,7 +58,7 @@ impl Replica {
         }
     }
 
-    /// Passes the lead to a voter whose disk works; to the next one after each election timeout.
+    /// Transfers leadership to a voter whose disk is ahead. Tries the next such voter after each election timeout.
     fn hand_over(&mut self) {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {

@@ -89,7 +89,7 @@ fn the_same_seed_makes_the_same_run() {
 }
 
 #[test]
-fn one_server_alone_decides_alone() {
+fn a_single_server_commits_by_itself() {
     let mut world = World::founded(7);
     world.converge();
     let before = world.agreed.len();
@@ -141,7 +141,7 @@ fn servers_are_added_get_a_vote_and_are_removed() {
 }
 
 #[test]
-fn a_wiped_server_is_mute_under_its_old_number() {
+fn a_wiped_server_is_cut_off_under_its_old_number() {
     let mut world = World::new(3, 3);
     world.converge();
     world.wipe(1);
@@ -195,7 +195,7 @@ fn a_damaged_entry_is_found() {
 }
 
 #[test]
-fn reads_are_a_round_of_the_quorum() {
+fn a_read_needs_a_quorum_round() {
     let mut world = World::new(5, 3);
     world.converge();
     let leader = world.leader().expect("a leader");
@@ -244,7 +244,7 @@ fn a_new_leader_comes_soon() {
 }
 
 #[test]
-fn what_is_not_for_the_log_is_refused() {
+fn invalid_proposals_and_messages_are_refused() {
     let mut world = World::new(9, 3);
     world.converge();
     let leader = world.leader().expect("a leader");
@@ -284,7 +284,7 @@ fn what_is_not_for_the_log_is_refused() {
 }
 
 #[test]
-fn a_snapshot_is_of_what_was_given_out() {
+fn a_snapshot_beyond_the_applied_index_panics() {
     let mut world = World::new(21, 3);
     world.converge();
     let index = LogIndex(world.replica(0).applied().0 + 1);

@@ -146,7 +146,7 @@ mod tests {
 
     /// The first three cases are FNV's published test vectors.
     #[test]
-    fn the_clusters_number_is_the_same_everywhere() {
+    fn the_cluster_id_depends_only_on_the_set_of_founders() {
         for (text, expected) in [
             ("", 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d),
             ("a", 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_changed_is_not_an_identity() {
+    fn a_damaged_identity_file_is_rejected() {
         let identity = Identity {
             cluster: ClusterId(0xabc),
             server: ServerId(3),

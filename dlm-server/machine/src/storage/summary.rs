@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_and_a_broken_one_does_not() {
+    fn a_record_round_trips_and_a_broken_one_is_rejected() {
         let record = Record {
             batches: 9,
             identity: 77,

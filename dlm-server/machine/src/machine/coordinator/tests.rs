@@ -158,7 +158,7 @@ fn a_fence_command_that_succeeded_is_not_run_again() {
 }
 
 #[test]
-fn few_fence_commands_run_at_once_and_those_that_fail_hold_up_no_other() {
+fn concurrent_fence_commands_are_limited_and_failing_ones_block_no_others() {
     let mut state = state();
     for number in 2..=1000 {
         join(&mut state, u128::from(number) + 1);
@@ -183,7 +183,7 @@ fn few_fence_commands_run_at_once_and_those_that_fail_hold_up_no_other() {
 
 /// Models a single server on a busy host: its own renewal waits until it runs again.
 #[test]
-fn a_leader_that_hardly_runs_does_not_give_itself_up() {
+fn a_starved_leader_does_not_declare_itself_lost() {
     let mut coordinator = Coordinator::new(TIMING, false);
     let slow_us = 2 * TIMING.server_lease_us;
     for look in 0..100 {

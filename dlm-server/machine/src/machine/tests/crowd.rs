@@ -76,7 +76,7 @@ fn records(world: &World, session: u64) -> usize {
 }
 
 #[test]
-fn a_join_costs_no_other_session_a_map_and_no_master_a_record() {
+fn a_join_causes_no_map_fetches_and_no_records_at_masters() {
     let mut world = crowded();
     let full = CallAnswer::Refused(CommandRefusal::Sessions);
     assert_eq!(ask(&mut world, [join(1 << 20)].into_iter()), [full]);

@@ -89,7 +89,7 @@ fn a_deposed_leader_renews_nothing() {
 
 /// The server has missed individual events, so it drops its tables and starts a new incarnation.
 #[test]
-fn a_server_that_missed_so_much_that_it_gets_a_snapshot_begins_again() {
+fn a_server_that_gets_a_snapshot_starts_a_new_incarnation() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let text = name_at(&world, world.follower());
@@ -127,7 +127,7 @@ fn a_server_that_missed_so_much_that_it_gets_a_snapshot_begins_again() {
 
 /// One follower loses the leader earlier than the other, and so knows nothing of the last renewals.
 #[test]
-fn a_leader_is_given_up_soon_after_its_lease_but_never_before() {
+fn a_leader_is_declared_lost_soon_after_its_lease_but_never_before() {
     let timing = Timing::DEFAULT;
     seeds(|seed| {
         for earlier_us in [0, 30_000, 120_000, 1_000_000] {

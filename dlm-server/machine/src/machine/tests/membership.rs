@@ -183,7 +183,7 @@ fn a_server_reads_in_the_log_that_it_is_removed() {
 
 /// Only a server that considers itself a member logs this, and only once.
 #[test]
-fn another_server_may_say_that_it_is_removed() {
+fn a_removal_reported_by_another_server_is_logged_once() {
     let mut world = World::new(1, &[0, 1, 2]);
     world.settle();
     let said_by = ServerId(2);
@@ -350,7 +350,7 @@ fn the_last_server_is_not_removed() {
 }
 
 #[test]
-fn a_removal_waits_for_a_majority_of_those_that_stay() {
+fn a_removal_waits_until_most_remaining_voters_run() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 3, ClusterOptions::default());
         let ops = queue_up(&mut world);

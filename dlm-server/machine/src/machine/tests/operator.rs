@@ -132,7 +132,7 @@ fn a_server_without_a_lease_refuses_to_end_waits_or_purge() {
 }
 
 #[test]
-fn orphans_go_in_all_slots_and_waiters_are_granted() {
+fn orphans_are_purged_in_all_slots_and_waiters_are_granted() {
     const LOCKS: u64 = 24;
     seeds(|seed| {
         let mut world = World::with_clients(seed, 2, ClusterOptions::default());

@@ -73,7 +73,7 @@ fn locks_are_served_by_the_masters_of_their_slots() {
 
 /// The unreadable operation consumes its sequence number, so the next message leaves no gap.
 #[test]
-fn what_could_not_be_read_is_refused_under_its_number_and_the_stream_goes_on() {
+fn an_unreadable_operation_is_refused_and_the_stream_continues() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         world.hold(0, 1, "a", Mode::Ex);

@@ -18,7 +18,7 @@ const LONG: Timing = Timing {
     ..Timing::DEFAULT
 };
 
-/// A keepalive's period, and some.
+/// One keepalive period, plus a margin.
 const SLACK_US: u64 = 1_500_000;
 
 /// Starts a cluster in which client 0 holds the lock "a", and whose snapshots have its session.
@@ -104,7 +104,7 @@ fn the_fence_is_told_the_rest_of_the_sessions_own_lease() {
 }
 
 #[test]
-fn each_server_is_given_up_after_its_own_lease_and_not_before() {
+fn each_server_is_declared_lost_after_its_own_lease_and_not_before() {
     seeds(|seed| {
         for (most, one) in [(SHORT, LONG), (LONG, SHORT)] {
             let mut world = holding(seed, most, false);

@@ -524,7 +524,7 @@ impl World {
         client
     }
 
-    /// Lends a client to itself and the world.
+    /// Calls `act` with mutable access to both a client and the world.
     pub(super) fn with_client<T>(
         &mut self,
         client: usize,
