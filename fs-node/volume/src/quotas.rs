@@ -1,4 +1,4 @@
-//! Everybody's quotas on a volume that nobody has mounted: what they say, and what there is.
+//! Reads the recorded and the actual usage of all users and groups on an unmounted volume.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Blocks, Corrupt, Error, System};
 use serde::Serialize;
 
-/// What the quota of a user or a group says, and what there is; in blocks.
+/// The recorded and the actual usage of a user or group, in blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Quota {
-    /// What it says, with what nodes have changed of it and not told everybody.
+    /// The quota record, with the nodes' unpublished changes added.
     pub(crate) record: QuotaRecord,
-    /// What his inodes have.
+    /// The blocks that the owner's inodes actually use.
     pub(crate) counted: i64,
 }
 
@@ -23,8 +23,8 @@ impl Quota {
     }
 }
 
-/// All quotas, and inodes that are damaged: nobody knows whose these are. The caller sees the volume with its journals
-/// replayed.
+/// Returns all quotas, and the damaged inodes, which are not counted because their owners are unknown. `blocks` must
+/// show the volume with its journals replayed.
 pub(crate) fn read(
     blocks: &dyn Blocks,
     system: &System,
@@ -48,13 +48,13 @@ pub(crate) fn read(
     Ok((quotas, damaged))
 }
 
-/// A quota, as JSON has it; in bytes.
+/// A quota in the JSON output, in bytes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Document {
     /// `user` or `group`.
     of: &'static str,
     id: u32,
-    /// What there is, and what the quota says that there is.
+    /// The actual usage. `bytes_said` is the recorded usage.
     bytes: i64,
     bytes_said: i64,
     bytes_warn: Option<u64>,
@@ -62,7 +62,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// All of them, users first.
+    /// Converts all quotas, users first.
     pub(crate) fn all(quotas: &BTreeMap<QuotaId, Quota>, geometry: Geometry) -> Vec<Self> {
         let (groups, users): (Vec<_>, Vec<_>) = quotas.iter().partition(|(id, _)| id.is_group);
         let quotas = users.into_iter().chain(groups);
@@ -85,7 +85,7 @@ impl Document {
         }
     }
 
-    /// For people: whose it is, what there is, the two limits, and what is to be said of that.
+    /// Formats a table row: the owner, the actual usage, the two limits, and remarks.
     pub(crate) fn row(&self) -> [String; 5] {
         let limit = |bytes: Option<u64>| bytes.map_or_else(|| "-".into(), crate::inspect::size);
         let is_over = |limit: Option<u64>| {
@@ -108,11 +108,11 @@ impl Document {
     }
 }
 
-/// A number of bytes that may be below 0, where something was given back that nobody had counted.
+/// Formats a byte count. Recorded usage can be negative if blocks were freed whose allocation was never counted.
 fn signed(bytes: i64) -> String {
     let sign = if bytes < 0 { "-" } else { "" };
     format!("{sign}{}", crate::inspect::size(bytes.unsigned_abs()))
 }
 
-/// What stands over [`Document::row`].
+/// The column headings for [`Document::row`].
 pub(crate) const HEADS: [&str; 5] = ["<QUOTA OF", "USED", "WARNING", "LIMIT", "<"];

@@ -1,5 +1,5 @@
-//! Extended attributes lie where the kernel's gfs2 puts them: what it set on recorded volumes is set again, in the same
-//! order, on another inode.
+//! Checks that extended attributes are placed as by the kernel's gfs2. The test repeats, in the same order, the calls
+//! that the kernel ran on the recorded volumes.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use glockwork_volume::{Access, Device};
 
 const USER: AttributeClass = AttributeClass::User;
 
-/// The names that an inode's attributes have, as they lie, and the blocks that it takes.
+/// An inode's attribute names in on-disk order, and its block count.
 type Layout = (Vec<Vec<u8>>, u64);
 
 fn layout(blocks: &Transaction<'_>, inode: &Dinode) -> Layout {
@@ -21,7 +21,7 @@ fn layout(blocks: &Transaction<'_>, inode: &Dinode) -> Layout {
     (names.collect(), inode.blocks)
 }
 
-/// Runs `steps` on a file without attributes, and compares it with what the kernel made of the same steps at `path`.
+/// Runs `steps` on a file without attributes, and compares the layout with the kernel's for the same steps at `path`.
 fn compare(
     device: &Device,
     expected: &serde_json::Value,
@@ -57,7 +57,7 @@ fn set(tx: &mut Transaction<'_>, inode: &mut Dinode, name: &[u8], value: &[u8]) 
 }
 
 #[test]
-fn attributes_lie_where_the_kernel_puts_them() {
+fn attribute_layout_matches_the_kernel() {
     let scratch = tempfile::tempdir().expect("a directory");
     for volume in recorded::CLEAN {
         let path = scratch.path().join(volume);

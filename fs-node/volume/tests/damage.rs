@@ -1,9 +1,8 @@
-//! Damaged volumes: whatever lies on them, they are looked at to the end, without a panic, and in a bounded number of
-//! reads.
+//! Checks that inspecting a damaged volume terminates without a panic, in a bounded number of reads.
 //!
-//! A seed stands for a recorded volume, a directory in it that is looked at as if it were the root, and bytes that are
-//! changed in the metadata that this needs. `GLOCKWORK_SEED=7` or `GLOCKWORK_SEED=7..90` runs these only,
-//! `GLOCKWORK_LONG=1` many more.
+//! A seed selects a recorded volume, a directory in it to use as the root, and the bytes to change in the metadata that
+//! the inspection reads. `GLOCKWORK_SEED=7` or `GLOCKWORK_SEED=7..90` runs only those seeds, and `GLOCKWORK_LONG=1`
+//! runs many more.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +26,7 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
-/// The volumes that are damaged: small blocks, so that trees are high, and large ones; clean, and with full journals.
+/// The volumes to damage. They have small blocks, which make high trees, or large ones, and clean or full journals.
 const VOLUMES: [&str; 4] = [
     "c512_1801",
     "d_trunc_1024_1802",
@@ -35,7 +34,7 @@ const VOLUMES: [&str; 4] = [
     "d_jdata_512_1802_j2",
 ];
 
-/// Reads of one look, at most: each block of the volume some times.
+/// One inspection may make this many reads per block of the volume.
 const READS_PER_BLOCK_MAX: u64 = 16;
 
 /// A volume in memory, some of whose blocks were changed.
@@ -45,12 +44,12 @@ struct Damaged<'a> {
     index: Index,
     changed: BTreeMap<u64, Block>,
     reads: Cell<u64>,
-    /// What was read.
+    /// The blocks that were read.
     seen: RefCell<BTreeSet<u64>>,
 }
 
 impl<'a> Damaged<'a> {
-    /// One that is not damaged yet.
+    /// Wraps an image, with no damage yet.
     fn new(image: &'a [u8], superblock: &Superblock) -> Self {
         let mut volume = Self {
             image,
@@ -64,7 +63,7 @@ impl<'a> Damaged<'a> {
         volume
     }
 
-    /// Reads the index as it is now. Where it cannot be read there is none, and every block may be pointed to.
+    /// Rereads the resource group index. If it is unreadable, uses an empty one, which accepts a pointer to any block.
     fn read_index(&mut self, superblock: &Superblock) {
         self.index = Index::default();
         let bytes = System::group_index(self, superblock).unwrap_or_default();
@@ -80,20 +79,20 @@ impl<'a> Damaged<'a> {
         &self.image[at..at + self.geometry.block_bytes()]
     }
 
-    /// The metadata that was read since this was asked last.
+    /// Returns the metadata blocks that were read since the last call.
     fn metadata(&self) -> Vec<u64> {
         let seen = std::mem::take(&mut *self.seen.borrow_mut()).into_iter();
         seen.filter(|&number| BlockHeader::decode(self.original(number)).is_some())
             .collect()
     }
 
-    /// Changes something in block `number`, where pointers may lead to any of `known`.
+    /// Damages block `number` at random. Any pointers that it writes lead to blocks in `known`.
     fn damage(&mut self, number: u64, known: &[u64], random: &mut SmallRng) {
         let mut block = match self.changed.get(&number) {
             Some(block) => block.to_vec(),
             None => self.original(number).to_vec(),
         };
-        // Most of what is anything lies at the beginning.
+        // Most fields are near the start of a block.
         let end = if random.random() { block.len() } else { 256 };
         match random.random_range(0..6) {
             0 => block[random.random_range(0..end)] ^= 1 << random.random_range(0..8),
@@ -107,7 +106,7 @@ impl<'a> Damaged<'a> {
                 let at = random.random_range(0..end / 4) * 4;
                 block[at..at + 4].fill(if random.random() { 0xff } else { 0 });
             }
-            // A block of another kind, whole.
+            // Replace the whole block with another one.
             4 => block.copy_from_slice(self.original(*known.choose(random).expect("a block"))),
             _ => {
                 let from = random.random_range(24..block.len() / 8 * 8) / 8 * 8;
@@ -155,7 +154,7 @@ fn view<'a>(volume: &'a Damaged<'_>, superblock: &'a Superblock) -> View<'a> {
     }
 }
 
-/// Looks at one part; whatever is damaged, the output is whole.
+/// Inspects one part, and checks that the output is well-formed despite any damage.
 fn look(volume: &Damaged<'_>, superblock: &Superblock, part: Option<&Part>, json: bool) {
     volume.reads.set(0);
     let mut out = Vec::new();
@@ -168,7 +167,7 @@ fn look(volume: &Damaged<'_>, superblock: &Superblock, part: Option<&Part>, json
     }
 }
 
-/// A volume seen through what its journals say.
+/// A volume with its journals replayed in memory.
 struct Through<'a> {
     volume: &'a Damaged<'a>,
     replays: Vec<Replay>,
@@ -206,7 +205,7 @@ impl Blocks for Through<'_> {
     }
 }
 
-/// Replays the journals in memory, and looks at what comes of it.
+/// Replays the journals in memory, and inspects the result.
 fn replay(volume: &Damaged<'_>, superblock: &Superblock) {
     volume.reads.set(0);
     let Ok(through) = Through::new(volume, superblock) else {
@@ -229,7 +228,7 @@ fn replay(volume: &Damaged<'_>, superblock: &Superblock) {
     );
 }
 
-/// The numbers of a volume's directories.
+/// Lists the inode numbers of a volume's directories.
 fn directories(volume: &Damaged<'_>, superblock: &Superblock) -> Vec<u64> {
     let mut found = vec![superblock.root.address];
     let mut at = 0;
@@ -271,7 +270,7 @@ impl Recorded {
         let mut volume = Damaged::new(&self.image, &superblock);
         superblock.root.address = *self.directories.choose(random).expect("a root");
         let json = random.random();
-        // These read a lot, which is the same most of the time.
+        // Inspect the journals and resource groups only for some seeds: they take many reads, and rarely differ.
         let mut parts = vec![Some(Part::Tree { no_content: true })];
         let kind = random.random_range(0..16);
         match kind {
@@ -279,7 +278,7 @@ impl Recorded {
             1..4 => parts.push(Some(Part::Rgrps)),
             _ => {}
         }
-        // What a look needs that nothing is wrong with is what is worth damaging.
+        // Inspect the intact volume first, to learn which blocks are read. Only those are worth damaging.
         volume.metadata();
         let look_at_all = |volume: &Damaged<'_>| {
             for part in &parts {
@@ -312,7 +311,7 @@ impl Recorded {
     }
 }
 
-/// What a node does with an inode, for itself.
+/// Reads an inode as a node would: lists it, looks up a name, and reads its data.
 fn read(volume: &Damaged<'_>, number: u64, random: &mut SmallRng) {
     volume.reads.set(0);
     let Ok(inode) = inode(volume, number) else {
@@ -337,7 +336,7 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
-fn a_damaged_volume_is_looked_at_to_the_end() {
+fn inspecting_a_damaged_volume_terminates() {
     let volumes = VOLUMES.map(Recorded::new);
     for seed in seeds() {
         let volume = &volumes[seed as usize % volumes.len()];
@@ -349,9 +348,9 @@ fn a_damaged_volume_is_looked_at_to_the_end() {
     }
 }
 
-/// The same as a command does it, from the superblock on.
+/// Runs the whole command on a damaged image file, so that the superblock is covered too.
 #[test]
-fn a_damaged_file_is_looked_at_to_the_end() {
+fn inspecting_a_damaged_image_file_terminates() {
     let volume = Recorded::new("d_tiny_4096_1802");
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("image");

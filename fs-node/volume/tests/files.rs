@@ -1,4 +1,4 @@
-//! Files that a kernel wrote: they have data where it says so, and can be cut to pieces.
+//! Tests seeking, truncating, punching and writing on files that a kernel wrote.
 
 use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
 use fs_core::gfs2::space::{Index, Space};
@@ -60,7 +60,7 @@ impl Volume {
         }
     }
 
-    /// Where a file has data: the first byte and the length of each piece.
+    /// Returns the offset and length of each of a file's data ranges.
     fn data(&self, file: &Dinode) -> Vec<(u64, u64)> {
         let mut found = Vec::new();
         let mut at = 0;
@@ -73,7 +73,7 @@ impl Volume {
     }
 }
 
-/// The files of a volume: their inodes' blocks, and where `SEEK_DATA` and `SEEK_HOLE` say that they have data.
+/// Lists a recorded volume's files: each inode's block, and the data ranges from `SEEK_DATA` and `SEEK_HOLE`.
 fn files(expected: &Value) -> Vec<(u64, Vec<(u64, u64)>)> {
     let entries = expected["entries"].as_array().expect("entries").iter();
     let files = entries.filter(|entry| entry["type"] == "file" && entry["extents"].is_array());
@@ -87,7 +87,7 @@ fn files(expected: &Value) -> Vec<(u64, Vec<(u64, u64)>)> {
 }
 
 #[test]
-fn files_have_data_where_the_kernel_says() {
+fn data_ranges_match_the_kernel() {
     for name in recorded::CLEAN {
         let volume = Volume::load(&recorded::image(name));
         let files = files(&recorded::expected(name));
@@ -100,7 +100,7 @@ fn files_have_data_where_the_kernel_says() {
 }
 
 #[test]
-fn files_can_be_cut_to_pieces() {
+fn truncating_punching_and_writing_kernel_files_passes_fsck() {
     for name in recorded::CLEAN {
         let mut bytes = recorded::image(name);
         let mut volume = Volume::load(&bytes);

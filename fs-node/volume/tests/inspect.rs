@@ -1,4 +1,4 @@
-//! What is shown of volumes that a kernel wrote, held against what the kernel shows of them.
+//! Compares `fs-node inspect` with the kernel's view of volumes that the kernel wrote.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,7 +12,7 @@ use glockwork_volume::inspect::{Inspect, Part, Which};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What looking at a part of a volume says.
+/// Inspects a part of a volume, and returns the output.
 fn inspect(image: &Path, part: Option<Part>, json: bool) -> String {
     let inspect = Inspect {
         image: image.into(),
@@ -30,7 +30,7 @@ fn json(image: &Path, part: Option<Part>) -> Value {
     serde_json::from_str(&inspect(image, part, true)).expect("JSON")
 }
 
-/// A recorded volume as a file, which goes with the directory.
+/// Unpacks a recorded volume into a file in a temporary directory.
 fn unpacked(volume: &str) -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().expect("a directory");
     let image = directory.path().join("image");
@@ -38,7 +38,7 @@ fn unpacked(volume: &str) -> (TempDir, PathBuf) {
     (directory, image)
 }
 
-/// The entries of a recorded volume, as lines of JSON.
+/// Returns the entries of a recorded volume, as lines of JSON.
 fn entries(expected: &str) -> impl Iterator<Item = &str> {
     let (_, entries) = expected.split_once("\"entries\": [\n").expect("entries");
     let (entries, _) = entries.split_once("\n]").expect("their end");
@@ -51,8 +51,8 @@ fn sum(groups: &Value, keys: &[&str]) -> u64 {
     numbers.map(|number| number.expect("a number")).sum()
 }
 
-/// Every line of `tree --json` is the kernel's: names, order, times, checksums, everything. The numbers are `statfs`',
-/// and those of the bitmaps.
+/// Checks that every line of `tree --json` equals the kernel's listing, including order, times and checksums, and that
+/// the summary and the bitmaps agree with the kernel's `statfs`.
 fn shows_what_the_kernel_shows(volume: &str, state: &str) {
     let expected = recorded::expected_text(volume);
     let (_directory, image) = unpacked(volume);
@@ -95,7 +95,7 @@ fn a_dirty_volume_is_shown_as_the_kernel_shows_it_after_its_replay() {
 }
 
 #[test]
-fn people_get_something_to_read() {
+fn text_output_has_the_expected_format() {
     let (_directory, image) = unpacked("d_orphan_4096_1802");
     let name = image.display();
     let path = |path: &str| Which::Path(path.into());
@@ -214,7 +214,7 @@ fn an_inode_is_found_by_its_path_and_by_its_number() {
     assert_eq!(error, wanted);
 }
 
-/// What a look that fails says, and why it fails.
+/// Runs an inspection that must fail, and returns its output and its error message.
 fn failed(image: &Path, part: Option<Part>, json: bool) -> (String, String) {
     let image = image.into();
     let mut out = Vec::new();
@@ -253,7 +253,7 @@ fn an_unknown_volume_format_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_damaged_inode_is_in_nobodys_way() {
+fn a_damaged_inode_does_not_hide_other_files() {
     let volume = "c1024_1802";
     let expected = recorded::expected_text(volume);
     let is_it = |line: &&str| line.contains("\"path\": \"flags/sync\"");
@@ -288,7 +288,7 @@ fn a_damaged_inode_is_in_nobodys_way() {
 }
 
 #[test]
-fn a_damaged_journal_is_in_nobodys_way() {
+fn a_damaged_journal_does_not_hide_other_journals() {
     let (_directory, image) = unpacked("d_2node_4096_1802");
     let journals = json(&image, Some(Part::Journals));
     let number = journals[1]["ino"].as_u64().expect("a number");

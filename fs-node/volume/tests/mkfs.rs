@@ -1,4 +1,4 @@
-//! `fs-node mkfs` on files: what it makes, and what it leaves alone.
+//! Tests `fs-node mkfs` on image files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use glockwork_volume::mkfs::{Mkfs, MkfsError, Report};
 use glockwork_volume::replay::{self, JournalState};
 use glockwork_volume::{Access, Device};
 
-/// The command as it stands on a command line.
+/// Parses the command's arguments.
 #[derive(Debug, Parser)]
 struct Cli {
     #[command(flatten)]
@@ -36,9 +36,9 @@ fn sound(volume: &Path) {
 fn a_file_becomes_a_volume() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("shared.img");
-    let missing = mkfs(&path, "").expect_err("nobody said how large");
+    let missing = mkfs(&path, "").expect_err("no size was given");
     assert!(missing.to_string().ends_with("after the name, such as 1g"));
-    assert!(!path.exists(), "what fails makes nothing");
+    assert!(!path.exists(), "a failure left a file");
 
     let text = mkfs(
         &path,
@@ -67,7 +67,7 @@ uuid          1b4e28ba-2fa1-11d2-883f-b9a761bde3fb
 }
 
 #[test]
-fn what_is_there_is_not_overwritten_by_chance() {
+fn an_existing_volume_is_overwritten_only_on_request() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("volume");
     let report = |arguments: &str| -> Report {
@@ -90,7 +90,7 @@ fn what_is_there_is_not_overwritten_by_chance() {
 }
 
 #[test]
-fn what_cannot_be_is_said_in_one_line() {
+fn invalid_options_give_a_one_line_error() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("volume");
     for (arguments, complaint) in [
@@ -115,15 +115,15 @@ fn what_cannot_be_is_said_in_one_line() {
         let error = mkfs(&path, arguments).expect_err(arguments).to_string();
         assert!(error.contains(complaint), "{arguments}: {error}");
         assert!(!error.contains('\n'), "{error}");
-        assert!(!path.exists(), "{arguments}: what fails makes nothing");
+        assert!(!path.exists(), "{arguments}: a failure left a file");
     }
     let error = mkfs(directory.path(), "64m").expect_err("a directory");
     assert!(matches!(error, MkfsError::Kind { .. }));
 }
 
-/// The tools that change volumes know it as one of theirs.
+/// `tunegfs2` from gfs2-utils recognizes the volume.
 #[test]
-fn tunegfs2_knows_it() {
+fn tunegfs2_reads_a_new_volume() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("volume");
     mkfs(&path, "20m -t cluster:name").expect("a volume");

@@ -1,4 +1,4 @@
-//! Quotas of volumes that a kernel wrote without counting anything: they are counted, and right afterwards.
+//! Tests `fs-node quotacheck` on volumes that a kernel wrote with quotas off.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use glockwork_volume::ReportError;
 use glockwork_volume::inspect::{Inspect, Part};
 use glockwork_volume::quotacheck::Quotacheck;
 
-/// The kernel's own replay leaves an inode in it that is none, as `fsck.gfs2` found then.
+/// On this volume even the kernel's own replay leaves an invalid inode, as `fsck.gfs2` confirmed.
 const DAMAGED: &str = "d_2node_4096_1802";
 
 fn run(path: &Path, dry_run: bool) -> Result<String, ReportError> {
@@ -38,7 +38,7 @@ fn inspect(path: &Path) -> serde_json::Value {
 }
 
 #[test]
-fn quotas_are_right_when_they_were_counted() {
+fn quotacheck_corrects_the_recorded_usage() {
     for volume in sample(recorded::CLEAN.into_iter().chain(recorded::DIRTY)) {
         let directory = recorded::directory();
         let path = directory.path().join("image");
@@ -51,7 +51,7 @@ fn quotas_are_right_when_they_were_counted() {
         let before = inspect(&path);
         let wrong = check(&path, true);
         assert!(!wrong.starts_with("0 of "), "{volume}: {wrong}");
-        assert_eq!(inspect(&path), before, "{volume}: it was to change nothing");
+        assert_eq!(inspect(&path), before, "{volume}: a dry run changed it");
         assert_eq!(check(&path, false), wrong.replace(" are ", " were "));
         assert!(check(&path, true).starts_with("0 of "), "{volume}");
         assert!(check(&path, false).starts_with("0 of "), "{volume}");
@@ -62,7 +62,7 @@ fn quotas_are_right_when_they_were_counted() {
             assert_eq!(quota["bytes"], before["bytes"], "{volume}");
         }
         if let Some((code, says)) = gfs2_utils::verdict(&path) {
-            // It finds inodes that were open and had no name, as it does without us.
+            // `fsck.gfs2` reports inodes that were unlinked but still open, as it does without a quotacheck.
             let expected = recorded::expected(volume);
             let wanted = match expected["dirty"].as_bool() {
                 Some(true) => &expected["fsck_n_after_replay_and_umount"]["exit"],

@@ -1,4 +1,4 @@
-//! Replays of journals that a kernel left, held against the kernel's own.
+//! Compares our replay with the kernel's, on journals that a kernel left dirty.
 
 use std::path::Path;
 
@@ -21,8 +21,8 @@ fn run(path: &Path, dry_run: bool, json: bool) -> String {
     String::from_utf8(out).expect("a text")
 }
 
-/// The blocks that may differ: a journal's own. The kernel goes on there when it has replayed it, and we do too, but
-/// not with the same headers.
+/// Finds the journals. Their own blocks may differ from the kernel's result, because both implementations write to a
+/// journal after replaying it, but not the same headers.
 fn journals(device: &Device) -> Vec<Journal> {
     let system = System::find(device, device.superblock()).expect("the system's files");
     let journals = system.journals.iter();
@@ -31,7 +31,7 @@ fn journals(device: &Device) -> Vec<Journal> {
         .collect()
 }
 
-/// What the kernel logged of its replays: copies that it found, and copies that it wrote.
+/// Parses the kernel's log: for each replay, how many block copies it found and how many it wrote.
 fn logged(expected: &serde_json::Value) -> Vec<(u64, u64)> {
     let lines = expected["walk_dmesg"].as_array().expect("lines").iter();
     let lines = lines.filter_map(|line| {

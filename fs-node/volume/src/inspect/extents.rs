@@ -1,4 +1,4 @@
-//! Where a file's data lie.
+//! Prints a file's extents and holes.
 
 use std::io::Write;
 
@@ -48,12 +48,12 @@ pub(super) fn show(
     };
     let mut failed = None;
     lines.begin(&inode)?;
-    // Blocks can lie beyond the end of the file, where somebody reserved them.
+    // Preallocated blocks can lie beyond the end of the file.
     let end = geometry.reach(inode.height.into());
     for extent in file::extents(view.blocks, &inode, 0..end) {
         match extent {
             Ok(mut extent) => {
-                // A hole at the end is where the file could go on, unless its size says that it does.
+                // The last hole extends as far as the tree can address. Show only the part within the file's size.
                 if extent.address.is_none() && extent.blocks.end == end {
                     extent.blocks.end = size.max(extent.blocks.start);
                 }
@@ -68,11 +68,11 @@ pub(super) fn show(
     failed.map_or(Ok(()), |error| Err(view.error(error)))
 }
 
-/// The output, which can be longer than memory is large.
+/// Streams the output, which may not fit into memory.
 struct Lines<'a> {
     json: bool,
     said: u64,
-    /// How wide a number of blocks is, and a place on the volume.
+    /// The column widths for block numbers and counts within the file, and for volume addresses.
     widths: [usize; 2],
     out: &'a mut dyn Write,
 }

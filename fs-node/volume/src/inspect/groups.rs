@@ -1,4 +1,4 @@
-//! The resource groups: what their bitmaps say, counted, and what their headers say of that.
+//! Prints each resource group's usage as counted in its bitmap, and compares it with the group's header.
 
 use std::io::Write;
 
@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use super::{InspectError, View};
 
-/// Parts of a group that are drawn, each as one character.
+/// The number of cells in a group's usage bar, one character each.
 const CELLS: usize = 16;
 
-/// How full a part is: empty, less than a third, less than two, less than all, and full.
+/// How full a cell is: empty, under one third, under two thirds, not quite full, and full.
 const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
 
-/// How many blocks are in each state, in the whole group and in each cell of its picture.
+/// A group's block counts: by state, and as (used, total) for each cell of its usage bar.
 #[derive(Default)]
 struct Counted {
     states: [u32; 4],
@@ -56,7 +56,7 @@ impl Counted {
     }
 }
 
-/// A group, as JSON has it.
+/// A resource group in the JSON output.
 #[derive(Serialize)]
 struct Document {
     address: u64,
@@ -68,9 +68,9 @@ struct Document {
     used: u32,
     dinodes: u32,
     unlinked: u32,
-    /// What the header says.
+    /// The values recorded in the group's header.
     header: Header,
-    /// Whether that is what was counted.
+    /// Whether the header agrees with the bitmap.
     matches: bool,
 }
 
@@ -105,7 +105,7 @@ impl Document {
                     .collect(),
                 generation: header.generation,
             },
-            // An inode without a name is one until it is freed.
+            // The header counts an unlinked inode until it is freed.
             matches: (header.free, header.dinodes) == (free, dinodes + unlinked),
         }
     }
@@ -131,7 +131,7 @@ fn read(view: &View<'_>, at: usize) -> Result<(Group, Counted), Error> {
 
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
     let groups = view.index.groups();
-    // Widths that everything fits into, so that each line can be written when it is known.
+    // Compute the column widths from the index, so that each line can be printed as soon as its group is read.
     let last = groups.last().map_or(0, |group| group.address);
     let place = last.to_string().len().max("ADDRESS".len());
     let most = groups.iter().map(|group| group.data_blocks).max();
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_is_what_the_bitmap_says() {
+    fn counts_and_usage_bar_match_the_bitmap() {
         let geometry = Geometry::new(512).expect("a block size");
         let group = IndexEntry {
             address: 100,
@@ -226,7 +226,7 @@ mod tests {
             let block = &mut blocks[(part.block - 100) as usize];
             part.set(block, offset, states[offset as usize % 3]);
         }
-        // What is behind the last block's bits is nobody's.
+        // Bits after the group's last block must be ignored.
         blocks[1][24 + 3] |= 0xfc;
         let mut counted = Counted::default();
         for (index, block) in (0..).zip(&blocks) {

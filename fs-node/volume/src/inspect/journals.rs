@@ -1,4 +1,4 @@
-//! The journals of a volume.
+//! Prints the state of a volume's journals.
 
 use std::io::Write;
 
@@ -9,7 +9,6 @@ use serde::Serialize;
 use super::text::{moment, table};
 use super::{InspectError, View};
 
-/// What a journal is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum State {
@@ -18,12 +17,12 @@ pub(super) enum State {
     Damaged,
 }
 
-/// A journal, and what is to be said of it.
+/// The report on one journal.
 #[derive(Debug, Serialize)]
 pub(super) struct JournalView {
     pub(super) journal: usize,
     pub(super) state: State,
-    /// Its inode, and those of the files of the node that has it.
+    /// The inode numbers of the journal and of its per-node files.
     ino: u64,
     statfs_change_ino: u64,
     quota_change_ino: u64,
@@ -33,10 +32,10 @@ pub(super) struct JournalView {
     error: Option<String>,
 }
 
-/// What its newest header says, and what a replay finds between its tail and there.
+/// The fields of a journal's newest header, and what a replay finds between the tail and that header.
 #[derive(Debug, Serialize)]
 struct Log {
-    /// Blocks of the journal. Its positions are counted in these.
+    /// The journal's length in blocks. `head` and `tail` are block numbers within the journal.
     blocks: u32,
     sequence: u64,
     head: u32,
@@ -47,19 +46,19 @@ struct Log {
 
 #[derive(Debug, Serialize)]
 struct Replayed {
-    /// Flushes, copies of blocks in them, copies that were revoked, and blocks that would be written.
+    /// The counts of flushes, of block copies in them, of revoked copies, and of blocks that a replay would write.
     flushes: u32,
     found: u32,
     revoked: u32,
     blocks: usize,
 }
 
-/// Looks at all of them. One that is damaged is in nobody's way.
+/// Examines all journals. A damaged one is reported, and does not affect the others.
 pub(super) fn look(view: &View<'_>, system: &System) -> Vec<JournalView> {
     let journals = system.journals.iter().enumerate();
     journals
         .map(|(number, files)| {
-            // A view through the journals has read them already, if there were as many before.
+            // A replayed view has already read every journal, except any that the replay itself adds.
             let read = view.replays.and_then(|replays| replays.get(number));
             match read {
                 Some(replay) => JournalView::new(number, files, Ok(replay)),

@@ -1,4 +1,4 @@
-//! A volume as a whole: what an engineer wants to know first.
+//! Prints a summary of a volume.
 
 use std::io::Write;
 
@@ -13,9 +13,9 @@ use super::{InspectError, View, journals, superblock};
 struct Document<'a> {
     format: u32,
     block_size: u64,
-    /// Bytes of the file or device.
+    /// The size of the file or device.
     bytes: u64,
-    /// Blocks that files can have.
+    /// The number of allocatable blocks.
     blocks: i64,
     free: i64,
     inodes: i64,
@@ -87,7 +87,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     Ok(())
 }
 
-/// How many journals there are, and which of them are not clean.
+/// Formats the number of journals, and lists those that are not clean.
 fn said(journals: &[JournalView]) -> String {
     let count = journals.len();
     let of = |state, name: &str| {

@@ -1,4 +1,4 @@
-//! The superblock, field by field.
+//! Prints the superblock's fields.
 
 use std::io::Write;
 
@@ -25,7 +25,7 @@ struct Number {
     formal: u64,
 }
 
-/// A volume's identity, as everybody writes it.
+/// Formats a UUID in the standard hyphenated form.
 pub(crate) fn uuid(bytes: [u8; 16]) -> String {
     let digits = super::text::hex(&bytes);
     let parts = [0..8, 8..12, 12..16, 16..20, 20..32];
@@ -71,7 +71,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_uuid_has_its_hyphens() {
+    fn uuid_is_formatted_with_hyphens() {
         let bytes = std::array::from_fn(|at| at as u8);
         let text = "00010203-0405-0607-0809-0a0b0c0d0e0f";
         assert_eq!(super::uuid(bytes), text);

@@ -1,4 +1,4 @@
-//! How things are written for people.
+//! Formatting for human-readable output.
 
 use std::fmt::{self, Write};
 use std::io;
@@ -6,7 +6,7 @@ use std::io;
 use fs_core::gfs2::disk::Time;
 use time::OffsetDateTime;
 
-/// A name or a value of any bytes: what a terminal would not show as it is stands as an escape.
+/// Displays arbitrary bytes, with escapes for unprintable characters and invalid UTF-8.
 pub(super) struct Shown<'a>(pub(super) &'a [u8]);
 
 impl fmt::Display for Shown<'_> {
@@ -26,7 +26,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// Bytes as hexadecimal digits.
+/// Formats bytes as hexadecimal digits.
 pub(super) fn hex(bytes: &[u8]) -> String {
     let mut digits = String::with_capacity(2 * bytes.len());
     for byte in bytes {
@@ -35,7 +35,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     digits
 }
 
-/// A number of bytes, short: `12 B`, `97.7 KiB`, `64 MiB`.
+/// Formats a byte count with a binary unit: `12 B`, `97.7 KiB`, `64 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {
@@ -44,14 +44,14 @@ pub(crate) fn size(bytes: u64) -> String {
     let at = (bytes.ilog2() / 10 - 1) as usize;
     let shift = 10 * (at as u32 + 1);
     let (whole, rest) = (bytes >> shift, bytes & ((1 << shift) - 1));
-    // Downwards, so that what is not whole never looks larger than it is.
+    // Round down, so that a size never looks larger than it is.
     match ((rest >> (shift - 10)) * 10) >> 10 {
         0 => format!("{whole} {}", UNITS[at]),
         tenth => format!("{whole}.{tenth} {}", UNITS[at]),
     }
 }
 
-/// A number, with its digits in groups.
+/// Formats a number with thousands separators.
 pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -64,7 +64,7 @@ pub(crate) fn count(number: u64) -> String {
     text
 }
 
-/// A moment, as a date where the calendar has one.
+/// Formats a timestamp as a UTC date, or as seconds since 1970 if it is outside the calendar's range.
 pub(super) fn moment(time: Time) -> String {
     let Time {
         seconds,
@@ -79,7 +79,7 @@ pub(super) fn moment(time: Time) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{nanoseconds:09} UTC")
 }
 
-/// What a value is, and the value, under and above others of its kind.
+/// Writes a line with a label and a value. The values of consecutive lines are aligned.
 pub(crate) fn fact(
     out: &mut dyn io::Write,
     name: &str,
@@ -88,8 +88,8 @@ pub(crate) fn fact(
     writeln!(out, "{name:<14}{value}")
 }
 
-/// A table: the heads' columns are as wide as what stands in them. A head that begins with `<` stands over text,
-/// the others over numbers, which are put to the right.
+/// Writes a table whose columns are as wide as their contents. A column is left-aligned if its heading starts with `<`,
+/// and otherwise right-aligned.
 pub(crate) fn table<const COLUMNS: usize>(
     out: &mut dyn io::Write,
     heads: [&str; COLUMNS],
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_short_and_never_too_large() {
+    fn sizes_get_a_unit_and_round_down() {
         for (bytes, text) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_stand_in_groups() {
+    fn counts_have_thousands_separators() {
         for (number, text) in [
             (0, "0"),
             (999, "999"),
@@ -151,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cannot_do_anything_to_a_terminal() {
+    fn control_characters_and_invalid_utf8_are_escaped() {
         let shown = Shown(b"a \"b\"\x1b[2J\n\xff caf\xc3\xa9").to_string();
         assert_eq!(shown, "a \"b\"\\u{1b}[2J\\n\\xff café");
     }
 
     #[test]
-    fn moments_are_dates_where_there_are_any() {
+    fn timestamps_are_dates_unless_out_of_range() {
         let time = |seconds, nanoseconds| Time {
             seconds,
             nanoseconds,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn columns_are_as_wide_as_their_contents() {
         let mut out = Vec::new();
         let rows = [["1", "a", "100000"], ["12", "länger", "5"]];
         table(

@@ -1,4 +1,4 @@
-//! An inode that somebody names.
+//! Parses the command-line argument that selects an inode.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -8,16 +8,15 @@ use clap::builder::{OsStringValueParser, TypedValueParser, ValueParserFactory};
 
 use super::text::Shown;
 
-/// An inode, as somebody names it.
+/// An inode, selected by number or by path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// By its number.
     Number(u64),
-    /// By its path from the root, which begins with a slash.
+    /// The path from the volume's root, with a leading slash.
     Path(Vec<u8>),
 }
 
-/// It is neither.
+/// The argument is neither a number nor an absolute path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an inode is named by its number, or by its path from the volume's root, such as /a/b")]
 pub struct NoInodeName;

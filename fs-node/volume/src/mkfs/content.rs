@@ -1,11 +1,11 @@
-//! What a device has on it already, as far as its first bytes tell.
+//! Detects existing data on a device from its first bytes.
 
 use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 
-/// Bytes that are looked at. All that is known here begins in them.
+/// The number of bytes to examine. Every known signature lies within them.
 pub(super) const LOOKED_AT: usize = 1 << 20;
 
-/// Bytes at a fixed place, and whose they are.
+/// A signature at a fixed offset, and the name of the format that it identifies.
 struct Mark {
     at: usize,
     bytes: &'static [u8],
@@ -16,7 +16,7 @@ const fn mark(at: usize, bytes: &'static [u8], name: &'static str) -> Mark {
     Mark { at, bytes, name }
 }
 
-/// What is most telling stands first: a boot sector's mark is also that of other filesystems.
+/// The most specific signatures come first, because some filesystems also have a boot sector's signature.
 const MARKS: [Mark; 20] = [
     mark(0, b"XFSB", "an XFS filesystem"),
     mark(0x438, &[0x53, 0xef], "an ext2, ext3 or ext4 filesystem"),
@@ -48,19 +48,18 @@ const MARKS: [Mark; 20] = [
     ),
 ];
 
-/// What is on a device.
+/// The existing content of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
-    /// Nothing: zeros.
+    /// The examined bytes are all zero.
     Nothing,
-    /// A gfs2 volume.
     Gfs2(Box<Superblock>),
-    /// Something else.
+    /// Other data, with a description for messages.
     Other(&'static str),
 }
 
 impl Content {
-    /// What a device has that begins with these bytes, [`LOOKED_AT`] of them or all.
+    /// Classifies a device by its first [`LOOKED_AT`] bytes, or by all of them if it is smaller.
     pub(super) fn of_bytes(bytes: &[u8]) -> Self {
         let superblock = bytes.get(SUPERBLOCK_OFFSET as usize..);
         if let Some(Ok(superblock)) = superblock.map(Superblock::decode) {
@@ -77,7 +76,7 @@ impl Content {
         }
     }
 
-    /// What it is called; `None` where there is nothing.
+    /// Describes the content for a message, or returns `None` if the device is blank.
     pub(super) const fn name(&self) -> Option<&'static str> {
         match self {
             Self::Nothing => None,
@@ -86,7 +85,7 @@ impl Content {
         }
     }
 
-    /// The superblock of a gfs2 volume.
+    /// Returns the superblock if the content is a gfs2 volume.
     pub(super) fn superblock(&self) -> Option<&Superblock> {
         match self {
             Self::Gfs2(superblock) => Some(superblock),
@@ -100,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_named() {
+    fn existing_content_is_identified_by_its_signature() {
         let mut bytes = vec![0; LOOKED_AT];
         assert_eq!(Content::of_bytes(&bytes), Content::Nothing);
         assert_eq!(Content::of_bytes(&[]), Content::Nothing);

@@ -1,4 +1,4 @@
-//! What stands after `-o`.
+//! The extended options of mkfs, given with `-o`.
 
 use std::str::FromStr;
 
@@ -6,14 +6,14 @@ use fs_core::gfs2::format::Options;
 
 use super::Size;
 
-/// One of the options after `-o`, in the words of `mkfs.gfs2`.
+/// An extended option. The keys are those of `mkfs.gfs2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extended {
     /// `format=`: 1801, or 1802.
     Format(u32),
-    /// `sunit=`: bytes that a striped device has together.
+    /// `sunit=`: the stripe unit, which is the number of consecutive bytes on one member device.
     StripeUnit(u64),
-    /// `swidth=`: bytes after which it begins again.
+    /// `swidth=`: the bytes in a full stripe.
     StripeWidth(u64),
     /// `align=`: whether resource groups are aligned to stripes.
     Align(bool),
@@ -53,18 +53,18 @@ impl FromStr for Extended {
     }
 }
 
-/// What resource groups are to be aligned to.
+/// The requested alignment of resource groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Alignment {
-    /// What the device says.
+    /// Align to the stripe that the device reports.
     Device,
-    /// Nothing.
+    /// Do not align.
     None,
-    /// Stripes of so many bytes.
+    /// Align to this stripe, given in bytes.
     Bytes { unit: u64, width: u64 },
 }
 
-/// Puts what was said into `options`, but for the alignment, which it returns.
+/// Applies the extended options to `options`, except for the alignment, which it returns.
 pub(super) fn apply(all: &[Extended], options: &mut Options) -> Alignment {
     let (mut unit, mut width, mut aligned) = (None, None, true);
     for &one in all {
@@ -79,7 +79,7 @@ pub(super) fn apply(all: &[Extended], options: &mut Options) -> Alignment {
     match (unit, width) {
         _ if !aligned => Alignment::None,
         (None, None) => Alignment::Device,
-        // One alone is no stripe.
+        // If only one of the two is given, the other becomes 0, and the layout rejects the stripe.
         _ => Alignment::Bytes {
             unit: unit.unwrap_or(0),
             width: width.unwrap_or(0),
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_those_of_mkfs_gfs2() {
+    fn extended_options_parse_as_in_mkfs_gfs2() {
         for (text, option) in [
             ("format=1801", Extended::Format(1801)),
             ("sunit=65536", Extended::StripeUnit(65536)),

@@ -85,10 +85,10 @@ fn geometry(text: &str) -> Result<Geometry, String> {
 }
 
 impl Mkfs {
-    /// Makes the volume, and says what it is like.
+    /// Makes the volume, and prints the report.
     ///
     /// # Errors
-    /// [`MkfsError`]. Nothing was written, unless it is [`MkfsError::Io`].
+    /// [`MkfsError`]. Nothing was written, unless it is [`MkfsError::Io`] or `MkfsError::Output`.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), MkfsError> {
         let report = self.make()?;
         if self.json {
@@ -152,7 +152,7 @@ impl Mkfs {
             extended::Alignment::Device => target.stripe(),
             extended::Alignment::None => None,
             extended::Alignment::Bytes { unit, width } => {
-                // What is no whole number of blocks is none here, and refused as such.
+                // A size that is not a whole number of blocks becomes 0, which the layout rejects.
                 let blocks = |bytes: u64| {
                     let is_whole = bytes.is_multiple_of(self.block_size.block_bytes() as u64);
                     let blocks = bytes >> self.block_size.block_shift();
@@ -166,8 +166,8 @@ impl Mkfs {
     }
 }
 
-/// A lock table for a volume that was not given one. Two volumes must not have the same, or their nodes would wait for
-/// each other's locks: a part of the identity is in it.
+/// Generates a default lock table name. It includes a part of the UUID, because the nodes of two volumes with the same
+/// name would wait for each other's locks.
 fn own_table(device: &Path, uuid: Uuid) -> String {
     /// 30 bytes are allowed; a hyphen and eight digits follow.
     const STEM_BYTES_MAX: usize = 21;
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_has_a_lock_table_of_its_own() {
+    fn default_lock_table_has_the_file_name_and_a_uuid_prefix() {
         let uuid: Uuid = "1b4e28ba-2fa1-11d2-883f-b9a761bde3fb"
             .parse()
             .expect("a UUID");

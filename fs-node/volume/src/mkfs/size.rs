@@ -1,4 +1,4 @@
-//! Sizes of volumes, as people write them.
+//! Parses the volume size on the command line.
 
 use std::str::FromStr;
 
@@ -7,14 +7,14 @@ use fs_core::gfs2::disk::Geometry;
 /// A size on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
-    /// A number alone, as `mkfs.gfs2` has it.
+    /// A number without a unit counts blocks, as in `mkfs.gfs2`.
     Blocks(u64),
     /// A number with a unit.
     Bytes(u64),
 }
 
 impl Size {
-    /// In blocks; what is left over of bytes is no part of it.
+    /// Returns the size in blocks, rounded down.
     #[must_use]
     pub const fn blocks(self, geometry: Geometry) -> u64 {
         match self {

@@ -1,4 +1,4 @@
-//! What a block device says of itself in sysfs.
+//! Reads a block device's I/O topology from sysfs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,25 +6,25 @@ use std::path::{Path, PathBuf};
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::format::Stripe;
 
-/// How a device likes to be written, in bytes.
+/// A device's I/O properties. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topology {
-    /// What it can write at all.
+    /// The logical sector size: the smallest possible write.
     pub(super) logical: u64,
-    /// What it writes in one piece.
+    /// The physical sector size: the smallest write that needs no read-modify-write.
     pub(super) physical: u64,
-    /// A stripe's unit, if it is more than that.
+    /// `minimum_io_size`: the stripe unit, if it exceeds `physical`.
     unit: u64,
-    /// A stripe's width, if it is more than that.
+    /// `optimal_io_size`: the stripe width, if it exceeds `physical`.
     width: u64,
-    /// Whether its first byte lies where such a piece begins.
+    /// Whether the device starts at a physical sector boundary.
     pub(super) is_aligned: bool,
-    /// Whether it can be told that blocks are not needed.
+    /// Whether the device supports discard.
     pub(super) can_discard: bool,
 }
 
 impl Topology {
-    /// That of the device of this number; `None` where the kernel does not say.
+    /// Reads the topology of the device with this number, or returns `None` if sysfs does not have it.
     pub(super) fn find(device: u64) -> Option<Self> {
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         Self::read(&PathBuf::from(format!("/sys/dev/block/{major}:{minor}")))
@@ -50,7 +50,7 @@ impl Topology {
         })
     }
 
-    /// What resource groups are aligned to. Numbers that do not fit together are none of stripes.
+    /// Returns the stripe to align resource groups to, or `None` if the reported sizes do not form a valid stripe.
     pub(super) fn stripe(&self, geometry: Geometry) -> Option<Stripe> {
         let Self {
             physical,
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_striped_device_is_aligned_to() {
+    fn stripe_is_derived_from_the_io_sizes_in_sysfs() {
         let sysfs = device(&[
             ("queue/logical_block_size", "512\n"),
             ("queue/physical_block_size", "4096\n"),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_says_nothing_has_no_stripes() {
+    fn missing_sysfs_files_give_no_topology() {
         let sysfs = device(&[]);
         assert_eq!(Topology::read(sysfs.path()), None);
     }

@@ -1,4 +1,4 @@
-//! A volume's identity.
+//! Generates, parses and prints a volume's UUID.
 
 use std::fmt;
 use std::io;
@@ -8,12 +8,11 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::MkfsError;
 
-/// A UUID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
-    /// A random one, of version 4.
+    /// Generates a random (version 4) UUID.
     ///
     /// # Errors
     /// [`MkfsError::Random`].
@@ -21,7 +20,7 @@ impl Uuid {
         let mut bytes = [0; 16];
         let read = getrandom(&mut bytes, GetRandomFlags::empty());
         let read = read.map_err(|error| MkfsError::Random(error.into()))?;
-        // A call for so few bytes gives all of them.
+        // `getrandom` should never return a short read for so few bytes.
         if read != bytes.len() {
             return Err(MkfsError::Random(io::ErrorKind::UnexpectedEof.into()));
         }
@@ -57,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uuid_is_read_as_it_is_written() {
+    fn uuid_text_round_trips() {
         let text = "1b4e28ba-2fa1-11d2-883f-b9a761bde3fb";
         let uuid: Uuid = text.parse().expect("a UUID");
         assert_eq!(uuid.0[..2], [0x1b, 0x4e]);
@@ -68,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn random_ones_are_of_version_4() {
+    fn random_uuids_are_version_4() {
         let one = Uuid::random().expect("a random number");
         assert_eq!(one.to_string().as_bytes()[14], b'4');
         assert_ne!(one, Uuid::random().expect("another"));

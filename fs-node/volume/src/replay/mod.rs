@@ -1,4 +1,4 @@
-//! `fs-node replay`: brings what the journals of a volume have into its place.
+//! `fs-node replay`: writes the blocks in a volume's journals in place.
 
 mod overlay;
 mod report;
@@ -34,10 +34,10 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Does it, and says so.
+    /// Replays the journals, unless this is a dry run, and prints the report.
     ///
     /// # Errors
-    /// [`ReportError`]. What was not replayed is as it was.
+    /// [`ReportError`]. Journals that were not yet replayed stay unchanged.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), ReportError> {
         let access = if self.dry_run {
             Access::Read
@@ -60,7 +60,7 @@ impl Replay {
     }
 }
 
-/// The moment, by this machine's clock.
+/// Returns the current time by this machine's clock.
 pub(crate) fn now() -> Time {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.unwrap_or_default();
@@ -70,7 +70,7 @@ pub(crate) fn now() -> Time {
     }
 }
 
-/// What each journal of a volume has to say.
+/// Plans the replay of each journal.
 fn read(device: &Device, system: &System) -> Result<Vec<journal::Replay>, Error> {
     let files = system.journals.iter();
     let read = files.map(|&files| {
@@ -81,7 +81,7 @@ fn read(device: &Device, system: &System) -> Result<Vec<journal::Replay>, Error>
     read.collect()
 }
 
-/// What a replay would do.
+/// Reports what a replay would do, and writes nothing.
 ///
 /// # Errors
 /// [`VolumeError`].
@@ -92,15 +92,14 @@ pub fn look(device: &Device) -> Result<Report, VolumeError> {
     Ok(Report::new(&replays, JournalState::Dirty))
 }
 
-/// Replays the journals of a volume that nobody has mounted, and adds what their nodes changed of the volume's
-/// numbers to these.
+/// Replays the journals of an unmounted volume, and adds each node's unpublished statfs changes to the volume's counts.
 ///
 /// # Errors
-/// [`VolumeError`]. What was not replayed is as it was.
+/// [`VolumeError`]. Journals that were not yet replayed stay unchanged.
 pub fn replay(device: &Device, now: Time) -> Result<Report, VolumeError> {
     let error = |source| device.error(source);
     let system = System::find(device, device.superblock()).map_err(error)?;
-    // All of them are read before anything is written: a journal that is damaged leaves the volume as it was.
+    // Plan all replays before the first write, so that a malformed journal leaves the volume unchanged.
     let replays = read(device, &system).map_err(error)?;
     let mut last: Option<(&Journal, Head)> = None;
     for replay in &replays {
@@ -117,7 +116,7 @@ pub fn replay(device: &Device, now: Time) -> Result<Report, VolumeError> {
     Ok(Report::new(&replays, JournalState::Replayed))
 }
 
-/// Adds what each node changed of the volume's numbers to them.
+/// Builds the changes that add each node's unpublished statfs changes to the volume's counts.
 fn publish(blocks: &dyn Blocks, system: &System, now: Time) -> Result<Changes, Error> {
     let space = Space {
         index: &Index::default(),

@@ -1,4 +1,4 @@
-//! A volume as it is once its journals are replayed, without a byte written.
+//! Replays a volume's journals in memory, without writing to it.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use glock_core::GlockName;
 use super::{now, publish, read};
 use crate::{Device, VolumeError};
 
-/// A volume, seen through its journals: what a kernel shows once it has mounted it.
+/// A volume with its journals' blocks laid over it. It reads as it would after a kernel has mounted it.
 #[derive(Debug)]
 pub struct Overlay {
     device: Device,
     system: System,
     index: Index,
     replays: Vec<journal::Replay>,
-    /// The volume's numbers, and the files that they were in.
+    /// The blocks of the statfs files, after the nodes' changes are published.
     numbers: BTreeMap<u64, Block>,
 }
 
 impl Overlay {
-    /// That of a volume ([`Device::find`]). Only lists of blocks are kept in memory.
+    /// Creates the overlay for a device from [`Device::find`]. The journals' block copies are read only on demand.
     ///
     /// # Errors
     /// [`VolumeError`].
@@ -39,7 +39,7 @@ impl Overlay {
             numbers: BTreeMap::new(),
         };
         let error = |source| overlay.device.error(source);
-        // A journal may have been added, or the volume have grown, just before the end.
+        // Find the system files again through the overlay: the replay may add a journal or grow the volume.
         let system = System::find(&overlay, overlay.superblock()).map_err(error)?;
         let changes = publish(&overlay, &system, now()).map_err(error)?;
         let index = System::group_index(&overlay, overlay.superblock()).map_err(error)?;
@@ -53,31 +53,30 @@ impl Overlay {
         Ok(overlay)
     }
 
-    /// The volume.
+    /// Returns the underlying device.
     #[must_use]
     pub const fn device(&self) -> &Device {
         &self.device
     }
 
-    /// Its superblock.
     #[must_use]
     pub const fn superblock(&self) -> &Superblock {
         self.device.superblock()
     }
 
-    /// The system's files.
+    /// Returns the system files after the replay.
     #[must_use]
     pub const fn system(&self) -> &System {
         &self.system
     }
 
-    /// Its resource groups.
+    /// Returns the resource group index after the replay.
     #[must_use]
     pub const fn index(&self) -> &Index {
         &self.index
     }
 
-    /// What each journal has to say, by number; a clean one nothing.
+    /// Returns each journal's replay plan, by journal number. A clean journal's plan is empty.
     #[must_use]
     pub fn replays(&self) -> &[journal::Replay] {
         &self.replays
@@ -98,7 +97,7 @@ impl Blocks for Overlay {
         if let Some(block) = self.numbers.get(&number) {
             return Ok(Block::clone(block));
         }
-        // They are replayed one after the other, and the last one's copy stays.
+        // A real replay goes through the journals in order, so the last journal's copy wins.
         for replay in self.replays.iter().rev() {
             if let Some(block) = replay.read(&self.device, number)? {
                 return Ok(block);

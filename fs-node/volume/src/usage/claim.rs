@@ -23,7 +23,7 @@ const RETRY: Duration = Duration::from_millis(20);
 /// How long a node waits for another program's claim to end: udev and a dying process hold one for a moment.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The pause between attempts to open the holders' socket, if a dying holder or a stranger has its name.
+/// The pause between attempts to open the holders' socket, if a dying holder or another program has bound its name.
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
 /// Returns the error for a device that something other than a node has claimed.

@@ -103,7 +103,8 @@ fn holders(device: u64) -> String {
     format!("glockwork-claim-{device}")
 }
 
-/// Returns the byte that an asker of this name must lock. Nobody can find a name for a byte that another has locked.
+/// Returns the byte that an asker of this name must lock. The hash is cryptographic, so a process cannot choose a name
+/// that selects a byte that another asker has locked.
 fn proof(name: &[u8]) -> u64 {
     let hash = digest(&SHA256, name);
     u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes")) >> 2

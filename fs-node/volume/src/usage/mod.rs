@@ -65,7 +65,7 @@ impl Use {
     }
 }
 
-/// The code beside those of [`Use`] with which [`Usage::begin_alone`] explains itself to a process that it keeps out.
+/// An extra mark code, after those of [`Use`]. It tells a refused process that [`Usage::begin_alone`] is the cause.
 const ALONE: u64 = 3;
 
 /// Returns the mark for a use of the blocks `key`, or of a part of them.
@@ -140,7 +140,7 @@ impl Usage {
         Self::open(path, false)?.other()
     }
 
-    /// Returns whether another node or command of this machine uses the volume, once a short wait has not ended that.
+    /// Returns whether another node or command of this machine still uses the volume after a short wait.
     pub fn is_shared(&self) -> io::Result<bool> {
         let until = Instant::now() + WAIT_MAX;
         while self.other()?.is_some() {

@@ -1,4 +1,4 @@
-//! What is in a file: where there are data, and their checksums.
+//! A file's data ranges and checksums.
 
 use std::cell::RefCell;
 
@@ -12,18 +12,17 @@ use serde::{Serialize, Serializer};
 
 use crate::inspect::text::hex;
 
-/// Files that are larger have no checksum of their whole content, which may be mostly holes, but one of each range of
-/// data.
+/// A larger file, which may be mostly holes, gets a checksum for each data range instead of one for its whole content.
 pub(super) const WHOLE_BYTES_MAX: u64 = 100 << 20;
 
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
-/// The checksum of some bytes.
+/// Returns the SHA-256 digest in hexadecimal.
 pub(super) fn sha256(bytes: &[u8]) -> String {
     hex(ring::digest::digest(&SHA256, bytes).as_ref())
 }
 
-/// The checksum of a file's whole content.
+/// Computes the checksum of a file's whole content, with holes as zeros.
 pub(super) fn of_file(blocks: &dyn Blocks, inode: &Dinode) -> Result<String, Error> {
     let mut sum = Context::new(&SHA256);
     if inode.is_stuffed() {
@@ -57,7 +56,7 @@ fn extents<'a>(blocks: &'a dyn Blocks, inode: &'a Dinode) -> Extents<'a> {
     file::extents(blocks, inode, 0..end)
 }
 
-/// Where an extent begins and ends, in bytes; the last one with the file.
+/// Returns an extent's start and end in bytes. The end is limited to the file's size.
 fn bytes(blocks: &dyn Blocks, inode: &Dinode, extent: &Extent) -> (u64, u64) {
     let bytes = blocks.geometry().block_bytes() as u64;
     let end = extent.blocks.end.saturating_mul(bytes).min(inode.size);
@@ -86,9 +85,9 @@ fn add(
     Ok(())
 }
 
-/// The ranges of a file that have data, as a program finds them that asks for data and holes: each from where it
-/// begins, with its length and, if it is wanted, its checksum. They are written as they are found. An error ends them,
-/// and is left for who wrote them.
+/// Serializes a file's data ranges, as `SEEK_DATA` and `SEEK_HOLE` would find them. Each has its start, its length and,
+/// if `with_sums` is set, its checksum. The ranges are streamed. A read error ends the list, and is stored in `error`
+/// for the caller.
 pub(super) struct Ranges<'a> {
     pub(super) blocks: &'a dyn Blocks,
     pub(super) inode: &'a Dinode,
@@ -96,7 +95,7 @@ pub(super) struct Ranges<'a> {
     pub(super) error: &'a RefCell<Option<Error>>,
 }
 
-/// A range that may go on.
+/// A data range that the next extent may extend.
 struct Range {
     start: u64,
     end: u64,
@@ -115,7 +114,7 @@ impl Ranges<'_> {
         }
     }
 
-    /// Takes one more extent; true if it belongs to the range.
+    /// Adds an extent to `range`, or starts a range with it. Returns false if the extent is a hole.
     fn extend(&self, range: &mut Option<Range>, extent: &Extent) -> Result<bool, Error> {
         if extent.address.is_none() {
             return Ok(false);

@@ -1,7 +1,7 @@
-//! JSON, one element of an array a line, as it comes.
+//! Streams a JSON array, one element per line.
 //!
-//! Spaces and escapes are those of the recorded volumes' listings, so that texts can be compared: a space after each
-//! comma and colon, and nothing but ASCII.
+//! The formatting matches the listings of the recorded test volumes, so that the texts can be compared: a space follows
+//! each comma and colon, and non-ASCII characters are escaped.
 
 use std::io::{self, Write};
 
@@ -22,7 +22,7 @@ impl<'a> Array<'a> {
         Ok(Self { out, is_empty })
     }
 
-    /// Writes one more, so that whoever reads along has it.
+    /// Writes an element and flushes it, so that a reader of the output sees it at once.
     pub(super) fn push(&mut self, element: &impl Serialize) -> serde_json::Result<()> {
         let before = if self.is_empty { "\n" } else { ",\n" };
         self.is_empty = false;
