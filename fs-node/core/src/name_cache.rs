@@ -1,5 +1,5 @@
-//! A released machine that lends a directory's glock to the kernel until its cached names have ended. No mount uses it:
-//! see [`crate::kernel_names`].
+//! A state machine that lends a directory's glock to the kernel until the kernel's cached names have expired. It is
+//! part of the released API, but no mount uses it: see [`crate::kernel_names`].
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,22 +12,22 @@ pub const NAMES_MAX: usize = 16_384;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// An answer is about to let the kernel cache this name. The driver has asked [`NameCache::may_cache`], and has a
-    /// holder.
+    /// A reply is about to let the kernel cache this name. The driver has asked [`NameCache::may_cache`], and holds the
+    /// glock.
     Cached(Vec<u8>),
-    /// A rename into or out of this directory begins. It may bring a cached name here, and then the driver has a holder.
+    /// A rename into or out of this directory begins. If it brings a cached name here, the driver holds the glock.
     Renaming(Option<Vec<u8>>),
-    /// That rename is about to be answered, and a later [`Output::Confirm`] waits for its answer.
+    /// The driver is about to reply to that rename. A later [`Output::Confirm`] waits for this reply too.
     Renamed,
-    /// The glock wants its loan back.
+    /// The glock is needed elsewhere, so the loan must end.
     Recalled,
-    /// Ends an [`Output::Confirm`].
+    /// Completes an [`Output::Confirm`].
     Confirmed,
-    /// Ends the [`Output::Expire`] with this number.
+    /// Completes the [`Output::Expire`] with this number.
     Expired(u32),
-    /// The kernel has evicted the directory, or the mount serves no more.
+    /// The kernel has evicted the directory, or the mount has stopped serving requests.
     Evicted,
-    /// Time has passed. The driver sends this now and then while there is a loan.
+    /// Time has passed. The driver sends this periodically during a loan.
     Tick,
 }
 
@@ -35,7 +35,7 @@ pub enum Input {
 pub enum Output {
     /// Begin or end the loan, before the next step.
     Lend(bool),
-    /// Wait until the kernel has applied all answers with a name so far, in any directory.
+    /// Wait until the kernel has applied all replies sent so far that contain a name, in any directory.
     Confirm,
     /// Expire these names, on a thread that serves no request.
     Expire(u32, BTreeSet<Vec<u8>>),
@@ -44,17 +44,17 @@ pub enum Output {
 /// The state of one directory's names in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NameCache {
-    /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
+    /// The longest time in microseconds for which the kernel keeps a name after applying the reply.
     lifetime: u64,
     can_expire: bool,
     is_lent: bool,
     is_recalled: bool,
-    /// Apart from those that are being expired.
+    /// The cached names, except those that are being expired.
     names: BTreeSet<Vec<u8>>,
     renames: u32,
     has_new_answers: bool,
     is_confirming: bool,
-    /// When the names of all confirmed answers have run out.
+    /// When the names in all confirmed replies will have timed out.
     ends_at: Tick,
     /// Whether the loan waits for the expiry `round`. An earlier one may still be stuck.
     is_expiring: bool,
@@ -88,7 +88,7 @@ impl NameCache {
         self.is_expiring || self.names.contains(name)
     }
 
-    /// Returns whether an answer may let the kernel cache this name.
+    /// Returns whether a reply may let the kernel cache this name.
     #[must_use]
     pub fn may_cache(&self, name: &[u8]) -> bool {
         let has_room = self.names.len() < NAMES_MAX || self.names.contains(name);

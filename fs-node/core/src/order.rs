@@ -1,26 +1,24 @@
-//! The one order of locks, the same on every node.
+//! The lock order, which is the same on every node.
 //!
-//! Globally: rename glock, directories, regular inodes by [`Key`], quota and resource groups,
-//! transaction, page. A direct I/O takes regular inodes only, so for the fault protocol the order is
-//! that of the keys. A page's lock (the mutex of its inode's cache) is innermost: nothing is waited for
-//! under it but the page's own read from the volume.
+//! The order is: rename glock, directories, regular inodes by [`Key`], quotas and resource groups, transaction, page. A
+//! direct I/O locks only regular inodes, so the fault protocol needs only the order of the keys. The page lock (the
+//! mutex of the inode's cache) is innermost: its holder waits for nothing but the page's own read from the volume.
 
 use core::fmt;
 
-/// Where a regular inode stands in the order of locks: its volume, then its inode number.
+/// A regular inode's position in the lock order: by volume, then by inode number.
 ///
-/// bcachefs orders by the address of the mapping, which means nothing on another machine; a cluster
-/// needs a key that every node computes alike.
+/// bcachefs orders by the address of the mapping, which means nothing on another machine. A cluster needs a key that is
+/// the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// The volume. One I/O can touch mappings of two.
+    /// One I/O can touch mappings of files on two volumes.
     pub volume: u32,
-    /// The inode's number in it.
+    /// The inode number within the volume.
     pub inode: u64,
 }
 
 impl Key {
-    /// The key of inode `inode` on the volume `volume`.
     #[must_use]
     pub const fn new(volume: u32, inode: u64) -> Self {
         Self { volume, inode }

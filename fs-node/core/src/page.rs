@@ -1,8 +1,8 @@
-//! What a node knows about the pages of one inode.
+//! Tracks the state of one inode's cached pages.
 //!
-//! The bytes lie in a memory file and the mappings of user space are the kernel's; here is only the
-//! state of each page: whether it is there, dirty, pinned, being read or being written back. All of it
-//! is used under one lock, the inode's page lock, which is the innermost of the order.
+//! The data is in a memory file, and the kernel manages user-space mappings. This module only records whether each page
+//! is resident, dirty, pinned, being read or being written back. All calls are made under the inode's page lock, which
+//! is innermost in the lock order.
 //!
 //! | from | event | to |
 //! |---|---|---|
@@ -14,7 +14,7 @@
 //! | resident, not dirty, not writing, no pins | invalidation, reclaim | absent |
 //! | resident, not writing, no pins | the file ends before it | absent |
 //!
-//! Pages that are absent take no memory, so that a file may be as long as it likes.
+//! Absent pages take no memory, so a file may have any length.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -52,21 +52,21 @@ impl Page {
     }
 }
 
-/// What stands in the way of an operation on a page; wait for a change and look again.
+/// The result of looking up a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// The page is there.
+    /// The page is in the cache.
     Resident,
-    /// The page is not there; the caller has to read it, and everybody else waits for that.
+    /// The page was absent. The caller must read it, and other tasks wait for that.
     Fill,
-    /// Somebody else is reading it.
+    /// Another task is reading the page. Wait for a change, and look it up again.
     Wait,
 }
 
 /// The pages of one inode.
 #[derive(Clone, Debug, Default)]
 pub struct Pages {
-    /// Those that are not absent.
+    /// The resident and filling pages, by index.
     pages: BTreeMap<usize, Page>,
     resident: usize,
     pins: usize,
@@ -75,7 +75,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// All absent.
+    /// Creates the state with all pages absent.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -87,31 +87,30 @@ impl Pages {
         }
     }
 
-    /// How many pages are in the cache.
+    /// Returns the number of pages in the cache.
     #[must_use]
     pub const fn resident(&self) -> usize {
         self.resident
     }
 
-    /// How many pins there are, all pages together.
+    /// Returns the total number of pins on all pages.
     #[must_use]
     pub const fn pins(&self) -> usize {
         self.pins
     }
 
-    /// How often pages were dropped: what was looked up under another generation may be gone.
+    /// Counts how often pages were dropped. A page that was looked up in an earlier generation may be gone.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// How many write-backs have ended.
+    /// Returns the number of finished write-backs.
     #[must_use]
     pub const fn write_backs(&self) -> u64 {
         self.write_backs
     }
 
-    /// Whether page `index` is in the cache now.
     #[must_use]
     pub fn is_resident(&self, index: usize) -> bool {
         let page = self.pages.get(&index);
@@ -125,8 +124,8 @@ impl Pages {
         }
     }
 
-    /// Looks for page `index`; where the answer is [`Lookup::Fill`] the page is the caller's to fill,
-    /// and [`Self::filled`] must follow.
+    /// Looks up page `index`. If the result is [`Lookup::Fill`], the caller must read the page and then call
+    /// [`Self::filled`].
     pub fn look_up(&mut self, index: usize) -> Lookup {
         match self.pages.get(&index).map(|page| page.presence) {
             Some(Presence::Resident) => Lookup::Resident,
@@ -138,8 +137,8 @@ impl Pages {
         }
     }
 
-    /// The absent pages that follow page `index`, which the caller fills, up to `end`: they are the caller's to fill
-    /// as well, from now on. Returns the whole run.
+    /// Extends the caller's fill of page `index` to the absent pages directly after it, up to `end`. Returns the whole
+    /// run, which the caller must read.
     pub fn read_ahead(&mut self, index: usize, end: usize) -> Range<usize> {
         let next = self.pages.range(index + 1..end.max(index + 1)).next();
         let end = next.map_or_else(|| end.max(index + 1), |(&next, _)| next);
@@ -148,7 +147,7 @@ impl Pages {
         index..end
     }
 
-    /// The first page of `range` that is absent.
+    /// Returns the first absent page in `range`. A page that is being filled is not absent.
     #[must_use]
     pub fn first_absent(&self, range: Range<usize>) -> Option<usize> {
         let there = self.pages.range(range.start..range.end.max(range.start));
@@ -158,7 +157,7 @@ impl Pages {
         (first < range.end).then_some(first)
     }
 
-    /// The read of `run` ended, which [`Self::look_up`] and [`Self::read_ahead`] asked for.
+    /// Records the end of the read of `run`, which [`Self::look_up`] and [`Self::read_ahead`] assigned to the caller.
     pub fn filled(&mut self, run: Range<usize>, ok: bool) {
         for index in run {
             let page = self.pages.get_mut(&index);
@@ -173,34 +172,33 @@ impl Pages {
         }
     }
 
-    /// Page `index` was written, or may be from now on.
+    /// Records that page `index` was written, or may be written from now on.
     pub fn mark_dirty(&mut self, index: usize) {
         self.resident_page(index).dirty = true;
     }
 
-    /// Bytes of page `index` went to their place past the cache, and took the rest of their block along as it was when
-    /// [`Self::write_backs`] said `since`. Where pages were written back after that, or are just now, one of the two ways
-    /// may have undone what the other brought: the page is to be written once more.
+    /// Records a write to page `index` that bypassed the cache. That write included the rest of its block as it was
+    /// when [`Self::write_backs`] returned `since`. If any write-back has finished since then, or this page's is in
+    /// flight, either write may have undone the other. The page then becomes dirty, so that it is written again.
     pub fn mark_bypassed(&mut self, index: usize, since: u64) {
         let others = self.write_backs != since;
         let page = self.resident_page(index);
         page.dirty |= page.writing || others;
     }
 
-    /// Whether page `index` is dirty.
     #[must_use]
     pub fn is_dirty(&self, index: usize) -> bool {
         self.pages.get(&index).is_some_and(|page| page.dirty)
     }
 
-    /// Pins page `index`: it is not dropped before it is unpinned.
+    /// Pins page `index`, so that it is not dropped until it is unpinned.
     pub fn pin(&mut self, index: usize) {
         self.resident_page(index).pins += 1;
         self.pins += 1;
     }
 
-    /// Unpins page `index`. A page that was pinned for writing is dirty again: the bytes may have come
-    /// after a write-back that happened in between.
+    /// Unpins page `index`. If it was `written`, it becomes dirty again, because the data may have arrived after a
+    /// write-back that ran while it was pinned.
     pub fn unpin(&mut self, index: usize, written: bool) {
         let page = self.resident_page(index);
         assert!(page.pins > 0, "page {index} is not pinned");
@@ -209,8 +207,8 @@ impl Pages {
         self.pins -= 1;
     }
 
-    /// The next run of dirty pages in `range` that nobody writes back, at most `pages_max` long. The
-    /// run is clean and being written from now on; [`Self::written_back`] must follow.
+    /// Returns the first run of up to `pages_max` dirty pages in `range` that are not being written back, and marks
+    /// them as clean and being written. The caller must then call [`Self::written_back`].
     pub fn begin_write_back(
         &mut self,
         range: Range<usize>,
@@ -231,7 +229,7 @@ impl Pages {
         Some(start..end)
     }
 
-    /// The write-back of `run` ended; after an error the pages are dirty again.
+    /// Records the end of the write-back of `run`. After an error, the pages are dirty again.
     pub fn written_back(&mut self, run: Range<usize>, ok: bool) {
         self.write_backs += 1;
         for index in run {
@@ -242,31 +240,31 @@ impl Pages {
         }
     }
 
-    /// Whether pages in `range` are dirty or being written back.
+    /// Returns whether any page in `range` is dirty or being written back.
     #[must_use]
     pub fn unclean(&self, range: Range<usize>) -> bool {
         self.pages.range(range).any(|(_, page)| page.is_unclean())
     }
 
-    /// Whether something in `range` keeps pages from being dropped for the moment: a pin, a read or
-    /// a write-back under way.
+    /// Returns whether any page in `range` cannot be dropped now, because it is pinned, being read or being written
+    /// back.
     #[must_use]
     pub fn busy(&self, range: Range<usize>) -> bool {
         self.pages.range(range).any(|(_, page)| page.is_busy())
     }
 
-    /// Forgets the pages of `range` that are there; returns how many there were. The caller unmapped
-    /// them and drops their bytes under the same lock.
+    /// Forgets the resident pages in `range`, and returns their number. The caller has unmapped them, and frees their
+    /// data under the same lock.
     ///
     /// # Panics
-    /// If one of them is dirty or busy: bytes would be lost.
+    /// If one of them is dirty or busy, because data would be lost.
     pub fn drop_range(&mut self, range: Range<usize>) -> usize {
         assert!(!self.unclean(range.clone()), "dirty pages were dropped");
         self.cut_off(range)
     }
 
-    /// Forgets the pages of `range` that are there, dirty or not: the file does not have them any more. Otherwise as
-    /// [`Self::drop_range`].
+    /// Works like [`Self::drop_range`], but also drops dirty pages. Use it for pages that are no longer part of the
+    /// file.
     ///
     /// # Panics
     /// If one of them is busy.
@@ -281,7 +279,8 @@ impl Pages {
         gone.len()
     }
 
-    /// Forgets every page whatever its state; the node gives the volume up and loses what is dirty.
+    /// Forgets every page, whatever its state. The node calls this when it gives up the volume, and loses the dirty
+    /// data.
     pub fn abandon(&mut self) {
         let generation = self.generation + 1;
         *self = Self {
@@ -291,7 +290,7 @@ impl Pages {
         };
     }
 
-    /// The first run of resident pages in `range` that could be dropped now.
+    /// Returns the first run of resident pages in `range` that could be dropped now.
     #[must_use]
     pub fn droppable(&self, range: Range<usize>) -> Option<Range<usize>> {
         let idle = |page: &Page| !page.is_busy() && !page.dirty;
@@ -321,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_not_absent() {
+    fn first_absent_skips_resident_and_filling_pages() {
         let mut pages = resident(3);
         assert_eq!(pages.first_absent(0..3), None);
         assert_eq!(pages.first_absent(1..9), Some(3));
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn one_fills_and_the_others_wait() {
+    fn the_first_lookup_fills_a_page_and_later_ones_wait() {
         let mut pages = Pages::new();
         assert_eq!(pages.look_up(1), Lookup::Fill);
         assert_eq!(pages.look_up(1), Lookup::Wait);
@@ -370,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_past_the_cache_is_written_again_only_beside_a_write_back() {
+    fn a_bypassing_write_dirties_a_page_only_if_it_raced_a_write_back() {
         let mut pages = resident(2);
         pages.mark_dirty(1);
         assert_eq!(pages.begin_write_back(0..2, 8), Some(1..2));
@@ -409,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_counts_and_moves_the_generation() {
+    fn dropping_pages_returns_their_count_and_advances_the_generation() {
         let mut pages = resident(3);
         let before = pages.generation();
         assert_eq!(pages.drop_range(1..3), 2);
@@ -435,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_ahead_fills_what_nobody_has_or_fills() {
+    fn read_ahead_claims_only_absent_pages() {
         let mut pages = Pages::new();
         assert_eq!(pages.look_up(7), Lookup::Fill);
         assert_eq!(pages.look_up(2), Lookup::Fill);
@@ -451,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_may_be_dirty() {
+    fn cut_off_drops_dirty_pages() {
         let mut pages = resident(6);
         (0..6).for_each(|index| pages.mark_dirty(index));
         assert_eq!(pages.cut_off(2..5), 3);

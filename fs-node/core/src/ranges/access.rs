@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_both_has_the_weaker_of_what_does() {
+    fn combining_accesses_gives_the_weakest_that_covers_both() {
         assert_eq!(ExclusiveWithin.and(Shared), SharedExclusiveWithin);
         assert_eq!(SharedWithin.and(Shared), Shared);
         assert_eq!(SharedWithin.and(ExclusiveWithin), ExclusiveWithin);

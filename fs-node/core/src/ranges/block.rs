@@ -1,30 +1,30 @@
 //! Blocks: the parts of a file's byte space that have locks of their own.
 //!
-//! They are a tree. Its root is the whole file; below that stand all offsets with one hexadecimal digit, with two, and
-//! so on; below these the offsets with the same first digit, then with the same first two, down to a single byte. So
-//! the way to a byte is as long as its offset is when it is written down, and not as long as the largest one: a lock on
-//! a byte of a small file costs little, and "from here to the end of the file" does, too.
+//! The blocks form a tree, whose root is the whole file. The root's children group the offsets by their number of
+//! hexadecimal digits. Each further level fixes one more leading digit, down to a single byte. So a byte's depth
+//! depends on the length of its own offset, not on that of the largest offset. This makes two common locks cheap: a
+//! byte of a small file, and a range that extends to the end of the file.
 
 use core::fmt;
 use core::ops::Range;
 use core::str::FromStr;
 
-/// The first offset that no file has: offsets are signed in the kernel. A range that ends here ends with the file,
-/// however long that becomes.
+/// The first invalid offset, since the kernel's offsets are signed. A range that ends here extends to the end of the
+/// file, however much the file grows.
 pub const END: u64 = 1 << 63;
 
-/// Digits of the largest offset.
+/// The number of hexadecimal digits in the largest offset.
 const DIGITS_MAX: u8 = 16;
 
-/// A block: all offsets with so many hexadecimal digits of which the first are these. Its text shows them, with a dot
-/// for each digit that is free: `4..`; the whole file is `*`.
+/// All offsets that have a given number of hexadecimal digits and a given prefix. The text form is the prefix, followed
+/// by a dot for each free digit: `4..` is 0x400 to 0x4ff. The whole file is `*`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Block {
-    /// Of its offsets; 0 for the whole file.
+    /// The number of digits in each offset, or 0 for the whole file.
     digits: u8,
-    /// How many of them are given…
+    /// The number of digits in the prefix.
     fixed: u8,
-    /// …as this number.
+    /// The value of the fixed leading digits.
     prefix: u64,
 }
 
@@ -36,7 +36,7 @@ impl Block {
         prefix: 0,
     };
 
-    /// Its bytes.
+    /// Returns the block's byte range.
     #[must_use]
     pub const fn span(self) -> Range<u64> {
         let free = 4 * (self.digits - self.fixed) as u32;
@@ -57,13 +57,13 @@ impl Block {
         }
     }
 
-    /// The blocks that it consists of; a byte has none.
+    /// Returns the blocks that this one divides into. A single byte has none.
     pub fn children(self) -> impl Iterator<Item = Self> {
         let numbers = match self {
             Self { digits: 0, .. } => 1..u64::from(DIGITS_MAX) + 1,
             _ if self.fixed == self.digits => 0..0,
             Self { fixed: 0, .. } => {
-                // No number begins with a 0 but the 0, and the largest begins with a 7.
+                // Only the offset 0 starts with the digit 0, and the largest offset starts with 7.
                 let first = u64::from(self.digits > 1);
                 let last = if self.digits == DIGITS_MAX { 7 } else { 15 };
                 first..last + 1
@@ -97,7 +97,7 @@ impl fmt::Display for Block {
     }
 }
 
-/// A text that is no block's.
+/// The text is not a valid block name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoBlock;
 
@@ -134,10 +134,9 @@ mod tests {
 
     use super::*;
 
-    /// A block's children are all of it and no two have a byte in common: with that, any two blocks are apart or one is
-    /// within the other.
+    /// A block's children cover it without overlap. So any two blocks are either disjoint or nested.
     #[test]
-    fn children_are_the_whole_block_piece_by_piece() {
+    fn children_partition_their_block() {
         let mut blocks = Vec::from([Block::WHOLE]);
         let mut seen = 0;
         while let Some(block) = blocks.pop() {
@@ -156,7 +155,7 @@ mod tests {
                 at = child.span().end;
             }
             assert_eq!(at, block.span().end, "{block}");
-            // The first, the last and one between them stand for all.
+            // Sample only the first, the middle and the last child.
             let some = [0, children.len() / 2, children.len() - 1];
             let deep = block.fixed > 3;
             let some = &some[if deep { 2 } else { 0 }..];
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_written_as_what_its_offsets_have_in_common() {
+    fn block_names_parse_to_their_byte_ranges() {
         let text = |text: &str| text.parse::<Block>().map(Block::span);
         assert_eq!(text("*"), Ok(0..END));
         assert_eq!(text("."), Ok(0..16));

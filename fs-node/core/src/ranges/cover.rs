@@ -1,39 +1,40 @@
-//! Which blocks an owner locks for his ranges, and how.
+//! Computes the *cover* of an owner's ranges: the blocks that it must lock, and the access to each.
 //!
-//! **Two owners' ranges exclude each other exactly where their covers do**: where some block is locked by both in ways
-//! that exclude each other.
+//! **Two owners' ranges conflict if and only if their covers conflict**, which means that both lock some block with
+//! conflicting accesses.
 //!
-//! *If the ranges do,* some byte is locked by both, and by one of them alone. Each has a block that he locks as a whole
-//! and that the byte is in; as blocks are a tree, one of the two is the other, or above it. On the upper one its owner
-//! has a lock as a whole, and the other one a lock as a whole, or one that says what he has within. One of these is
-//! exclusive and the other shared or exclusive: they exclude each other.
+//! *If the ranges conflict,* both owners lock some byte, and at least one locks it exclusively. Each owner locks as a
+//! whole some block that contains this byte. The blocks form a tree, so these two are the same, or one is an ancestor
+//! of the other. One owner locks the upper block as a whole. The other locks it either as a whole too, or with an
+//! intention lock for its ranges within. At least one of these two locks is exclusive, so they conflict.
 //!
-//! *If the covers do,* the two locks that exclude each other are on one block, and one of them is on it as a whole. The
-//! other owner has a range in that block, as all or a part of it; and in these bytes the two kinds exclude each other.
-//! (Where he has shared and exclusive parts his lock says "exclusive within", which excludes all that "shared within"
-//! does; what it excludes beyond that it excludes for its exclusive part.)
+//! *If the covers conflict,* the two conflicting locks are on one block, and at least one locks it as a whole. The
+//! other owner has a range that covers all or part of that block, and on those bytes the two lock kinds conflict. (An
+//! owner with both shared and exclusive parts holds "exclusive within". That conflicts with everything that "shared
+//! within" does, and any further conflict is a real one with the exclusive part.)
 //!
-//! In what order the locks are taken does not matter for this: it is said of owners who have all of theirs.
+//! The order in which the locks are taken does not matter, because the theorem is about owners that hold their whole
+//! cover.
 
 use alloc::collections::BTreeMap;
 use core::ops::Range;
 
 use super::{Access, Block, LockKind, Ranges};
 
-/// The most blocks that one owner may lock in one file. A lock on a whole file is one, one on a byte as many as its
-/// offset has digits, and two more; a range of any bytes has at most 15 for each digit of its first offset and as many
-/// for its last. So there is room for eight ranges of the worst kind, or for hundreds of records side by side; and all
-/// that a change of them asks for at once is far from what a session may have under way.
+/// The most blocks that one owner may lock in one file. A lock on the whole file takes one block. A lock on a byte
+/// takes one per digit of its offset, plus two. An arbitrary range takes at most 15 per digit of its first offset, and
+/// as many for its last. So the limit allows eight worst-case ranges, or hundreds of neighbouring records. It also
+/// keeps the requests for one change far below a session's limit on requests in flight.
 pub const BLOCKS_MAX: usize = 4096;
 
-/// The ranges are too many, or too ragged.
+/// The ranges need too many blocks, because they are too numerous or badly aligned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyBlocks;
 
-/// The blocks that are locked for these ranges.
+/// Returns the blocks to lock for these ranges, each with its access.
 ///
 /// # Errors
-/// [`TooManyBlocks`] where they would be more than [`BLOCKS_MAX`].
+/// [`TooManyBlocks`] if there would be more than [`BLOCKS_MAX`].
 pub fn cover(ranges: &Ranges) -> Result<BTreeMap<Block, Access>, TooManyBlocks> {
     let mut cover = BTreeMap::new();
     for (range, kind) in ranges.iter() {
@@ -45,8 +46,8 @@ pub fn cover(ranges: &Ranges) -> Result<BTreeMap<Block, Access>, TooManyBlocks> 
     Ok(cover)
 }
 
-/// The blocks for the part of `range` that is in `block`, which has one. It calls itself as often as the largest offset
-/// has digits, at most.
+/// Adds the blocks for the part of `range` that lies in `block`. The two must overlap. The tree's height bounds the
+/// recursion.
 fn add(block: Block, range: &Range<u64>, kind: LockKind, cover: &mut BTreeMap<Block, Access>) {
     let span = block.span();
     if range.start <= span.start && span.end <= range.end {
@@ -64,7 +65,7 @@ fn add(block: Block, range: &Range<u64>, kind: LockKind, cover: &mut BTreeMap<Bl
     }
 }
 
-/// The ranges for which somebody has locked these blocks: the other way round.
+/// Recovers an owner's ranges from its locked blocks. This is the inverse of `cover`.
 pub fn covered(blocks: impl IntoIterator<Item = (Block, Access)>) -> Ranges {
     let mut ranges = Ranges::default();
     for (block, access) in blocks {
@@ -84,10 +85,10 @@ mod tests {
     use super::super::END;
     use super::*;
 
-    /// A slow and obvious owner: what he has of each byte that matters.
+    /// A simple model of an owner: its lock on each interval between two neighbouring `PLACES`.
     type Bytes = Vec<Option<LockKind>>;
 
-    /// The places where a range may begin or end: around the borders of blocks, and where there are none.
+    /// The offsets at which a range may begin or end: some around block boundaries, and some far from them.
     const PLACES: [u64; 24] = [
         0,
         1,
@@ -128,7 +129,7 @@ mod tests {
         proptest::collection::vec((range, kind), 1..12)
     }
 
-    /// Both do the same: the set, and the owner whose bytes stand for those between two places.
+    /// Applies the same steps to a `Ranges` and to the model.
     fn play(steps: &[Step]) -> (Ranges, Bytes) {
         let mut ranges = Ranges::default();
         let mut bytes = std::vec![None; PLACES.len() - 1];
@@ -147,7 +148,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(400))]
 
         #[test]
-        fn a_set_is_what_its_bytes_are(steps in steps()) {
+        fn ranges_match_the_byte_model(steps in steps()) {
             let (ranges, bytes) = play(&steps);
             let mut expected: Vec<(Range<u64>, LockKind)> = Vec::new();
             for (index, kind) in bytes.iter().enumerate() {
@@ -165,7 +166,7 @@ mod tests {
         }
 
         #[test]
-        fn covers_exclude_each_other_exactly_where_bytes_do(one in steps(), other in steps()) {
+        fn covers_conflict_if_and_only_if_bytes_do(one in steps(), other in steps()) {
             let (one, one_bytes) = play(&one);
             let (other, other_bytes) = play(&other);
             let clash = |pair: (&Option<LockKind>, &Option<LockKind>)| match pair {
@@ -183,9 +184,9 @@ mod tests {
         }
     }
 
-    /// What the documents say that it costs.
+    /// Checks the costs that the documentation states.
     #[test]
-    fn a_file_is_one_block_and_a_byte_as_many_as_its_offset_has_digits_and_two() {
+    fn cover_sizes_match_the_documented_costs() {
         let blocks = |range: Range<u64>| {
             let mut set = Ranges::default();
             set.set(range, Some(LockKind::Exclusive));
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(blocks(0..END), Ok(1));
         assert_eq!(blocks(0..1), Ok(3));
         assert_eq!(blocks(0x4000_0000..0x4000_0001), Ok(10));
-        // What SQLite locks to read: 510 bytes.
+        // SQLite's read lock, which covers 510 bytes.
         assert_eq!(blocks(0x4000_0002..0x4000_0200), Ok(39));
         assert_eq!(blocks(1 << 20..END), Ok(11 + 1));
         let worst = 0x1111_1111_1111_1111..0x7fff_ffff_ffff_fffe;

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_circle_the_last_to_come_gives_up_and_nobody_else() {
+    fn only_the_last_waiter_of_a_cycle_is_the_victim() {
         let mut seen = Vec::from([
             claim("a", 1, EX, None),
             claim("bb", 2, EX, None),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_share_and_both_want_it_alone_wait_for_each_other() {
+    fn two_shared_holders_that_both_upgrade_deadlock() {
         let seen = [
             claim("a", 1, PR, wants(10)),
             claim("a", 2, PR, wants(10)),

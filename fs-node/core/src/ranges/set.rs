@@ -6,17 +6,16 @@ use core::ops::Range;
 
 use super::LockKind;
 
-/// Ranges of bytes, each locked in one way. No two have a byte in common, and two that touch are locked differently:
-/// so they are as few and as long as can be.
+/// Disjoint byte ranges, each with a lock kind. Adjacent ranges of the same kind are always merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges {
-    /// By their first byte; with the first behind them.
+    /// Maps each range's start to its exclusive end and its kind.
     ranges: BTreeMap<u64, (u64, LockKind)>,
 }
 
 impl Ranges {
-    /// Locks these bytes in this way, or unlocks them, whatever they were before; as fcntl(2) does with what the owner
-    /// has already. An empty range changes nothing.
+    /// Locks `range` as `kind`, or unlocks it if `kind` is `None`. As in fcntl(2), this replaces the owner's earlier
+    /// locks on those bytes. An empty range changes nothing.
     pub fn set(&mut self, range: Range<u64>, kind: Option<LockKind>) {
         if range.is_empty() {
             return;
@@ -39,7 +38,7 @@ impl Ranges {
         self.ranges.insert(start, (end, kind));
     }
 
-    /// Makes a hole.
+    /// Unlocks `hole`, and trims or splits the ranges that overlap it.
     fn clear(&mut self, hole: &Range<u64>) {
         let reaching = self.ranges.range(..hole.end).rev();
         let reaching = reaching.take_while(|&(_, &(end, _))| end > hole.start);
@@ -55,19 +54,18 @@ impl Ranges {
         }
     }
 
-    /// All of them, in order.
+    /// Iterates over the ranges in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (Range<u64>, LockKind)> {
         let ranges = self.ranges.iter();
         ranges.map(|(&start, &(end, kind))| (start..end, kind))
     }
 
-    /// Whether nothing is locked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// The first range that keeps another owner from locking these bytes in this way.
+    /// Returns the first range that conflicts with another owner's request to lock `range` as `kind`.
     #[must_use]
     pub fn in_the_way(&self, range: &Range<u64>, kind: LockKind) -> Option<(Range<u64>, LockKind)> {
         let meets = |own: &Range<u64>| own.start < range.end && range.start < own.end;

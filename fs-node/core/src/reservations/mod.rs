@@ -59,7 +59,7 @@ pub enum Reservation {
     Other,
 }
 
-/// What a disk shows.
+/// The keys and the reservation that a disk reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// One for each registered path, so a key may repeat.
@@ -74,7 +74,7 @@ pub enum Call {
     Register { own: Key, new: Key },
     /// Makes the reservation [`Reservation::AllRegistrants`].
     Reserve { own: Key },
-    /// Takes `victim` from all paths, and waits until their queued writes have ended.
+    /// Removes the key `victim` from all paths, and waits until their queued writes have ended.
     PreemptAndAbort { own: Key, victim: Key },
     /// Drops all keys and the reservation.
     Clear { own: Key },
@@ -97,7 +97,7 @@ pub trait Disk {
 /// Why the disk does not protect the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure<E> {
-    /// No path has carried a call.
+    /// The call failed with an I/O error, and no path completed it.
     Disk(E),
     /// The reservation is another program's.
     Foreign,
@@ -107,7 +107,7 @@ pub enum Failure<E> {
     PathTaken,
     /// There is no reservation, so removing a key fences nobody.
     NotReserved,
-    /// The disk keeps this key.
+    /// The disk did not remove this key.
     Stays(Key),
 }
 
@@ -188,7 +188,8 @@ pub fn take<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     reserve_alone(disk, own)
 }
 
-/// Does the same for a key that is registered. If another machine has removed it meanwhile, that one wins.
+/// Reserves the disk and removes all other keys. `own` must be registered already. Fails if another machine has removed
+/// it meanwhile.
 pub fn reserve_alone<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     if state(disk)?.reservation == Reservation::None {
         send(disk, Call::Reserve { own }).map_err(Failure::Disk)?;
@@ -196,7 +197,8 @@ pub fn reserve_alone<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     remove(disk, own, &state(disk)?.others(own))
 }
 
-/// Succeeds only if the disk refuses the writes of all `victims`, and still takes those of `own`.
+/// Removes the keys `victims`. Succeeds only if the disk then refuses all their writes, and still accepts those of
+/// `own`.
 pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
     let mut round = 0;
     loop {
@@ -216,25 +218,27 @@ pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
     }
 }
 
-/// Succeeds only if the disk takes the writes of `own`, and none of a machine without a key.
+/// Checks that the disk accepts writes with the key `own`, and refuses those of machines without a key.
 ///
-/// A node must not reserve the disk again after a failure: it cannot know whether it was fenced before the keys went.
+/// A node must not reserve the disk again after a failure: it cannot know whether it was fenced before the keys were
+/// lost.
 pub fn check<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     state(disk)?.protects(own)
 }
 
-/// Gives `own` to the paths that have no key, unless it was removed.
+/// Registers `own` on the paths that have no key, unless a fence has removed it.
 ///
-/// The disk lets a fenced machine register again. So **no write may be under way, nor follow a failure**.
+/// The disk lets a fenced machine register again. So **no write may be in flight during this call, or follow its
+/// failure**.
 pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     Mending::default().run(disk, own)
 }
 
-/// A [`mend`] that can go on after [`Failure::Disk`]. A new one would take the keys that this one has added after a
-/// fence for proof that there was none.
+/// A [`mend`] that can be retried after [`Failure::Disk`]. The retry must remember the registrations so far. Otherwise
+/// it could mistake one that was added after a fence for proof that the node was not fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mending {
-    /// Includes the calls that may have taken effect.
+    /// The number of registrations added, including calls that failed but may have taken effect.
     added: usize,
 }
 
@@ -250,7 +254,7 @@ impl Mending {
                 sent.map_err(Failure::Disk)?;
             }
         }
-        // A fence removes the key from all paths at once. If an older entry is left, there was none.
+        // A fence removes the key from all paths at once. So if an older registration remains, the node was not fenced.
         if state(disk)?.keys.iter().filter(|&&key| key == own).count() > self.added {
             return Ok(());
         }
@@ -259,7 +263,7 @@ impl Mending {
     }
 }
 
-/// Takes `own` from the paths that work. If one keeps it, the next mount or replay removes it.
+/// Removes `own` from the paths that work. If a path keeps it, the next mount or replay removes it.
 pub fn unregister<D: Disk>(disk: &D, own: Key) {
     for path in 0..disk.paths() {
         let new = Key::NONE;
@@ -267,26 +271,26 @@ pub fn unregister<D: Disk>(disk: &D, own: Key) {
     }
 }
 
-/// Fails if the disk does not know the call that fences. Its victim is a key that [`Key::of`] never returns.
+/// Checks that the disk supports "preempt and abort", using a victim key that [`Key::of`] never returns.
 pub fn try_fence<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     let victim = Key(1);
     send(disk, Call::PreemptAndAbort { own, victim }).map_err(Failure::Disk)
 }
 
-/// When a node has to [`check`] before a write.
+/// Tracks when a node has to [`check`] before a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watch {
     due_us: u64,
 }
 
 impl Watch {
-    /// How long a check counts, from its start.
+    /// How long a check stays valid, from its start.
     pub const PERIOD_US: u64 = 500_000;
 
     /// Runs `check` if it is due, and fails if the node must never write again.
     ///
-    /// A disk that does not answer is asked again at the next write, which may go on: all paths of a multipath map can be
-    /// down for a while, and no journal is replayed without an answer.
+    /// If the disk does not answer, the write may proceed, and the next write checks again. All paths of a multipath
+    /// map can be down for a while, and no survivor replays a journal without an answer from the disk.
     pub fn before_write<E>(
         &mut self,
         now_us: u64,
@@ -330,7 +334,7 @@ impl State {
         keys
     }
 
-    /// Returns whether the reservation is of the nodes' type, and all keys are such as [`Key::of`] makes.
+    /// Returns whether the reservation has the type that nodes use, and all keys have the form that [`Key::of`] makes.
     #[must_use]
     pub fn is_ours(&self) -> bool {
         let is_ours = |&key: &Key| key == Key::of(key.0, 0);
@@ -347,12 +351,14 @@ impl State {
     }
 }
 
-/// Returns whether a path has this key. No report says that, but only such a path can replace the key by itself.
+/// Returns whether a path has this key. The disk does not report that, so this tries to replace the key with itself,
+/// which succeeds only on such a path.
 fn has<D: Disk>(disk: &D, path: usize, key: Key) -> Result<bool, D::Error> {
     disk.send(path, Call::Register { own: key, new: key })
 }
 
-/// Tries the paths until the disk accepts `call`. If it never does, any error counts, because it leaves a doubt.
+/// Tries each path until the disk accepts `call`. If none succeeds, returns any I/O error, because that call may have
+/// taken effect. Conflicts alone are not an error.
 fn send<D: Disk>(disk: &D, call: Call) -> Result<(), D::Error> {
     let mut result = Ok(());
     for path in 0..disk.paths() {

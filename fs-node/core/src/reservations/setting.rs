@@ -1,15 +1,15 @@
-//! Where a volume says that it uses reservations.
+//! The on-disk setting that turns reservations on for a volume.
 //!
-//! The setting is a sector before the superblock, which is all that earlier versions know. But `fsck.gfs2` and
-//! `gfs2_edit restoremeta` zero that area and make the superblock anew. So there is a *copy* in the unused bytes of the
-//! inode `inum`, which they keep, and which no node changes or journals. A *seal* before the superblock tells their
-//! erasure from an earlier version's `--off`, which zeroes only the sector.
+//! The setting is a sector before the superblock. Earlier versions know only that sector. But `fsck.gfs2` and
+//! `gfs2_edit restoremeta` zero that area and rewrite the superblock. So there is a *copy* in the unused bytes of the
+//! inode `inum`, which those tools keep, and which no node changes or journals. A *seal* before the superblock
+//! distinguishes their erasure from an earlier version's `--off`, which zeroes only the setting's sector.
 
 use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
 
 /// The byte offset of the sector that turns reservations on for a volume. It lies before those of the tenure.
 pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
-/// How that sector starts if they are on, and what the copy is then.
+/// The start of that sector, and the content of the copy, if reservations are on.
 pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";
 
 /// The copy's place in its inode: the end of `di_reserved`.
@@ -17,10 +17,10 @@ pub const COPY_AT: usize = 216;
 
 /// The byte offset of the seal's sector.
 pub const SEAL_OFFSET: u64 = 32 << 10;
-/// How that sector starts.
+/// The start of the seal's sector.
 pub const SEAL: &[u8; 16] = b"Glockwork seal 1";
 
-/// Which of the three a volume has.
+/// Which of the setting, the copy and the seal are present on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {
     pub setting: bool,
@@ -35,7 +35,7 @@ impl Marks {
         self.setting || !self.seal && (self.copy || is_reserved())
     }
 
-    /// Returns whether the marks say `on` to all versions, and will say so after an erasure.
+    /// Returns whether all versions read the marks as `on`, and the value would survive an erasure.
     #[must_use]
     pub const fn are_complete(self, on: bool) -> bool {
         self.setting == on && self.copy == on && (self.seal || !on)

@@ -1,4 +1,4 @@
-//! The decisions against a model of a disk, with the rules that Linux's SCSI and NVMe targets show.
+//! Tests the fencing logic against a model disk that behaves like Linux's SCSI and NVMe targets.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ const A: Key = Key(0xa);
 const B: Key = Key(0xb);
 const C: Key = Key(0xc);
 
-/// The disk itself. A port is what has a key: a SCSI path, or an NVMe host.
+/// The model disk. Each port can have a key, and is a SCSI path or an NVMe host.
 #[derive(Default)]
 struct Target {
     keys: RefCell<BTreeMap<u8, Key>>,
@@ -84,7 +84,7 @@ struct Machine<'a> {
     target: &'a Target,
     ports: Vec<u8>,
     steps: Cell<usize>,
-    /// What happens while the machine is paused before that step.
+    /// A step number, and an action that runs while the machine is paused before that step.
     meanwhile: Option<(usize, Box<dyn Fn() + 'a>)>,
 }
 
@@ -178,7 +178,7 @@ fn the_setting_outlasts_an_erasure_but_not_an_earlier_versions_off() {
 }
 
 #[test]
-fn only_the_nodes_own_keys_and_reservation_stand_for_the_setting() {
+fn is_ours_requires_our_key_format_and_reservation_type() {
     let target = Target::default();
     let is_ours = || state(&target.machine(&[1])).unwrap().is_ours();
     assert!(!is_ours());
@@ -222,7 +222,7 @@ fn a_fence_that_the_disk_does_not_enforce_fails() {
 }
 
 #[test]
-fn keys_that_vanish_during_a_fence_are_no_fence() {
+fn a_fence_fails_if_the_disk_loses_its_keys_meanwhile() {
     at_every_step(
         &[1, 2],
         |a| remove(a, A, &[B]),
@@ -322,7 +322,7 @@ fn new_paths_never_undo_a_fence() {
 }
 
 #[test]
-fn a_mend_goes_on_after_a_lost_answer_and_still_undoes_no_fence() {
+fn a_mend_retried_after_a_lost_reply_does_not_undo_a_fence() {
     let twice = |b: &Machine<'_>| {
         let mut mending = Mending::default();
         let first = mending.run(b, B);

@@ -101,7 +101,7 @@ fn two_clusters_never_may_write_at_once_however_they_are_delayed() {
 }
 
 #[test]
-fn an_owner_is_read_as_it_was_written_or_not_at_all() {
+fn an_owner_record_round_trips_and_damage_is_detected() {
     let owner = Owner {
         tenure: 7,
         lease_us: 4_495_000,

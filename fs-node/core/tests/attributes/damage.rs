@@ -1,4 +1,4 @@
-//! Attributes on volumes that are damaged: an error, or whatever comes out of it, and never a panic.
+//! Checks that operations on damaged attribute blocks never panic. They may fail or return anything.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, BlockHeader, BlockKind, DinodeFlags};
@@ -11,7 +11,7 @@ use crate::volume::Volume;
 
 const USER: AttributeClass = AttributeClass::User;
 
-/// A file with short and long values in several blocks, and the blocks that are its attributes.
+/// Creates a file with short and long values in several blocks. Returns the file and its attribute blocks.
 fn damaged_soon(volume: &mut Volume) -> (u64, Vec<u64>) {
     let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
@@ -36,7 +36,7 @@ fn damaged_soon(volume: &mut Volume) -> (u64, Vec<u64>) {
     (file, blocks.map(|(number, _)| number).collect())
 }
 
-/// Does everything that can be done; how it ends is nobody's promise.
+/// Runs every attribute operation, and ignores the results.
 fn use_it(mut volume: Volume, file: u64) {
     let dinode = volume.inode(file);
     if let Ok(all) = attribute::list(&volume.image, &dinode) {
@@ -58,7 +58,7 @@ fn use_it(mut volume: Volume, file: u64) {
 }
 
 #[test]
-fn damage_is_no_reason_to_panic() {
+fn damaged_attribute_blocks_cause_no_panic() {
     for (size, mut volume) in Volume::of_each_size() {
         let (file, blocks) = damaged_soon(&mut volume);
         assert!(volume.inode(file).flags.contains(DinodeFlags::EA_INDIRECT) || size == 4096);

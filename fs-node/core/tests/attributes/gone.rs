@@ -1,4 +1,4 @@
-//! Inodes that are removed and freed, with all that they have.
+//! Tests freeing the attribute blocks of an unlinked inode.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
@@ -6,8 +6,8 @@ use fs_core::gfs2::namespace::{self, Content, Dentry};
 
 use crate::volume::Volume;
 
-/// A file that had so many attributes of so many bytes, in turn in each resource group, and lost its name. The volume,
-/// and the file's number.
+/// Creates a file with `count` attributes of `length` bytes, spread over the resource groups, and unlinks it. Returns
+/// the volume and the file's inode number.
 fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64)> {
     let mut volume = Volume::make(block_bytes)?;
     let file = volume.create_in_root(b"file", Content::Regular);
@@ -43,9 +43,9 @@ fn a_removed_inode_leaves_nothing_behind() {
     }
 }
 
-/// A journal does not have room for all of it at once.
+/// The work does not fit into one transaction.
 #[test]
-fn much_is_freed_in_several_steps() {
+fn many_attribute_blocks_are_freed_in_several_steps() {
     let Some((mut volume, number)) = removed(2048, 540, 65_000) else {
         return;
     };
@@ -57,9 +57,9 @@ fn much_is_freed_in_several_steps() {
     volume.check();
 }
 
-/// A node that fails in between leaves something that the usual tools can end.
+/// `fsck.gfs2` can finish the work if the node crashes between two steps.
 #[test]
-fn what_is_half_freed_can_be_mended() {
+fn fsck_repairs_half_freed_attributes() {
     for size in [512, 4096] {
         let Some((mut volume, number)) = removed(size, 6, 9000) else {
             return;

@@ -1,4 +1,4 @@
-//! How much an inode can have, and who may change it.
+//! Tests the size limits of attributes, and the preconditions for changing them.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, DinodeFlags};
@@ -9,7 +9,7 @@ use crate::volume::Volume;
 
 /// The kernel took a value of 28,160 bytes on blocks of 512 bytes, and refused 28,416 and 60,000.
 #[test]
-fn the_largest_value_is_the_kernels() {
+fn the_value_size_limit_matches_the_kernel() {
     for (size, mut volume) in Volume::of_each_size() {
         let file = volume.create_in_root(b"file", Content::Regular);
         let all = volume.groups();
@@ -31,7 +31,7 @@ fn the_largest_value_is_the_kernels() {
 
 /// A block of 512 bytes has 61 pointers to blocks of attributes.
 #[test]
-fn an_inode_has_as_many_attributes_as_blocks_for_them() {
+fn attribute_blocks_are_limited_to_one_indirect_block() {
     let Some(mut volume) = Volume::make(512) else {
         return;
     };
@@ -43,7 +43,7 @@ fn an_inode_has_as_many_attributes_as_blocks_for_them() {
     }
     let full = volume.set(&all, file, b"more", &[0; 400], SetMode::Create);
     assert_eq!(full, Err(Error::NoSpace));
-    // What is left of a block is still there.
+    // The space that is left in an existing block can still be used.
     let small = volume.set(&all, file, b"small", b"x", SetMode::Create);
     assert_eq!(small, Ok(()));
     let dinode = volume.inode(file);
@@ -72,7 +72,7 @@ fn flags_forbid_changes() {
     }
 }
 
-/// Nothing changes before all glocks are there, and then everything.
+/// A call that lacks a resource group's glock changes nothing, and succeeds once it has the glock.
 #[test]
 fn a_set_that_needs_a_resource_group_asks_for_it() {
     let Some(mut volume) = Volume::make(4096) else {

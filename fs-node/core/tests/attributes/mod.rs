@@ -1,6 +1,6 @@
-//! Extended attributes on real volumes: against a map, at their limits, and what they leave behind.
+//! Tests extended attributes on real volumes: against a model, at their limits, with damage, and when they are freed.
 //!
-//! What is found stays in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as much.
+//! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs at least twenty times as many cases.
 
 mod damage;
 mod gone;
@@ -15,13 +15,13 @@ use fs_core::gfs2::namespace::{Content, New};
 use crate::volume::{FILE, Volume};
 
 impl Volume {
-    /// A new inode below the root.
+    /// Creates an inode in the root directory, and returns its number.
     fn create_in_root(&mut self, name: &[u8], content: Content<'_>) -> u64 {
         let created = self.create(self.root(), name, &New { content, ..FILE });
         created.inum.address
     }
 
-    /// Sets an attribute, with the glocks of these resource groups.
+    /// Sets an attribute while holding the glocks of the resource groups `held`.
     fn set(
         &mut self,
         held: &[usize],

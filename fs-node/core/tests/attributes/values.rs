@@ -1,4 +1,4 @@
-//! Random attributes that come, change and go, against a map.
+//! Sets, replaces and removes random attributes, and compares the result with a map.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use proptest::test_runner::{Config, TestRunner};
 
 use crate::volume::Volume;
 
-/// What is done to one of the inodes.
+/// An operation on one of the inodes.
 #[derive(Clone, Debug)]
 enum Step {
     Set(usize, Name, usize, SetMode),
     Remove(usize, Name),
 }
 
-/// A class, and a name: few enough to meet again, of all lengths.
+/// A class and a name. The names have various lengths, and are few enough to recur.
 type Name = (AttributeClass, Vec<u8>);
 
-/// What an inode has.
+/// An inode's expected attributes.
 type Model = BTreeMap<Name, Vec<u8>>;
 
 fn names() -> impl Strategy<Value = Name> {
@@ -50,7 +50,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![3 => set, 1 => remove], 1..80)
 }
 
-/// Whether a volume can have such an attribute: the value, or a pointer to each block of it, fits beside the name.
+/// Returns whether the attribute is valid: the value, or a pointer to each of its blocks, must fit beside the name.
 fn can_be(block_bytes: usize, name: &[u8], value: &[u8]) -> bool {
     let room = block_bytes - 24;
     let fits = |bytes: usize| 16 + name.len() + bytes <= room;
@@ -122,7 +122,7 @@ fn run(mut volume: Volume, block_bytes: usize, steps: Vec<Step>) {
 }
 
 #[test]
-fn attributes_are_what_a_map_has() {
+fn random_attribute_operations_match_a_map() {
     for (size, volume) in Volume::of_each_size() {
         let cases = if is_long() { 100 } else { 5 };
         let config = Config {

@@ -1,4 +1,4 @@
-//! Directories whose blocks are damaged: whatever is in them, every operation ends, with an error at worst.
+//! Checks that every operation on a damaged directory terminates, at worst with an error.
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind};
 use fs_core::gfs2::{Progress, directory, inode};
@@ -9,7 +9,7 @@ use super::names::{KINDS, name};
 use super::{BLOCK_SIZES, with_names};
 use crate::volume::Volume;
 
-/// The volume, its directory and all blocks that this one has.
+/// Creates a directory with `count` names. Returns the volume, the directory and all its blocks.
 fn crowded(size: u32, count: u32) -> Option<(Volume, u64, Vec<u64>)> {
     let names = (0..count).map(|nth| name(KINDS[nth as usize % KINDS.len()], nth));
     let (volume, _, number) = with_names(size, names)?;
@@ -41,7 +41,7 @@ proptest! {
         let Ok(mut dinode) = inode(&volume.image, number) else {
             return Ok(());
         };
-        // What comes of each is open; that it comes is what is tested.
+        // Any result is acceptable. The test only requires that each operation returns.
         let _ = directory::list(&volume.image, &dinode);
         for nth in 0..60 {
             let kind = KINDS[nth as usize % KINDS.len()];

@@ -7,7 +7,7 @@ use super::names::{Kind, name};
 use super::{BLOCK_SIZES, with_names};
 use crate::volume::Volume;
 
-/// A directory that was large, and then removed. The volume, and the directory's number.
+/// Fills a directory, empties it and removes it. Returns the volume and the directory's inode number.
 fn removed(size: u32) -> Option<(Volume, u64)> {
     let rows = [(Kind::Plain, 4000), (Kind::SameHash, 200)];
     let names = || {
@@ -45,9 +45,9 @@ fn a_removed_directory_is_freed_step_by_step() {
     }
 }
 
-/// A node that fails in between leaves something that the usual tools can end.
+/// `fsck.gfs2` can finish the work if the node crashes between two steps.
 #[test]
-fn a_half_freed_directory_can_be_mended() {
+fn fsck_repairs_a_half_freed_directory() {
     let Some((mut volume, number)) = removed(1024) else {
         return;
     };

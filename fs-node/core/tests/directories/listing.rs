@@ -1,4 +1,4 @@
-//! Listings in pieces: the kernel's order and cookies, and what happens meanwhile.
+//! Tests listing in batches: the kernel's order and cookies, and changes between batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ fn is_dots(listed: &Listed) -> bool {
     listed.name == b"." || listed.name == b".."
 }
 
-/// Lists a directory in pieces of `names_max`, and has `meanwhile` see the names of each before the next.
+/// Lists a directory in batches of `names_max`, and calls `meanwhile` with each batch before reading the next.
 fn in_pieces(
     volume: &mut Volume,
     number: u64,
@@ -34,7 +34,7 @@ fn in_pieces(
 }
 
 #[test]
-fn order_and_cookies_are_the_kernels() {
+fn order_and_cookies_match_the_kernel() {
     let text = include_str!("kernel-listings.txt");
     let mut directories: BTreeMap<&str, Vec<(u64, Vec<u8>)>> = BTreeMap::new();
     let mut at = "";
@@ -57,7 +57,7 @@ fn order_and_cookies_are_the_kernels() {
         };
         for names_max in [1, 10, 1000] {
             let listed = in_pieces(&mut volume, number, names_max, |_, _| ());
-            // The upper half tells names apart that the kernel's cookies do not.
+            // Ignore the cookie's upper half. It distinguishes colliding names, and the kernel's cookies lack it.
             let given = |listed: &Listed| (listed.next & u64::from(u32::MAX), listed.name.clone());
             let given: Vec<_> = listed.iter().map(given).collect();
             let name = |(_, name): &(u64, Vec<u8>)| name.clone();
@@ -71,9 +71,9 @@ fn order_and_cookies_are_the_kernels() {
     }
 }
 
-/// As `rm -r` does it: nothing is left over, and nothing comes twice.
+/// Removes each batch before listing the next, as `rm -r` does. No name may be missed or repeated.
 #[test]
-fn what_is_removed_while_it_is_listed_is_all() {
+fn removing_names_while_listing_misses_none() {
     let names: BTreeSet<_> = KINDS
         .into_iter()
         .flat_map(|kind| (0..120).map(move |nth| name(kind, nth)))
@@ -93,7 +93,7 @@ fn what_is_removed_while_it_is_listed_is_all() {
     }
 }
 
-/// Others come and go in front of the listing and behind it, leaves are split under it.
+/// During the listing, other names are added and removed on both sides of its position, and leaves split.
 #[test]
 fn names_that_stay_are_listed_once() {
     let staying: BTreeSet<_> = (0..300)

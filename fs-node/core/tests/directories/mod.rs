@@ -1,6 +1,6 @@
-//! Directories and names on real volumes: against a map, against a tree, against what the kernel lists.
+//! Tests directories and names on real volumes, against a map, a model tree and the kernel's listings.
 //!
-//! What is found stays in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as much.
+//! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
 mod damage;
 mod gone;
@@ -20,7 +20,8 @@ const DIRECTORY: New<'_> = New {
     ..FILE
 };
 
-/// A volume with a file and a directory that has these names of it: the volume, the file and the directory.
+/// Creates a file, and a directory with these names as hard links to it. Returns the volume, the file and the
+/// directory.
 fn with_names(
     size: u32,
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -36,13 +37,13 @@ fn with_names(
 }
 
 impl Volume {
-    /// One more name for an inode.
+    /// Adds a hard link.
     fn link(&mut self, inode: u64, parent: u64, name: &[u8]) {
         let linked = self.run(|tx| namespace::link(tx, inode, parent, name));
         linked.unwrap_or_else(|error| panic!("{name:?}: {error}"));
     }
 
-    /// One name less for an inode that has more.
+    /// Removes a hard link, which must not be the inode's last.
     fn unlink(&mut self, inode: u64, directory: u64, name: &[u8]) {
         let dentry = Dentry {
             directory,

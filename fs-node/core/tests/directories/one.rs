@@ -1,4 +1,4 @@
-//! One directory against a map: names of all kinds come, go and stand for something else.
+//! Adds, removes and replaces names of all kinds in one directory, and compares it with a map.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::names::{KINDS, Kind, name};
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
 use crate::volume::Volume;
 
-/// A row of names, and what happens to them.
+/// An operation on a series of names.
 #[derive(Clone, Debug)]
 struct Step {
     what: What,
@@ -24,7 +24,7 @@ struct Step {
 enum What {
     Add,
     Remove,
-    /// The names stand for the other file then.
+    /// Makes the names refer to the other file.
     Replace,
 }
 
@@ -45,7 +45,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..16)
 }
 
-/// A directory with names of two files, which have one elsewhere too.
+/// A directory with hard links to two files. Each file also has a name in the root, so it is never freed.
 struct One {
     volume: Volume,
     files: [u64; 2],
@@ -100,7 +100,7 @@ impl One {
         self.expected.insert(name, file);
     }
 
-    /// Moves a name of the other file over this one.
+    /// Renames a link to the other file over `name`.
     fn replace(&mut self, name: Vec<u8>, file: u64) {
         let other = self.files[usize::from(file == self.files[0])];
         self.volume.link(other, self.spare, b"other");
@@ -121,7 +121,7 @@ impl One {
         self.expected.insert(name, other);
     }
 
-    /// Everything is found and listed, and nothing else.
+    /// Checks that lookups and the listing give exactly the expected names.
     fn check(&self) {
         let image = &self.volume.image;
         let inode = inode(image, self.directory).expect("a directory");
@@ -148,7 +148,7 @@ proptest! {
     #![proptest_config(cases(12))]
 
     #[test]
-    fn a_directory_is_a_map(size in proptest::sample::select(&BLOCK_SIZES[..]), steps in steps()) {
+    fn random_directory_operations_match_a_map(size in proptest::sample::select(&BLOCK_SIZES[..]), steps in steps()) {
         let Some(volume) = Volume::make(size) else {
             return Ok(());
         };
@@ -160,8 +160,8 @@ proptest! {
     }
 }
 
-/// Thousands of names, and a hundred thousand with `GLOCKWORK_LONG=1`. Few of them change more than the directory,
-/// a leaf and the file, none more than is promised.
+/// Inserts thousands of names, or a hundred thousand with `GLOCKWORK_LONG=1`. Few inserts may change more than the
+/// directory, a leaf and the file, and none may exceed `blocks_per_insert_max`.
 #[test]
 fn an_insert_changes_few_blocks() {
     for (size, volume) in Volume::of_each_size() {
@@ -171,7 +171,7 @@ fn an_insert_changes_few_blocks() {
         let mut large = 0;
         for nth in 0..count {
             one.add(name(Kind::Plain, nth), one.files[0]);
-            // The file, and the bitmap and head of a resource group or two.
+            // The extra blocks are the file's inode, and the bitmap and header of up to two resource groups.
             assert!(one.volume.last_size <= max + 5);
             large += u32::from(one.volume.last_size > 3);
         }
@@ -180,7 +180,8 @@ fn an_insert_changes_few_blocks() {
     }
 }
 
-/// More names of one hash than fit into a leaf: the table grows to its end at once, and then there is a chain.
+/// If more names share a hash than fit into a leaf, the table grows to its maximum at once, and then leaves are
+/// chained.
 #[test]
 fn equal_hashes_end_in_a_chain() {
     for (_, volume) in Volume::of_each_size() {

@@ -1,4 +1,4 @@
-//! System calls on names against a tree in memory that does what Linux does.
+//! Compares the namespace operations with an in-memory tree that has Linux's semantics.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::names::{Kind, name};
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
 use crate::volume::Volume;
 
-/// One of the directories that there are, and the number of a name ([`called`]).
+/// An existing directory, and the number of a name ([`called`]).
 type Place = (Index, u32);
 
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ enum Step {
     Rename(Place, Place, RenameMode),
 }
 
-/// The names that are tried: some are none, and there are enough long ones for a directory to be split.
+/// Returns the `nth` test name. Some are special or invalid, and enough are long to make a directory's leaves split.
 fn called(nth: u32) -> Vec<u8> {
     match nth {
         0 => b".".to_vec(),
@@ -56,7 +56,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..300)
 }
 
-/// What is known of an inode: its names if it is a directory.
+/// An inode in the model. Only a directory has `names`.
 #[derive(Clone, Debug, Default)]
 struct Node {
     names: Option<BTreeMap<Vec<u8>, u64>>,
@@ -102,7 +102,7 @@ impl Tree {
         below == above
     }
 
-    /// What Linux says of a rename; `true` if anything is to happen.
+    /// Returns Linux's result for a rename: an error, or whether the rename changes anything.
     fn can_rename(
         &self,
         from: (u64, &[u8]),
@@ -149,7 +149,7 @@ impl Tree {
         self.nodes.get_mut(&number).expect("a node").parent = directory;
     }
 
-    /// One name less; whether it was the last.
+    /// Decrements the link count, and returns whether that was the last link.
     fn drop_link(&mut self, number: u64) -> bool {
         let node = self.nodes.get_mut(&number).expect("a node");
         node.links -= 1;
@@ -288,7 +288,7 @@ impl Both {
         self.free(gone);
     }
 
-    /// As whoever has it open last does it.
+    /// Frees an unlinked inode, as the last close would.
     fn free(&mut self, gone: Option<u64>) {
         let Some(number) = gone else {
             return;
@@ -303,7 +303,7 @@ impl Both {
         self.volume.free_dinode(number);
     }
 
-    /// The volume has just this tree.
+    /// Checks that the volume contains exactly the model's tree.
     fn check(&self) {
         let image = &self.volume.image;
         for (&number, node) in &self.tree.nodes {
@@ -334,7 +334,7 @@ proptest! {
     #![proptest_config(cases(16))]
 
     #[test]
-    fn names_are_a_tree(size in select(&BLOCK_SIZES[..]), steps in steps()) {
+    fn random_namespace_operations_match_a_model_tree(size in select(&BLOCK_SIZES[..]), steps in steps()) {
         let Some(volume) = Volume::make(size) else {
             return Ok(());
         };

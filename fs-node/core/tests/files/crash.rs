@@ -1,7 +1,7 @@
-//! A node that changes files, journals that, and loses its power at any moment. After a replay the volume is as after
-//! one of its operations, and `fsck.gfs2` is content.
+//! A node changes files through its journal, and loses power at a random point. After the replay, the volume must match
+//! the state after one of the node's operations, and pass `fsck.gfs2`.
 //!
-//! `GLOCKWORK_SEED=7` makes the run of that seed again.
+//! `GLOCKWORK_SEED=7` repeats the run with that seed.
 
 use fs_core::gfs2::disk::{Dinode, LogFlags};
 use fs_core::gfs2::journal::log::{Full, Which};
@@ -26,14 +26,14 @@ struct Node {
     disk: FragileDisk,
     log: Log,
     random: SmallRng,
-    /// A file that says how many operations there were, one of plain data, and one of journaled ones.
+    /// A file that stores the number of operations so far. `files` are one with ordered and one with journaled data.
     count: u64,
     files: [u64; 2],
-    /// The files after each operation, and the flush that it is in.
+    /// For each operation, the number of its flush and the files' expected contents after it.
     states: Vec<(u64, [Model; 2])>,
 }
 
-/// What is done to a file: from this byte on, with so many.
+/// An operation on a file, with a start and a length. `Allocate` and `Punch` count in blocks, the others in bytes.
 #[derive(Clone, Copy, Debug)]
 enum Work {
     Write(u64, usize),
@@ -42,7 +42,7 @@ enum Work {
     Punch(u64, u64),
 }
 
-/// What has to be zeros on the volume before an operation is committed: blocks, and the ends of blocks.
+/// The blocks to zero on the volume before an operation commits, each with the byte offset to start at.
 type Zeros = Vec<(u64, usize)>;
 
 impl Work {
@@ -138,7 +138,7 @@ impl Node {
         (journal, head)
     }
 
-    /// Until the power goes, or there was enough of it.
+    /// Runs 150 random steps, or fewer if the power fails.
     fn work(&mut self) -> Result<(), Error> {
         for _ in 0..150 {
             match self.random.random_range(0..10) {
@@ -183,7 +183,7 @@ impl Node {
         }
     }
 
-    /// What an operation changes, which counts itself.
+    /// Builds the changes of an operation, which also updates the operation counter.
     fn change(&self, which: usize, work: Work, model: &mut Model) -> (Changes, Zeros) {
         let space = Space {
             index: &self.volume.image.index,
@@ -210,7 +210,7 @@ impl Node {
         Ok(())
     }
 
-    /// Replays the journal of what is on the disk, and compares that with what was done.
+    /// Replays the journal after the power cut, and compares the files with the recorded states.
     fn check(mut self) {
         let mut volume = self.volume;
         volume.image = self.disk.after_cut(self.random.random());
@@ -238,7 +238,7 @@ impl Node {
         assert!((first..self.states.len()).contains(&count), "{count}");
         let (_, [plain, journaled]) = &self.states[count];
         journaled.check(&volume.image, &volume.inode(self.files[1]));
-        // Plain data may be newer than what says where they are.
+        // Ordered data may be newer than the metadata that points to it.
         let newer = self.states[first..].iter().map(|(_, [plain, _])| plain);
         let newer: Vec<&Model> = newer.collect();
         plain.check_among(&volume.image, &volume.inode(self.files[0]), &newer);

@@ -1,4 +1,4 @@
-//! Files that are cut in several transactions, with a crash between any two.
+//! Tests truncations that take several transactions, and the state that a crash between two of them would leave.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use fs_core::gfs2::{Error, Need, Progress, file};
 
 use crate::volume::Volume;
 
-/// A file in blocks of 512 bytes that is too large for one transaction.
+/// Creates a file of 512-byte blocks that is too large to truncate in one transaction.
 fn large(is_journaled: bool) -> Option<(Volume, u64)> {
     let mut volume = Volume::make(512)?;
     let number = volume.create_file("large", is_journaled);
-    // What goes through the journal has to be revoked there.
+    // Journaled blocks also need revokes, so fewer of them fill a transaction.
     let end = if is_journaled { 20_000 } else { 70_000 };
     let mut at = 0;
     while at < end {
@@ -35,7 +35,7 @@ fn every_step_leaves_a_sound_volume() {
             let step = step.expect("a step");
             steps += 1;
             assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 16);
-            // What is stale is said once, in the step that says that the file ends there.
+            // Only the first step, which sets the new size, reports stale bytes.
             assert_eq!(step.stale.is_some(), steps == 1 && !is_journaled);
             let inode = volume.inode(number);
             assert_eq!(inode.size, 1000);
@@ -45,7 +45,7 @@ fn every_step_leaves_a_sound_volume() {
                 volume.check();
             }
             if !is_cut {
-                // Two of data, and one on each level.
+                // Two data blocks remain, and one block on each level of the tree.
                 assert_eq!(inode.blocks, 2 + u64::from(inode.height));
                 break;
             }
@@ -56,9 +56,9 @@ fn every_step_leaves_a_sound_volume() {
     }
 }
 
-/// Whoever finds a file that is being cut and wants it longer has it cut first.
+/// Growing a file first finishes an interrupted truncation.
 #[test]
-fn what_was_cut_off_does_not_come_back() {
+fn truncated_data_does_not_reappear_when_the_file_grows() {
     let Some((mut volume, number)) = large(false) else {
         return;
     };
@@ -72,9 +72,9 @@ fn what_was_cut_off_does_not_come_back() {
     volume.check();
 }
 
-/// A step needs the glock of one resource group, however many the file lies in.
+/// A step needs the glock of only one resource group, however many the file spans.
 #[test]
-fn a_file_in_several_groups_is_cut_in_steps() {
+fn a_file_in_several_groups_is_truncated_in_steps() {
     let Some(mut volume) = Volume::make_of(4096, 160) else {
         return;
     };
@@ -97,9 +97,9 @@ fn a_file_in_several_groups_is_cut_in_steps() {
     assert_eq!(volume.free(), free - 1);
 }
 
-/// What one transaction writes and cuts off again does not come to the volume.
+/// Data that one transaction writes and then truncates never reaches the volume.
 #[test]
-fn data_on_their_way_are_cut_there() {
+fn truncation_zeroes_pending_data_of_its_own_transaction() {
     let Some(mut volume) = Volume::make(1024) else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Files whose blocks are damaged: whatever is in them, every operation ends, with an error at worst.
+//! Checks that every operation on a damaged file terminates, at worst with an error.
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind};
 use fs_core::gfs2::{Block, Progress, file, inode};
@@ -9,7 +9,8 @@ use proptest::sample::{Index, select};
 use super::BLOCK_SIZES;
 use crate::volume::Volume;
 
-/// A volume with a file of several levels, all blocks that have pointers of it, and those of resource groups.
+/// Creates a sparse file with a tree of up to `height` levels. Returns the volume, the file, and the blocks to damage:
+/// the file's blocks of pointers and the resource group headers.
 fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
     let mut volume = Volume::make(size)?;
     let number = volume.create_file("sparse", false);
@@ -26,7 +27,7 @@ fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
         BlockHeader::decode(block).is_some_and(|header| header.kind == kind)
     };
     let blocks = volume.image.written().filter(has_pointers);
-    // The journal's come first.
+    // Skip the journal's indirect blocks, which come before the file.
     let blocks = blocks.map(|(at, _)| at).filter(|&at| at > number);
     let groups = volume.image.index.groups().iter();
     let groups = groups.map(|group| group.address);
@@ -37,7 +38,7 @@ fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
 #[derive(Clone, Debug)]
 enum Flaw {
     Byte(usize, u8),
-    /// A pointer, counted from the end of the block, leads to another one of the file's.
+    /// Redirects a pointer, counted from the end of the block, to another of the blocks to damage.
     Pointer(usize, Index),
 }
 
@@ -76,7 +77,7 @@ proptest! {
         let Ok(mut dinode) = inode(&volume.image, number) else {
             return Ok(());
         };
-        // What comes of each is open; that it comes is what is tested.
+        // Any result is acceptable. The test only requires that each operation returns.
         let mut data = [0; 3000];
         for offset in [0, 20_000, dinode.size / 2, dinode.size.saturating_sub(1000)] {
             let _ = file::read(&volume.image, &dinode, offset, &mut data);

@@ -1,4 +1,4 @@
-//! Volumes that run full.
+//! Tests running out of space.
 
 use fs_core::gfs2::{Error, file};
 
@@ -17,7 +17,7 @@ fn a_full_volume_refuses_and_changes_nothing() {
             volume.create_file("journaled", true),
         ];
         let mut ends = [0_u64; 2];
-        // Of different lengths, so that space ends in the middle of some.
+        // Use different lengths, so that space runs out in the middle of some writes.
         let mut chunks = [2_000_000, 70_001, 513].into_iter();
         let mut chunk: usize = 3_000_000;
         loop {
@@ -57,9 +57,9 @@ fn a_full_volume_refuses_and_changes_nothing() {
     }
 }
 
-/// What is asked for at once and does not fit is allocated as far as it goes.
+/// A request that does not fit is allocated in part.
 #[test]
-fn an_allocation_ends_where_the_volume_does() {
+fn an_oversized_allocation_fills_the_volume() {
     for size in BLOCK_SIZES {
         let Some(mut volume) = Volume::make_of(size, 16) else {
             return;

@@ -1,6 +1,6 @@
-//! Files' data on real volumes: against a slow model, on volumes that run full, with damaged blocks.
+//! Tests file data on real volumes: against a simple model, on full volumes, and with damaged blocks.
 //!
-//! What is found stays in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as much.
+//! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
 mod crash;
 mod cutting;
@@ -19,7 +19,7 @@ use fs_core::gfs2::{Error, Need, Progress, Transaction, file};
 use crate::volume::{BLOCK_SIZES, FILE, Volume};
 
 impl Volume {
-    /// A new empty file in the root directory: its inode's block.
+    /// Creates an empty file in the root directory, and returns its inode's block.
     fn create_file(&mut self, name: &str, is_journaled: bool) -> u64 {
         let root = self.root();
         let created = self.run(|tx| {
@@ -31,15 +31,15 @@ impl Volume {
         created.expect("a new file")
     }
 
-    /// Free blocks, as the volume says.
+    /// Returns the free block count from the statfs file.
     fn free(&self) -> i64 {
         let statfs = self.inode(self.system.statfs);
         let bytes = file::read_all(&self.image, &statfs, 4096).expect("its numbers");
         StatfsChange::decode(&bytes, 0).free
     }
 
-    /// Runs an operation as a node does: at first it holds the glock of no resource group, and then those that the
-    /// operation asks for. [`Error::NoSpace`]: there are no more to ask for.
+    /// Runs an operation as a node does: first without any resource group's glock, and then with those that the
+    /// operation asks for. Fails with [`Error::NoSpace`] if it needs more space although it holds all groups.
     fn go<T>(
         &mut self,
         number: u64,
@@ -53,7 +53,7 @@ impl Volume {
             match done {
                 Err(Error::Needs(Need::Group(group))) => {
                     assert!(!held.contains(&group), "it has group {group}");
-                    // One is enough for each step.
+                    // One group must be enough for each step.
                     held = vec![group];
                 }
                 Err(Error::Needs(Need::Space { .. })) => {
@@ -75,7 +75,7 @@ impl Volume {
         }
     }
 
-    /// Allocates as many of the blocks as one transaction can; returns where that ends.
+    /// Allocates as many of the blocks as one transaction can, and returns the end of the allocated part.
     fn allocate_some(&mut self, number: u64, blocks: &Range<u64>) -> Result<u64, Error> {
         let allocated = self.go(number, |tx, inode| {
             file::allocate(tx, inode, blocks.clone())
@@ -89,7 +89,7 @@ impl Volume {
         }
     }
 
-    /// Truncates a file in as many steps as it takes; returns how many.
+    /// Truncates a file, and returns the number of steps that it took.
     fn truncate(&mut self, number: u64, size: u64) -> usize {
         let mut steps = 1;
         loop {

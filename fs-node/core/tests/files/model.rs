@@ -1,4 +1,4 @@
-//! What a file's data should be: a map of its blocks.
+//! A model of a file's expected data, as a map of its blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use glock_core::GlockName;
 pub(crate) struct Model {
     geometry: Geometry,
     pub(crate) size: u64,
-    /// All that are no holes, and the first one of a stuffed file.
+    /// The data blocks by index, without holes. A stuffed file's data is block 0.
     blocks: BTreeMap<u64, Vec<u8>>,
     is_stuffed: bool,
 }
@@ -86,13 +86,13 @@ impl Model {
         }
     }
 
-    /// Compares it with what is on the volume.
+    /// Compares the model with the file on the volume.
     pub(crate) fn check(&self, image: &Image, inode: &Dinode) {
         self.check_among(image, inode, &[self]);
         self.check_reads(image, inode);
     }
 
-    /// Compares it with what is on the volume, where each 512 bytes of data may be those of any of these.
+    /// Compares the model with the file on the volume, but lets each 512-byte sector match any of the models in `all`.
     pub(crate) fn check_among(&self, image: &Image, inode: &Dinode, all: &[&Self]) {
         assert_eq!(inode.size, self.size);
         assert_eq!(inode.is_stuffed(), self.is_stuffed, "{} bytes", self.size);
@@ -129,7 +129,7 @@ impl Model {
         }
     }
 
-    /// Reads over a few borders, and looks for data and holes there.
+    /// Checks reads across some block boundaries, and seeks for data and holes from there.
     fn check_reads(&self, image: &Image, inode: &Dinode) {
         let per_block = self.bytes();
         let has = |at: u64| self.blocks.contains_key(&(at / per_block));

@@ -1,4 +1,4 @@
-//! How files lie on the volume.
+//! Tests where files are allocated, and how fragmented they become.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use fs_core::gfs2::{Error, file, inode};
 
 use crate::volume::Volume;
 
-/// How many pieces the data of a file lie in.
+/// Counts a file's data extents.
 fn pieces(volume: &Volume, number: u64) -> usize {
     let inode = volume.inode(number);
     let extents = file::extents(&volume.image, &inode, 0..1 << 20);
@@ -17,7 +17,7 @@ fn pieces(volume: &Volume, number: u64) -> usize {
 }
 
 #[test]
-fn a_large_file_lies_in_one_piece() {
+fn a_large_file_gets_one_extent() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
@@ -28,7 +28,7 @@ fn a_large_file_lies_in_one_piece() {
 }
 
 #[test]
-fn a_file_that_grows_has_long_pieces() {
+fn a_growing_file_gets_long_extents() {
     let Some(mut volume) = Volume::make(1024) else {
         return;
     };
@@ -36,15 +36,15 @@ fn a_file_that_grows_has_long_pieces() {
     for at in (0..8000).step_by(16) {
         volume.allocate(number, at..at + 16);
     }
-    // A piece ends where a block of pointers came to be, of which there is one for 125 data blocks.
+    // Each new indirect block ends an extent, and there is one per 125 data blocks.
     let count = pieces(&volume, number);
     assert!(count <= 8000 / 125 + 2, "{count} pieces");
     volume.check();
 }
 
-/// Of a volume whose free blocks lie here and there, the long runs are taken first.
+/// If free space is fragmented, a large allocation takes the long runs first.
 #[test]
-fn holes_in_the_volume_are_left_to_small_files() {
+fn a_large_allocation_prefers_long_free_runs() {
     let Some(mut volume) = Volume::make_of(4096, 16) else {
         return;
     };
@@ -67,9 +67,9 @@ fn holes_in_the_volume_are_left_to_small_files() {
     volume.check();
 }
 
-/// As the kernel does it for what `chattr +T` marks.
+/// The kernel does the same for a directory marked with `chattr +T`.
 #[test]
-fn directories_of_a_top_one_are_spread_over_the_volume() {
+fn subdirectories_of_a_top_directory_are_spread_over_the_volume() {
     let Some(mut volume) = Volume::make_of(4096, 160) else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Random operations on several files, against the model; then `fsck.gfs2` judges the volume.
+//! Compares random operations on several files with the model, and then checks the volume with `fsck.gfs2`.
 
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::file;
@@ -10,12 +10,12 @@ use super::BLOCK_SIZES;
 use super::model::Model;
 use crate::volume::Volume;
 
-/// A byte of a file.
+/// An offset in a file.
 #[derive(Clone, Copy, Debug)]
 enum Place {
-    /// Near its beginning: a block, and a part of the next one in thousandths.
+    /// Near the file's start: a block index, and an offset into that block in thousandths.
     Near(u64, u64),
-    /// So many blocks before or behind the last one that a tree of this height reaches.
+    /// Near the last block that a tree of this height can address, shifted by a number of blocks.
     Edge(u32, i64),
 }
 
@@ -25,7 +25,7 @@ impl Place {
         match self {
             Self::Near(block, part) => block * per_block + part * per_block / 1000,
             Self::Edge(height, blocks) => {
-                // So far from the largest size that every step fits.
+                // Stay far enough below the maximum file size that every step fits.
                 let last = (i64::MAX as u64 / per_block - 400).min(geometry.reach(height));
                 last.saturating_add_signed(blocks).saturating_sub(20) * per_block
             }

@@ -1,4 +1,4 @@
-//! Block for block what `mkfs.gfs2` writes.
+//! Compares new volumes with those of `mkfs.gfs2`, block for block.
 
 use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::{BlockHeader, Dinode, IndexEntry, LogHeader};
@@ -8,7 +8,7 @@ use glockwork_testing::needs::has_gfs2_utils;
 
 use super::theirs::Theirs;
 
-/// Of each: MiB, and what `mkfs.gfs2` is told. The directories of all of them lie in their inodes.
+/// Each volume's size in MiB, and the arguments for `mkfs.gfs2`. All directories on these volumes are stuffed.
 const VOLUMES: [(u64, &str); 10] = [
     (16, "-p lock_nolock"),
     (64, "-p lock_nolock -j 2 -J 8"),
@@ -31,11 +31,11 @@ const LARGE: [(u64, &str); 3] = [
     (6 << 20, "-p lock_nolock -J 8 -r 256"),
 ];
 
-/// Theirs as ours would have to be, but for what `mkfs.gfs2` draws by chance. `index` counts the bytes of the index of
-/// resource groups that were seen, where it does not lie in its inode.
+/// Returns the block that we must write: that of `mkfs.gfs2`, with its arbitrary values normalized. `index` counts the
+/// bytes of the resource group index seen so far, if the index is not stuffed.
 fn expected(index: &mut usize, number: u64, ours: &Block, theirs: &Block) -> Block {
     let length = theirs.len();
-    // A journal begins with any number.
+    // A journal's first sequence number is arbitrary.
     if let (Some(ours), Some(theirs)) = (LogHeader::decode(ours), LogHeader::decode(theirs)) {
         let mut block = vec![0; length];
         let header = LogHeader {
@@ -52,14 +52,14 @@ fn expected(index: &mut usize, number: u64, ours: &Block, theirs: &Block) -> Blo
             without_reserved(&mut block[Dinode::BYTES..], 0);
         }
     } else if BlockHeader::decode(theirs).is_none() && theirs.iter().any(|&byte| byte != 0) {
-        // Of all files only the index has data outside of its inode that are no metadata.
+        // The resource group index is the only file with data blocks that lack a metadata header.
         without_reserved(&mut block, *index);
         *index += block.len();
     }
     block.into()
 }
 
-/// Zeros for the reserved fields of the index's entries, where version 3.5 leaves what happened to be in memory.
+/// Zeroes the reserved fields of index entries, which `mkfs.gfs2` 3.5 leaves uninitialized.
 fn without_reserved(bytes: &mut [u8], start: usize) {
     for (at, byte) in bytes.iter_mut().enumerate() {
         if matches!((start + at) % IndexEntry::BYTES, 12..16 | 32..) {
@@ -80,7 +80,7 @@ fn compare(mib: u64, arguments: &str) {
 }
 
 #[test]
-fn every_block_is_that_of_mkfs_gfs2() {
+fn every_block_matches_mkfs_gfs2() {
     if !has_gfs2_utils() {
         return;
     }

@@ -1,5 +1,5 @@
-//! Volumes whose directories are hashed: `mkfs.gfs2` writes them as names come, ours are written at once. So blocks lie
-//! elsewhere, and everything else is the same.
+//! Compares new volumes that have hashed directories with those of `mkfs.gfs2`, file by file. `mkfs.gfs2` adds names
+//! one at a time, while we write each directory at once. So block addresses differ, but nothing else may.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use glockwork_testing::needs::has_gfs2_utils;
 use super::theirs::Theirs;
 use crate::volume::Volume;
 
-/// What is the same of a file wherever its blocks lie: its inode without their numbers, and what it has.
+/// A file's inode, without its number and allocation goals, and its data.
 type File = (Dinode, Vec<u8>);
 
-/// All files below a directory, by path. The journals' data are left out.
+/// Collects all files below a directory, by path. Omits the data of `rindex` and of large files, such as journals.
 fn walk(blocks: &dyn Blocks, number: u64, path: &str, files: &mut BTreeMap<String, File>) {
     let mut dinode = inode(blocks, number).expect("an inode");
     let mut data = Vec::new();
@@ -42,7 +42,7 @@ fn files(volume: &Volume) -> BTreeMap<String, File> {
 }
 
 #[test]
-fn every_file_is_that_of_mkfs_gfs2() {
+fn every_file_matches_mkfs_gfs2() {
     if !has_gfs2_utils() {
         return;
     }

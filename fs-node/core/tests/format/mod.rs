@@ -1,6 +1,6 @@
-//! New volumes against those that `mkfs.gfs2` makes: the same bytes, or, where it puts blocks elsewhere, the same files.
+//! Compares new volumes with those of `mkfs.gfs2`: byte for byte, or file by file if it places blocks differently.
 //!
-//! `GLOCKWORK_LONG=1` makes large ones as well.
+//! `GLOCKWORK_LONG=1` also tests large volumes.
 
 mod bytes;
 mod files;
@@ -19,7 +19,7 @@ fn options(block_bytes: u32, mib: u64) -> Options {
     Options::new(geometry, blocks, Time::default())
 }
 
-/// 16 MiB for one journal: it has the smallest one that there is, and no more than half of it.
+/// The minimum is 16 MiB, because the smallest journal has 8 MiB and may take at most half of the volume.
 #[test]
 fn the_smallest_volume_is_sound() {
     for size in [512, 1024, 2048, 4096] {

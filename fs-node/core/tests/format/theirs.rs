@@ -1,4 +1,4 @@
-//! A volume of `mkfs.gfs2`, and what it was asked for.
+//! Makes a reference volume with `mkfs.gfs2`, and translates its arguments into our options.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -10,7 +10,7 @@ use glockwork_testing::gfs2_utils;
 
 use crate::volume::Scratch;
 
-/// A volume in a file, which is gone with this.
+/// A volume in a temporary file, which is deleted on drop.
 pub(crate) struct Theirs {
     file: File,
     pub(crate) scratch: Scratch,
@@ -18,7 +18,7 @@ pub(crate) struct Theirs {
 }
 
 impl Theirs {
-    /// Has `mkfs.gfs2` make a volume of so many MiB; `arguments` are in its own words.
+    /// Runs `mkfs.gfs2` with `arguments` on a file of `mib` MiB.
     pub(crate) fn make(mib: u64, arguments: &str) -> Self {
         let scratch = Scratch::new();
         gfs2_utils::mkfs(&scratch.0, mib, arguments);
@@ -42,14 +42,14 @@ impl Theirs {
         block.into()
     }
 
-    /// When it was made.
+    /// Returns the volume's creation time.
     pub(crate) fn made(&self) -> Time {
         let number = self.superblock.master.address;
         let master = Dinode::decode(&self.read(number), number);
         master.expect("a directory").changed
     }
 
-    /// The same request in our words, but for what `mkfs.gfs2` drew by chance or read off the clock.
+    /// Translates `arguments` into our options, with the UUID and the creation time taken from this volume.
     pub(crate) fn options(&self, mib: u64, arguments: &str) -> Options {
         let mut options = Options::new(Geometry::new(4096).expect("a size"), 0, self.made());
         options.uuid = self.superblock.uuid;

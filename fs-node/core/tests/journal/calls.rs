@@ -1,7 +1,7 @@
-//! A node that makes, writes, renames and removes files on a volume of `mkfs.gfs2`, and loses its power.
+//! A node creates, writes, renames and removes files on a volume from `mkfs.gfs2`, and loses power.
 //!
-//! After the replay `fsck.gfs2` has nothing to say, and every name that was durable and left alone stands for what it
-//! did. `fsck.gfs2` can replay the journal too: then the volume is the same.
+//! After the replay, the volume must pass `fsck.gfs2`, and every name that was durable and not changed since must have
+//! the same inode and data. If `fsck.gfs2` replays the journal instead, the result must be the same.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,10 @@ use rand::{Rng, SeedableRng};
 use super::node::{NOW, View, repair, trim, write_back};
 use crate::volume::Volume;
 
-/// Bytes that a file has at most: some need a tree of pointers.
+/// The maximum file size. It is large enough that some files need a tree of pointers.
 const BYTES_MAX: usize = 300_000;
 
-/// What names in the root directory stand for: an inode, and a file's data.
+/// Maps names in the root directory to their inode number and data, or to `None` if they do not exist.
 type Names = BTreeMap<Vec<u8>, Option<(u64, Vec<u8>)>>;
 
 struct Node<'a> {
@@ -29,12 +29,12 @@ struct Node<'a> {
     random: SmallRng,
     disk: FragileDisk,
     log: Log,
-    /// As of the last durable flush; what was touched since then is not here.
+    /// The names as of the last durable flush, without those that were touched since.
     durable: Names,
     touched: Names,
 }
 
-/// One run of a seed; `false` where there are no gfs2-utils.
+/// Runs one seed. Returns false if gfs2-utils is not installed.
 pub(crate) fn run(seed: u64) -> bool {
     let mut random = SmallRng::seed_from_u64(seed);
     let size = [512, 1024, 2048, 4096][random.random_range(0..4)];
@@ -75,7 +75,7 @@ pub(crate) fn run(seed: u64) -> bool {
     true
 }
 
-/// What a name in a directory stands for.
+/// Returns the inode number and the data that a name refers to.
 fn look_up(blocks: &dyn Blocks, parent: u64, name: &[u8]) -> Result<Option<(u64, Vec<u8>)>, Error> {
     let Some(found) = directory::look_up(blocks, &inode(blocks, parent)?, name)? else {
         return Ok(None);
@@ -101,7 +101,7 @@ impl Node<'_> {
     fn flush(&mut self) -> Result<(), Error> {
         if let Some(flush) = self.log.begin_flush(NOW, LogFlags::NORMAL) {
             if self.random.random_bool(0.1) {
-                // Between the header and its being durable is where the order of writes matters.
+                // Cut the power around the write of the header, when the order of writes matters most.
                 let steps = (flush.ordered.len() + flush.blocks.len()) as u64;
                 self.disk.cut_after(steps + self.random.random_range(1..3));
             }
@@ -112,7 +112,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// One system call on names of the root directory, of which there are few: many exist already.
+    /// Runs a random system call in the root directory. It picks from few names, so that they often exist already.
     fn call(&mut self) -> Result<(), Error> {
         let root = self.volume.root();
         let names = [(); 2].map(|()| {
@@ -154,12 +154,12 @@ impl Node<'_> {
         });
         match done {
             Err(error @ (Error::Io { .. } | Error::Corrupt(_) | Error::Needs(_))) => Err(error),
-            // What cannot be done is not done.
+            // Other errors, such as an existing name, are expected and change nothing.
             _ => self.touch(&[from, to]),
         }
     }
 
-    /// These names, and others of the same inodes, may stand for something else now.
+    /// Records that these names, and other links to the same inodes, may have changed since the last durable flush.
     fn touch(&mut self, dentries: &[Dentry<'_>]) -> Result<(), Error> {
         let view = View(&self.log, &self.disk);
         for dentry in dentries {
@@ -216,7 +216,7 @@ fn made(content: Content<'_>) -> New<'_> {
     }
 }
 
-/// Makes a file longer, as far as one transaction can.
+/// Appends to a file, as much as fits into one transaction.
 fn append(tx: &mut Transaction<'_>, number: u64, data: &[u8]) -> Result<(), Error> {
     let mut dinode = inode(tx, number)?;
     if dinode.file_type() != Some(FileType::Regular) {
@@ -227,7 +227,7 @@ fn append(tx: &mut Transaction<'_>, number: u64, data: &[u8]) -> Result<(), Erro
     file::write(tx, &mut dinode, end, &data[..data.len().min(room)]).map(drop)
 }
 
-/// Frees the inodes that nobody has open any more, as whoever mounts the volume does after the replay.
+/// Frees the unlinked inodes, as a node that mounts the volume does after the replay.
 fn free_unlinked(volume: &mut Volume) {
     for number in unlinked(volume) {
         let mut dinode = inode(&volume.image, number).expect("an inode");
@@ -243,7 +243,7 @@ fn free_unlinked(volume: &mut Volume) {
     }
 }
 
-/// The inodes without a name.
+/// Lists the inodes that the bitmap marks as unlinked.
 fn unlinked(volume: &Volume) -> Vec<u64> {
     let image = &volume.image;
     let numbers = 0..image.length();
@@ -251,7 +251,7 @@ fn unlinked(volume: &Volume) -> Vec<u64> {
     numbers.filter(is_unlinked).collect()
 }
 
-/// What the bitmap says of a block; `None` where no resource group has it.
+/// Returns a block's state in the bitmap, or `None` if it is in no resource group.
 fn state(image: &Image, number: u64) -> Option<BlockState> {
     let at = image.index.group_of(number)?;
     let group = image.index.groups()[at];
@@ -261,8 +261,8 @@ fn state(image: &Image, number: u64) -> Option<BlockState> {
     Some(part.state(&bits.expect("a bitmap"), offset))
 }
 
-/// Has `fsck.gfs2` replay the journal of `theirs`, and holds every block in use against `ours`, but for the journal and
-/// the numbers, which it counts anew.
+/// Lets `fsck.gfs2` replay the journal of `theirs`, and compares every block in use with `ours`. Skips the journal, and
+/// the statfs files, which `fsck.gfs2` recounts.
 fn compare(ours: &Volume, theirs: &Volume, journal: &Journal) {
     let head = journal::look(&theirs.image, journal).expect("a header");
     if head.is_clean() {

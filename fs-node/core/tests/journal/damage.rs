@@ -1,4 +1,4 @@
-//! Journals that are not as anybody writes them: they are refused, or replayed, and nothing worse happens.
+//! Checks that a damaged journal is either refused or replayed, without a panic or a write to the superblock.
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind, LogFlags, StatfsChange};
 use fs_core::gfs2::journal::{self, FragileDisk, Head, Journal, Log};
@@ -11,7 +11,7 @@ use super::node::NOW;
 use super::operation::Operation;
 use super::tokens::{self, Places, Way};
 
-/// A volume whose journal has all kinds of things that are not in their places.
+/// Builds a volume whose journal has metadata, data and revokes that are not yet written in place.
 fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
     let (places, journal, image, mut state) = tokens::make(random);
     let head = journal::look(&image, &journal).expect("a header");
@@ -39,7 +39,7 @@ fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
     (places, journal, disk.image())
 }
 
-/// Changes some numbers of blocks that say what follows, or of the newest header, whose checksum stays right.
+/// Corrupts fields of some journal blocks, mostly descriptors, or of the newest header, whose checksum stays valid.
 fn damage(image: &mut Image, journal: &Journal, head: &Head, random: &mut SmallRng) {
     let length = journal.length();
     let wild = [0, 1, length / 2, length, u32::MAX, 1 << 31];
@@ -55,7 +55,7 @@ fn damage(image: &mut Image, journal: &Journal, head: &Head, random: &mut SmallR
         let number = journal.address(position);
         let block = image.edit(number);
         let is_list = BlockHeader::expect(block, number, BlockKind::LogDescriptor).is_ok();
-        // Lists are what can lie; of other blocks there are more.
+        // Prefer descriptors. They control the replay, but other blocks outnumber them.
         if is_list || random.random_bool(0.1) {
             let at = random.random_range(0..25) * 4;
             let value = wild[random.random_range(0..wild.len())];
@@ -64,13 +64,13 @@ fn damage(image: &mut Image, journal: &Journal, head: &Head, random: &mut SmallR
     }
 }
 
-/// Says whether it was replayed, or refused.
+/// Returns true if the journal was replayed, and false if it was refused as corrupt.
 fn replays(disk: &FragileDisk, journal: &Journal) -> bool {
     let length = disk.image().length();
     let replayed = journal::look(disk, journal)
         .and_then(|head| journal::replay(disk, journal, &head, length))
         .and_then(|replay| {
-            assert!(replay.found <= journal.length(), "copies that are none");
+            assert!(replay.found <= journal.length(), "too many copies");
             journal::recover(disk, &replay, NOW, LogFlags::empty())
         });
     match replayed {
@@ -90,7 +90,7 @@ pub(crate) fn run(seed: u64) -> bool {
         damage(&mut image, &journal, &head, &mut random);
         let disk = FragileDisk::new(image);
         replays(&disk, &journal);
-        // The superblock, and what lies before it, is nobody's to write.
+        // A replay must never write the superblock or anything before it.
         for number in 0..places.all {
             let under = GlockName::inode(number);
             assert_eq!(disk.read(number, under), sound.read(number, under));

@@ -1,6 +1,6 @@
-//! A node that journals and loses its power at any moment, again and again.
+//! Crash tests of the journal, in which a node repeatedly loses power at random points.
 //!
-//! `GLOCKWORK_LONG=1` makes a hundred times as many; `GLOCKWORK_SEED=7` makes the one of that seed again.
+//! `GLOCKWORK_LONG=1` runs a hundred times as many seeds, and `GLOCKWORK_SEED=7` runs only that seed.
 
 mod calls;
 mod damage;
@@ -14,16 +14,17 @@ use glockwork_testing::effort::pick;
 use glockwork_testing::seeds::run_while;
 use node::Node;
 
-/// Runs so many seeds, until one says that there is no use; or the one that is asked for.
+/// Runs about `count` seeds, or the requested one. Stops if `run` returns false. `test` must be a part of the test's
+/// name, because the command to repeat a failure uses it as a filter.
 fn seeds(count: u64, test: &str, run: impl Fn(u64) -> bool) {
     let count = pick(count / 4, count, count * 100);
     run_while(count, &format!("-p fs-core {test}"), run);
 }
 
-/// After every crash, crashes while it is repaired included, the volume is as after one of the node's operations:
-/// one that was durable or a later one, and nothing of the next.
+/// After every crash, including one during recovery, the volume must match the state after one of the node's
+/// operations: the last durable one or a later one. No part of the next operation may be visible.
 #[test]
-fn what_is_durable_survives_and_nothing_else_is_there_in_part() {
+fn every_durable_operation_survives_a_crash_and_none_is_partial() {
     seeds(60, "survives", |seed| {
         Node::run(seed);
         true

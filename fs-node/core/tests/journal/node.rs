@@ -1,5 +1,5 @@
-//! The node: operations, flushes, blocks on their way to their places and glocks on their way to another node, in
-//! any order; and what must be true after a crash.
+//! A simulated node that interleaves operations, flushes, write-backs and glock releases at random, and checks the
+//! volume after a crash.
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ pub(crate) const NOW: Time = Time {
     nanoseconds: 2,
 };
 
-/// Times that a node loses its power and comes back, in each run.
+/// How often the node loses power and restarts in each run.
 const CRASHES: u32 = 3;
 
 pub(crate) struct Node {
@@ -29,22 +29,22 @@ pub(crate) struct Node {
     random: SmallRng,
     disk: FragileDisk,
     log: Log,
-    /// The last operation that is surely durable, and the volume after it and after each that came later. Each has
-    /// the number of the flush that it is in.
+    /// The volume's state after the last operation known to be durable, and after each later one. Each state has the
+    /// number of its flush.
     states: VecDeque<(u64, State)>,
-    /// Operations before the first of these.
+    /// The number of operations up to the first of `states`.
     before: u64,
-    /// A flush on its way, and how much of it was written.
+    /// The flush in progress, and how many of its blocks are written.
     flush: Option<(Flush, usize)>,
-    /// Blocks on their way to their places.
+    /// The write-backs in progress, each with how many of its blocks are written.
     writes: Vec<(Vec<WriteBack>, usize)>,
-    /// Of the 40 of 100 steps that are the disk's, so many are the flush's; the rest takes blocks to their places.
+    /// The percentage of steps that advance the flush. Flush and write-back steps together are 40 percent.
     flushing: u32,
     /// A glock that another node wants.
     wanted: Option<GlockName>,
 }
 
-/// What is read: the log's blocks, and then the disk's.
+/// Reads a block from the log if it has one, and otherwise from the disk.
 pub(crate) struct View<'a>(pub(crate) &'a Log, pub(crate) &'a FragileDisk);
 
 impl Blocks for View<'_> {
@@ -64,7 +64,7 @@ impl Blocks for View<'_> {
 }
 
 impl Node {
-    /// A whole run: the node works, loses its power, is repaired and works again.
+    /// Runs one seed: the node repeatedly works, loses power and is recovered.
     pub(crate) fn run(seed: u64) {
         let mut random = SmallRng::seed_from_u64(seed);
         let (places, journal, mut image, mut state) = tokens::make(&mut random);
@@ -99,7 +99,8 @@ impl Node {
         }
     }
 
-    /// Finds out after which operation the volume is, and whether it is as after that.
+    /// Reads the number of completed operations from the statfs counts, checks the volume against that state, and
+    /// returns the number.
     fn compare(&self, image: &Image) -> u64 {
         let numbers = |number| journal::numbers(image, number).expect("numbers");
         let done = -(numbers(self.places.all) + numbers(self.places.own)).free;
@@ -140,7 +141,7 @@ impl Node {
         &self.states.back().expect("the last state").1
     }
 
-    /// Changes an inode and some of its blocks, and perhaps takes some and gives some back.
+    /// Changes an inode and some of its blocks, and may allocate and free some.
     fn operate(&mut self) {
         let inode = self.places.first + self.random.random_range(0..INODES);
         let under = GlockName::inode(inode);
@@ -162,7 +163,7 @@ impl Node {
                 let all = self.places.first..self.places.first + BLOCKS;
                 let free = all.filter(|at| !operation.state.contains_key(at));
                 let mut free = free.filter(|&at| !self.log.is_pending(at));
-                // Often the first one, so that blocks are soon used again.
+                // Prefer the first free block, so that freed blocks are soon reused.
                 let free = match self.random.random_bool(0.7) {
                     true => free.next(),
                     false => free.choose(&mut self.random),
@@ -190,7 +191,7 @@ impl Node {
         }
     }
 
-    /// Adds what the node changed of the volume's numbers to them: then it is said elsewhere, and no more or less.
+    /// Publishes the node's statfs changes. The sum of the shared and the node's own counts stays the same.
     fn publish(&mut self) {
         let view = View(&self.log, &self.disk);
         let space = Space {
@@ -239,7 +240,7 @@ impl Node {
         self.writes.push((blocks, 0));
     }
 
-    /// One more step of the flush: [`Flush::write`], interrupted after every write.
+    /// Advances the flush by one write, in the order of [`Flush::write`].
     fn flush(&mut self) -> Result<(), Error> {
         let Some((flush, done)) = &mut self.flush else {
             return Ok(());
@@ -269,16 +270,16 @@ impl Node {
         Ok(())
     }
 
-    /// One more write of blocks to their places.
+    /// Advances a random write-back by one write.
     fn write(&mut self) -> Result<(), Error> {
         if self.writes.is_empty() {
             return Ok(());
         }
-        // Some wait for long while newer ones overtake them.
+        // Prefer later entries, so that newer write-backs overtake older ones.
         let any = self.random.random_range(0..self.writes.len());
         let any = any.max(self.random.random_range(0..self.writes.len()));
         if self.random.random_bool(0.02) {
-            // The device fails in the middle of it.
+            // Simulate a device error during the write-back.
             let (blocks, _) = self.writes.swap_remove(any);
             self.log.not_written_back(&blocks);
             return Ok(());
@@ -294,7 +295,7 @@ impl Node {
         Ok(())
     }
 
-    /// One more step towards giving a glock to another node, which then writes what it wants.
+    /// Takes one step towards releasing the wanted glock. Once it is released, another node writes under it.
     fn release(&mut self) {
         let Some(wanted) = self.wanted else {
             return;
@@ -317,8 +318,8 @@ impl Node {
         }
     }
 
-    /// Another node has the glock. It writes to the blocks of an inode; or it gives back what it has of a group, and
-    /// takes some of what is free. What it writes stays, whatever becomes of this node.
+    /// Simulates another node that holds the glock. It overwrites an inode's blocks, or frees its own blocks in the
+    /// resource group and allocates some free ones. Its writes must survive any crash of this node.
     fn other_node(&mut self, has: GlockName) {
         let all = self.places.first..self.places.first + BLOCKS;
         let is_group = has == self.places.group();
@@ -349,7 +350,7 @@ impl Node {
         }
     }
 
-    /// Ends in good order.
+    /// Shuts down cleanly.
     fn end(&mut self) -> Result<(), Error> {
         self.wanted = None;
         while !self.log.is_clean() {
@@ -370,7 +371,7 @@ impl Node {
     }
 }
 
-/// Writes blocks to their places, all at once.
+/// Writes the selected blocks in place, and waits until they are durable.
 pub(crate) fn write_back(log: &mut Log, disk: &FragileDisk, which: Which) -> Result<(), Error> {
     let blocks = log.to_write_back(which);
     for one in &blocks {
@@ -381,7 +382,7 @@ pub(crate) fn write_back(log: &mut Log, disk: &FragileDisk, which: Which) -> Res
     Ok(())
 }
 
-/// Frees the journal's space of the blocks that are in their places.
+/// Moves the journal's tail past the blocks that are written in place.
 pub(crate) fn trim(log: &mut Log, disk: &FragileDisk) -> Result<(), Error> {
     if let Some(trim) = log.begin_trim(NOW, LogFlags::NORMAL) {
         trim.write(disk)?;
@@ -390,8 +391,8 @@ pub(crate) fn trim(log: &mut Log, disk: &FragileDisk) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replays the journal and adds what its node changed of the volume's numbers, in the file `all`, to them; perhaps it
-/// loses power while it does, and does all of that again.
+/// Replays the journal, and publishes its node's statfs changes to the statfs file `all`. May cut the power meanwhile,
+/// and then starts again.
 pub(crate) fn repair(
     mut image: Image,
     journal: &Journal,
@@ -406,7 +407,7 @@ pub(crate) fn repair(
             let mut head = journal::look(&disk, journal)?;
             let replay = journal::replay(&disk, journal, &head, length)?;
             if is_cut {
-                // The steps after the last block is in its place are those that matter most.
+                // The steps after the last block is written in place matter most.
                 let steps = replay.blocks().count() as u64;
                 let least = [0, steps][random.random_range(0..2)];
                 disk.cut_after(random.random_range(least..steps + 16));

@@ -1,4 +1,4 @@
-//! One operation: what it changes, and the volume after it.
+//! A test operation: its changes, and the volume's state after it.
 
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::{Changed, Changes};
@@ -14,7 +14,7 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// The operation `number`, after which the volume's numbers say so.
+    /// Starts operation `number`. Each one lowers the statfs free count by 1, so that the volume counts the operations.
     pub(crate) fn new(places: Places, number: u64, state: State) -> Self {
         let statfs = StatfsChange {
             free: -1,
@@ -31,7 +31,7 @@ impl Operation {
         }
     }
 
-    /// The blocks of a glock, and how they get to their places.
+    /// Lists the blocks that a glock covers, each with how it is written.
     pub(crate) fn blocks(&self, under: GlockName) -> Vec<(u64, Way)> {
         let of = self.state.iter().filter(|(_, used)| used.under == under);
         of.map(|(&number, used)| (number, used.way)).collect()

@@ -1,4 +1,4 @@
-//! Flushes with more blocks and revokes than one list has room for; data that is newer than the log's.
+//! Tests flushes whose blocks and revokes overflow one descriptor, and the handling of pending ordered data.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn flush(log: &mut Log) -> Flush {
         .expect("there is something in the batch")
 }
 
-/// A log on a volume with so many blocks, and its disk.
+/// Creates a log and its disk, with `blocks` file blocks of `bytes` bytes each.
 fn start(bytes: u32, blocks: u64) -> (Places, Log, FragileDisk) {
     let geometry = Geometry::new(bytes).expect("a block size");
     let (places, journal, image) = lay_out(geometry, blocks, 6000, (7, 5000));
@@ -27,7 +27,7 @@ fn start(bytes: u32, blocks: u64) -> (Places, Log, FragileDisk) {
 }
 
 #[test]
-fn long_lists_are_read_as_they_were_written() {
+fn flushes_with_several_descriptors_are_replayed() {
     for bytes in [512, 1024, 2048, 4096] {
         let (places, mut log, disk) = start(bytes, 2000);
         let under = GlockName::inode(places.first);
@@ -74,7 +74,7 @@ fn long_lists_are_read_as_they_were_written() {
 }
 
 #[test]
-fn the_newest_data_goes_to_its_place() {
+fn the_newest_ordered_data_is_written_in_place() {
     let (places, mut log, disk) = start(1024, 10);
     let number = places.first;
     let data = |version| places.block(number, version, Way::Ordered);
@@ -118,7 +118,7 @@ fn data_that_waits_in_memory_has_a_limit() {
     assert_eq!(
         first.ordered.len(),
         8000,
-        "what was refused is not there in part"
+        "the refused operation added no blocks"
     );
     log.add(of(10_000, 9000))
         .expect("one operation may have more");

@@ -1,4 +1,4 @@
-//! A volume with a journal and blocks that say which operation wrote them.
+//! A test volume with a journal. Each block's contents identify the operation that wrote it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use glock_core::{GlockName, GlockType};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-/// Blocks that files can have, the inodes of the node's files and the bitmap among them.
+/// The number of blocks for files, including their inodes and the bitmap.
 pub(crate) const BLOCKS: u64 = 64;
-/// Inodes that the node changes.
+/// The number of inodes that the node changes.
 pub(crate) const INODES: u64 = 6;
 
-/// Where everything is.
+/// The layout of the test volume.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Places {
     pub(crate) geometry: Geometry,
-    /// The volume's numbers.
+    /// The volume's statfs file.
     pub(crate) all: u64,
-    /// What the node changed of them.
+    /// The node's own statfs file.
     pub(crate) own: u64,
-    /// The first block that files can have. The inodes lie there, and then the bitmap.
+    /// The first block for files. The inodes come first, and then the bitmap.
     pub(crate) first: u64,
 }
 
-/// How a block gets to its place.
+/// How a block is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Metadata,
@@ -52,7 +52,7 @@ pub(crate) struct Used {
 pub(crate) type State = BTreeMap<u64, Used>;
 
 impl Used {
-    /// Fails, and says which operations wrote it, if the block `number` is not this one.
+    /// Panics if `found` differs from the expected block, and names the operations that wrote each.
     pub(crate) fn expect(&self, found: &Block, number: u64) {
         let writers = |block: &Block| -> BTreeSet<u64> {
             let tokens = block[BlockHeader::BYTES..].chunks_exact(8);
@@ -81,13 +81,13 @@ impl Places {
         }
     }
 
-    /// A block as this operation writes it; nothing of it is like any other's.
+    /// Builds the contents that `operation` writes to block `number`: a repeated token made of both numbers.
     pub(crate) fn block(&self, number: u64, operation: u64, way: Way) -> Block {
         let token = operation << 16 | number;
         let mut block = token.to_be_bytes().repeat(self.geometry.block_bytes() / 8);
         match way {
             Way::Metadata => BlockHeader::encode(&mut block, BlockKind::Indirect),
-            // What looks like metadata has to survive the journal.
+            // Data that starts with the magic number must survive the journal's escaping.
             Way::Data if operation.is_multiple_of(3) => {
                 block[..4].copy_from_slice(&MAGIC.to_be_bytes())
             }
@@ -97,7 +97,7 @@ impl Places {
     }
 }
 
-/// Makes a volume with nothing in its journal, and a node's inodes.
+/// Makes a volume with a clean journal and the node's inodes.
 pub(crate) fn make(random: &mut SmallRng) -> (Places, Journal, Image, State) {
     let bytes = [512, 1024, 2048, 4096][random.random_range(0..4)];
     let geometry = Geometry::new(bytes).expect("a block size");
@@ -118,8 +118,8 @@ pub(crate) fn make(random: &mut SmallRng) -> (Places, Journal, Image, State) {
     (places, journal, image, state)
 }
 
-/// Lays out a volume with so many blocks for files, and a journal of this length with one header: its number, and where
-/// it is.
+/// Lays out a volume with `blocks` blocks for files and a journal of `length` blocks. The journal's only header has
+/// this sequence number and position.
 pub(crate) fn lay_out(
     geometry: Geometry,
     blocks: u64,
@@ -158,7 +158,7 @@ pub(crate) fn lay_out(
     (places, journal, image)
 }
 
-/// The inode of a file of numbers.
+/// Builds the inode of a statfs file.
 fn numbers(number: u64) -> Dinode {
     Dinode {
         inum: Inum {

@@ -1,4 +1,4 @@
-//! Volumes for tests: `mkfs.gfs2` makes them, operations change them in memory, `fsck.gfs2` judges them.
+//! Test volumes: `mkfs.gfs2` makes them, operations change them in memory, and `fsck.gfs2` checks them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use fs_core::gfs2::{Error, Image, Need, Progress, System, Transaction};
 use glockwork_testing::gfs2_utils;
 use glockwork_testing::needs::has_gfs2_utils;
 
-/// The moment at which a volume's first operation happens; each one after it is a second later.
+/// The initial time of a volume's clock, which advances by one second with each operation.
 const START_SECONDS: i64 = 1_700_000_000;
 
 pub(crate) const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
@@ -27,20 +27,20 @@ pub(crate) const FILE: New<'_> = New {
     gid: 2,
 };
 
-/// A volume in memory, whose numbers are kept as a node would.
+/// A volume in memory. Every operation updates its statfs counts.
 #[derive(Clone)]
 pub(crate) struct Volume {
     pub(crate) image: Image,
     pub(crate) superblock: Superblock,
     pub(crate) system: System,
     operations: i64,
-    /// Blocks that the last operation had for the journal.
+    /// The number of journal blocks that the last operation needed.
     pub(crate) last_size: usize,
-    /// What users and groups have, from what each operation says that it changed.
+    /// The block usage of each user and group, summed from the changes that the operations reported.
     used: BTreeMap<QuotaId, i64>,
 }
 
-/// A file that is gone with this.
+/// A temporary file, which is deleted on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
@@ -54,25 +54,25 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // It may never have been made.
+        // The file may never have been created.
         let _ = fs::remove_file(&self.0);
     }
 }
 
 impl Volume {
-    /// An empty volume of 64 MiB, of the newest format; `None` where there are no gfs2-utils.
+    /// Makes an empty 64 MiB volume of the newest format. Returns `None` if gfs2-utils is not installed.
     pub(crate) fn make(block_bytes: u32) -> Option<Self> {
         Self::make_of(block_bytes, 64)
     }
 
-    /// Makes a volume for each of [`BLOCK_SIZES`]; none where there are no gfs2-utils.
+    /// Makes a volume for each of [`BLOCK_SIZES`], or none if gfs2-utils is not installed.
     pub(crate) fn of_each_size() -> impl Iterator<Item = (u32, Self)> {
         BLOCK_SIZES
             .into_iter()
             .map_while(|size| Some((size, Self::make(size)?)))
     }
 
-    /// One of so many MiB, of which the journal takes 8.
+    /// Makes a volume of this size, of which the journal takes 8 MiB.
     pub(crate) fn make_of(block_bytes: u32, mebibytes: u64) -> Option<Self> {
         static MADE: Mutex<BTreeMap<(u32, u64), Volume>> = Mutex::new(BTreeMap::new());
         if !has_gfs2_utils() {
@@ -81,7 +81,7 @@ impl Volume {
         let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
         let volume = made.entry((block_bytes, mebibytes)).or_insert_with(|| {
             let scratch = Scratch::new();
-            // Resource groups as small as they can be, so that there are some.
+            // Use the smallest resource groups, so that there are several.
             let options = format!("-p lock_nolock -j 1 -J 8 -r 32 -b {block_bytes}");
             gfs2_utils::mkfs(&scratch.0, mebibytes, &options);
             Self::load(&scratch.0)
@@ -89,7 +89,7 @@ impl Volume {
         Some(volume.clone())
     }
 
-    /// The volume in a plain file.
+    /// Loads a volume from an image file.
     pub(crate) fn load(path: &Path) -> Self {
         let mut file = File::open(path).expect("a volume");
         let length = file.metadata().expect("its length").len();
@@ -117,7 +117,7 @@ impl Volume {
         Self::new(image, superblock)
     }
 
-    /// A volume that is in memory already.
+    /// Wraps an image that is already in memory.
     pub(crate) fn new(image: Image, superblock: Superblock) -> Self {
         let system = System::find(&image, &superblock).expect("its files");
         let used = count(&image);
@@ -139,18 +139,18 @@ impl Volume {
         self.superblock.root.address
     }
 
-    /// The places of all its resource groups.
+    /// Returns the indexes of all resource groups.
     pub(crate) fn groups(&self) -> Vec<usize> {
         (0..self.image.index.groups().len()).collect()
     }
 
-    /// A new inode of this name.
+    /// Creates an inode with this name in the directory `parent`.
     pub(crate) fn create(&mut self, parent: u64, name: &[u8], new: &New<'_>) -> Dinode {
         let created = self.run(|tx| namespace::create(tx, parent, name, new));
         created.unwrap_or_else(|error| panic!("{name:?}: {error}"))
     }
 
-    /// Frees what an inode has with the glock of one resource group at a time; how many steps that took.
+    /// Frees an inode's blocks while holding one resource group's glock at a time, and returns the number of steps.
     pub(crate) fn release_by_group(
         &mut self,
         number: u64,
@@ -181,14 +181,14 @@ impl Volume {
         freed.expect("nothing else is left");
     }
 
-    /// Goes on with what became of the volume elsewhere.
+    /// Replaces the image, for example after a replay, and recounts the quota usage.
     pub(crate) fn replace(&mut self, image: Image) {
         self.used = count(&image);
         self.image = image;
     }
 
-    /// Runs an operation with all resource groups at hand. If it is whole it is applied, and the volume's numbers are
-    /// put into its master file at once.
+    /// Runs an operation while holding all resource groups. If it succeeds, applies its changes and updates the shared
+    /// statfs file at once.
     pub(crate) fn run<T>(
         &mut self,
         operation: impl FnOnce(&mut Transaction<'_>) -> Result<T, Error>,
@@ -196,7 +196,7 @@ impl Volume {
         self.run_holding(&self.groups(), operation)
     }
 
-    /// As [`Self::run`], with the glocks of these resource groups only.
+    /// Works like [`Self::run`], but holds only the glocks of the resource groups `held`.
     pub(crate) fn run_holding<T>(
         &mut self,
         held: &[usize],
@@ -226,8 +226,8 @@ impl Volume {
         Ok(done)
     }
 
-    /// Has `fsck.gfs2` look at it, which is to say nothing but how far it is. Nor have users and groups anything else
-    /// than what operations gave them and took from them.
+    /// Checks that `fsck.gfs2` reports no problem, and that the actual usage of users and groups equals the sum of what
+    /// the operations reported.
     pub(crate) fn check(&self) {
         let mut used = self.used.clone();
         used.retain(|_, blocks| *blocks != 0);
@@ -235,7 +235,7 @@ impl Volume {
         gfs2_utils::check(&self.save().0);
     }
 
-    /// Has `fsck.gfs2` mend it, and returns what it made of it.
+    /// Lets `fsck.gfs2` repair a copy, and returns the result. Panics if it repairs nothing.
     pub(crate) fn mended(&self) -> Self {
         let scratch = self.save();
         let output = gfs2_utils::fsck(&scratch.0, "-y");

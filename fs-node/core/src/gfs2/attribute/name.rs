@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_a_class_that_the_volume_knows() {
+    fn names_need_a_class_that_the_volume_supports() {
         let user = parse_name(b"user.a.b", 1801);
         assert_eq!(user, Ok((AttributeClass::User, &b"a.b"[..])));
         let trusted = parse_name(b"trusted.x", 1802);

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_out_makes_room() {
+    fn removing_an_entry_makes_room() {
         let mut block = full();
         let all = records(&block, 1, START..512).expect("sound");
         assert!(!has_room(&all, 1));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_one_stays_as_a_free_record() {
+    fn a_removed_first_entry_stays_as_a_free_record() {
         let mut block = full();
         let all = records(&block, 1, START..512).expect("sound");
         take_out(&mut block, &all, 0);
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn free_pieces_are_put_together_for_a_long_name() {
+    fn a_block_is_compacted_for_a_long_name() {
         let mut block = full();
         for place in [1, 2, 3] {
             let all = records(&block, 1, START..512).expect("sound");
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_cannot_be_are_refused() {
+    fn records_with_invalid_lengths_are_refused() {
         for (at, value) in [(20, 0), (20, 47), (20, 512), (22, 0), (22, 9)] {
             let mut block = full();
             crate::gfs2::disk::fields::put_u16(&mut block, START + at, value);

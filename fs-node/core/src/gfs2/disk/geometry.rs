@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn every_block_size_reaches_as_far_as_a_size_can_say() {
+    fn every_block_size_can_address_the_maximum_file_size() {
         for bytes in [512, 1024, 2048, 4096] {
             let geometry = Geometry::new(bytes).expect("a block size");
             let last = (i64::MAX as u64) >> geometry.block_shift();

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bitmap_speaks_of_the_whole_group() {
+    fn a_bitmap_covers_the_whole_group() {
         for bytes in [512, 1024, 2048, 4096] {
             let geometry = Geometry::new(bytes).expect("a block size");
             for length in (5..5000).chain(1_000_000..1_002_000) {

@@ -2,9 +2,9 @@
 //!
 //! The journal is built as a file without a name, which is freed after a crash. One transaction then publishes it.
 //!
-//! Whoever replays that transaction must first find the journals, through directories that the transaction changes and
-//! that may be half written. So it leaves `jindex` and `per_node` alone, and writes larger copies of them before it
-//! commits. The master directory's two entries for them share its first sector, and so change together.
+//! A node that replays that transaction must first find the journals, through directories that the transaction changes
+//! and that may be half written. So the transaction leaves `jindex` and `per_node` alone, and writes larger copies of
+//! them before it commits. The master directory's two entries for them share its first sector, and so change together.
 
 use alloc::collections::BTreeSet;
 use alloc::format;

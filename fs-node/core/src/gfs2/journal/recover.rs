@@ -21,7 +21,8 @@ pub fn recover<S: Store>(
     now: Time,
     flags: LogFlags,
 ) -> Result<Head, S::Error> {
-    // The node may have died before it flushed its last header. A power cut must not take that and leave its blocks.
+    // The node may have died before it flushed its last header. Flush it now, or a power cut could lose the header but
+    // keep some of the replayed blocks.
     store.flush()?;
     for number in replay.blocks() {
         let block = replay.read(store, number);

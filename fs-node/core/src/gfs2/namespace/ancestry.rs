@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_above_is_found() {
+    fn ancestors_are_found() {
         for (above, below, expected) in [
             (5, 5, true),
             (5, 10, true),

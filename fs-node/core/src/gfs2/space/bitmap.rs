@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         /// Filling and searching ranges gives the same results as going block by block.
         #[test]
-        fn runs_are_as_their_blocks(
+        fn range_operations_match_single_block_operations(
             index in 0..3_u32,
             runs in prop::collection::vec((0..2000_u32, 0..40_u32, state()), 0..60),
             (from, length, wanted) in (0..2000_u32, 0..2000_u32, state()),

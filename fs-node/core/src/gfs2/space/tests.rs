@@ -234,7 +234,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn blocks_belong_to_one_at_most(steps in steps()) {
+    fn no_block_is_allocated_twice(steps in steps()) {
         let mut both = Both {
             image: volume(),
             taken: Vec::new(),
