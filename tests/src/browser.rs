@@ -1,5 +1,5 @@
-//! A real browser without a window, driven over its debugging pipe: it is told what to do in JSON, each message
-//! ended by a byte of 0, and says in the same way what happens in it.
+//! A headless browser, driven over its debugging pipe. Commands, replies and events are JSON messages, each terminated
+//! by a zero byte.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -12,19 +12,19 @@ use glockwork_testing::needs::has_installed;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// How long the browser may take for anything; the first page on a busy machine takes longest.
+/// The timeout for any browser operation. The first page on a busy machine takes longest.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How often a page is asked whether it shows what is waited for.
+/// The polling interval while waiting for a condition on the page.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// Descriptors 3 and 4 are where it hears and speaks; what a browser prints goes where its errors go.
+/// The browser reads commands from descriptor 3 and replies on 4. Its standard output goes to standard error.
 const WITH_PIPE: &str = r#"exec "$0" "$@" 3<&0 4>&1 0</dev/null 1>&2"#;
 
 const ARGUMENTS: [&str; 11] = [
     "--headless=new",
     "--remote-debugging-pipe",
-    // Tests run as root in containers, where its sandbox cannot be.
+    // Tests run as root in containers, where the sandbox does not work.
     "--no-sandbox",
     "--disable-gpu",
     "--disable-dev-shm-usage",
@@ -36,14 +36,14 @@ const ARGUMENTS: [&str; 11] = [
     "--no-first-run",
 ];
 
-/// A browser with one page, and all that happened in it.
+/// A browser with one page, and all its events so far.
 #[derive(Debug)]
 pub struct Browser {
-    /// Its other processes end with this one.
+    /// The browser's other processes exit with this one.
     _child: Killed,
     input: ChildStdin,
     messages: Receiver<Value>,
-    /// The page, once it is there.
+    /// The page's session ID, once the page is open.
     page: Option<String>,
     calls: u64,
     events: Vec<Value>,
@@ -51,10 +51,10 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts one. A test that gets none returns.
+    /// Starts a browser. Returns `None` if chromium is not installed; the test should then return.
     ///
     /// # Panics
-    /// If there is none and `GLOCKWORK_REQUIRE` names `chromium`, or if it does not start.
+    /// If chromium is missing and `GLOCKWORK_REQUIRE` names it, or if it does not start.
     #[must_use]
     pub fn start() -> Option<Self> {
         if !has_installed("chromium", "chromium") {
@@ -108,10 +108,10 @@ impl Browser {
         }
     }
 
-    /// Has something done, and waits for the answer.
+    /// Calls a method of the debugging protocol, and returns its result.
     ///
     /// # Panics
-    /// If it is refused, or takes too long.
+    /// If the call fails or times out.
     pub fn call(&mut self, method: &str, params: &Value) -> Value {
         self.calls += 1;
         let mut message = json!({ "id": self.calls, "method": method, "params": params });
@@ -134,19 +134,19 @@ impl Browser {
         }
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     ///
     /// # Panics
-    /// If that cannot be shown.
+    /// If the navigation fails.
     pub fn show(&mut self, url: &str) {
         let shown = self.call("Page.navigate", &json!({ "url": url }));
         assert!(shown["errorText"].is_null(), "{url}: {shown}");
     }
 
-    /// What an expression is on the page.
+    /// Evaluates a JavaScript expression on the page.
     ///
     /// # Panics
-    /// If it fails.
+    /// If it throws an exception.
     pub fn value(&mut self, expression: &str) -> Value {
         let asked = json!({ "expression": expression, "returnByValue": true });
         let answer = self.call("Runtime.evaluate", &asked);
@@ -158,7 +158,7 @@ impl Browser {
     /// Waits until an expression is true on the page.
     ///
     /// # Panics
-    /// If it never is; says what the page shows instead.
+    /// On timeout, with the page's HTML in the message.
     pub fn until(&mut self, expression: &str) {
         let until = Instant::now() + ANSWER_WAIT_MAX;
         while self.value(expression) != true {
@@ -170,7 +170,7 @@ impl Browser {
         }
     }
 
-    /// The addresses of everything that the page asked for.
+    /// Returns the URLs of all requests that the page made.
     #[must_use]
     pub fn requests(&self) -> Vec<&str> {
         let sent = |event: &&Value| event["method"] == "Network.requestWillBeSent";
@@ -180,7 +180,7 @@ impl Browser {
             .collect()
     }
 
-    /// What the page complained about: exceptions, messages on its console, entries in its log.
+    /// Returns the page's exceptions, console messages and log entries.
     #[must_use]
     pub fn complaints(&self) -> Vec<&Value> {
         let complains = |event: &&Value| {

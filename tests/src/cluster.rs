@@ -28,7 +28,7 @@ pub fn has_userfaultfd() -> bool {
     has("uffd", fs_node::userfaultfd_available())
 }
 
-/// A lock server, a volume, and nodes. Everything goes when it is dropped.
+/// A lock server and a volume for nodes. Dropping it stops the server and removes the volume.
 #[derive(Debug)]
 pub struct Cluster {
     dir: TempDir,
@@ -39,19 +39,19 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A lock server on a free port, and a volume with `files` files of `bytes` each ([`file()`]).
+    /// Starts a lock server on a free port, and creates a volume with `files` files of `bytes` each ([`file()`]).
     ///
     /// # Panics
-    /// If one of them cannot be had.
+    /// If either fails.
     #[must_use]
     pub fn new(files: u64, bytes: u64) -> Self {
         Self::on(|path| volume::make(path, files, bytes))
     }
 
-    /// A lock server on a free port, and the volume that `make` makes.
+    /// Starts a lock server on a free port, and has `make` create the volume.
     ///
     /// # Panics
-    /// If one of them cannot be had.
+    /// If either fails.
     #[must_use]
     pub fn on(make: impl FnOnce(&Path)) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -107,19 +107,19 @@ impl Cluster {
         status.expect("a status")
     }
 
-    /// Where the lock server is.
+    /// Returns the lock server's address.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// The volume's file.
+    /// Returns the volume's path.
     #[must_use]
     pub fn volume(&self) -> PathBuf {
         self.dir.path().join("volume")
     }
 
-    /// What a node of this cluster is started with.
+    /// Returns the settings for a node of this cluster.
     #[must_use]
     pub fn config(&self, name: &str, policy: Policy) -> NodeConfig {
         let mut config = NodeConfig {
@@ -139,7 +139,7 @@ impl Cluster {
         config
     }
 
-    /// A node.
+    /// Starts a node.
     ///
     /// # Panics
     /// If it does not start.
@@ -148,7 +148,7 @@ impl Cluster {
         Node::start(self.config(name, policy)).expect("a node")
     }
 
-    /// `count` nodes: `node1`, `node2`, …
+    /// Starts `count` nodes: `node1`, `node2`, …
     #[must_use]
     pub fn nodes(&self, count: usize, policy: Policy) -> Vec<Node> {
         (1..=count)
@@ -156,7 +156,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The lock graph.
+    /// Fetches the lock graph.
     ///
     /// # Panics
     /// If the server does not answer.
@@ -220,14 +220,14 @@ pub fn write_at(task: &Task, file: u64, offset: u64, data: &mut [u8]) -> usize {
     written.expect("written").bytes
 }
 
-/// Ends the test's process if it is not dropped in time, and first shows who waits for whom.
+/// Prints the lock graph and ends the test's process, unless it is dropped in time.
 #[derive(Debug)]
 pub struct Watchdog {
     _alive: Sender<()>,
 }
 
 impl Watchdog {
-    /// From now on, `limit` is left. `what` is what the test does, with the seed where it has one.
+    /// Starts a watchdog that fires after `limit`. `what` describes the test, with its seed if it has one.
     #[must_use]
     pub fn start(endpoint: &str, what: impl Into<String>, limit: Duration) -> Self {
         let (alive, gone) = channel();
@@ -250,7 +250,7 @@ fn watch(gone: &Receiver<()>, endpoint: &str, what: &str, limit: Duration) {
     std::process::exit(101);
 }
 
-/// The lock graph as text, or why there is none.
+/// Returns the lock graph as text, or the error that prevented fetching it.
 fn graph_text(endpoint: &str) -> String {
     let Ok(runtime) = Runtime::new() else {
         return "no runtime".to_owned();

@@ -1,4 +1,4 @@
-//! A collector of spans, as OpenTelemetry's, that remembers what it was sent.
+//! An OpenTelemetry collector that keeps the spans that it receives.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// A collector on a free port. It ends when it is dropped.
+/// A collector on a free port. It stops when it is dropped.
 #[derive(Debug)]
 pub struct Collector {
     addr: SocketAddr,
@@ -26,7 +26,7 @@ pub struct Collector {
     task: AbortHandle,
 }
 
-/// All spans, each with the name of the service that it is of.
+/// All spans, each with the name of its service.
 type Spans = Arc<Mutex<Vec<(String, Span)>>>;
 
 struct Service(Spans);
@@ -51,12 +51,12 @@ impl TraceService for Service {
 }
 
 fn locked(spans: &Spans) -> MutexGuard<'_, Vec<(String, Span)>> {
-    // What is there is whole.
+    // A panic cannot leave the list inconsistent.
     spans.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Collector {
-    /// Starts one.
+    /// Starts a collector.
     ///
     /// # Panics
     /// If there is no free port.
@@ -72,14 +72,14 @@ impl Collector {
         Self { addr, spans, task }
     }
 
-    /// Where it is, as programs are told.
+    /// Returns the URL to pass to programs.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.addr)
     }
 
-    /// The spans of this service and name that are below one of another service and name, each with all between
-    /// them, the lowest first.
+    /// Returns each chain of spans that leads from a `lowest` span up to a `highest` ancestor, in that order. Both
+    /// arguments are a service and a span name.
     #[must_use]
     pub fn below(&self, lowest: (&str, &str), highest: (&str, &str)) -> Vec<Vec<Span>> {
         let all = locked(&self.spans);
@@ -101,7 +101,7 @@ impl Collector {
         lowest.filter_map(way).collect()
     }
 
-    /// How many spans of each service and name there are; for whoever wonders why one is missing.
+    /// Counts the spans by service and name, to help diagnose a missing one.
     #[must_use]
     pub fn counts(&self) -> HashMap<(String, String), usize> {
         let mut counts = HashMap::new();
@@ -119,7 +119,7 @@ impl Drop for Collector {
     }
 }
 
-/// An attribute that is a text; empty where there is none.
+/// Returns a string attribute, or an empty string if there is none.
 #[must_use]
 pub fn text(attributes: &[KeyValue], name: &str) -> String {
     let found = attributes.iter().find(|one| one.key == name);

@@ -1,5 +1,5 @@
-//! Volumes for nodes: with some files, made without any node, so that where they are is known before; or empty ones of
-//! `mkfs.gfs2`'s. `fsck.gfs2` judges both.
+//! Creates volumes for nodes. A volume with files is built without a node, so that their inode numbers are known in
+//! advance. An empty one comes from `mkfs.gfs2`. `fsck.gfs2` checks both kinds.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,23 +14,23 @@ pub use glockwork_testing::gfs2_utils::check;
 use glockwork_testing::gfs2_utils::mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
 
-/// Nodes that can have it mounted at once.
+/// How many nodes can mount the volume at once.
 const JOURNALS: u32 = 6;
-/// Its size: the journals are at most half of it.
+/// The volume's size. The journals take at most half of it.
 const MIB: u64 = 128;
-/// The inode before that of the first file. The system's files come first, and they are always the same.
+/// The inode number before the first file's. The system files come first, and are always the same.
 const BEFORE: u64 = 13_910;
 
-/// The inode of file `number`, counted from 1.
+/// Returns the inode number of file `number`, counted from 1.
 #[must_use]
 pub const fn file(number: u64) -> u64 {
     BEFORE + number
 }
 
-/// Makes it, with `files` files of `bytes` zeros, which have their places.
+/// Creates a volume with `files` fully allocated files of `bytes` zeros each.
 ///
 /// # Panics
-/// If that fails, or the files are elsewhere than [`file()`] says.
+/// If that fails, or the inode numbers differ from those of [`file()`].
 pub fn make(path: &Path, files: u64, bytes: u64) {
     let geometry = Geometry::new(4096).expect("a block size");
     let options = Options {
@@ -65,19 +65,19 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
     write(path, &image);
 }
 
-/// Has `mkfs.gfs2` make an empty one of so many MiB, for so many nodes at once.
+/// Creates an empty volume with `mkfs.gfs2`. Each node that mounts it needs a journal.
 ///
 /// # Panics
-/// If it does not.
+/// If `mkfs.gfs2` fails.
 pub fn make_empty(path: &Path, mib: u64, journals: u32) {
     let options = format!("-p lock_dlm -t test:test -J 8 -j {journals}");
     mkfs(path, mib, &options);
 }
 
-/// Counts what users and groups have on a volume that nobody has mounted, and holds their quotas against that.
+/// Counts the usage of each user and group on an unmounted volume, and compares it with the quota records.
 ///
 /// # Panics
-/// If one of them says something else.
+/// If a record differs.
 pub fn check_quotas(path: &Path) {
     let check = Quotacheck {
         image: path.into(),
@@ -99,7 +99,7 @@ fn fill(tx: &mut Transaction<'_>, number: u64, bytes: u64) -> Result<(), Error> 
     tx.put_inode(&dinode)
 }
 
-/// Says in the volume's numbers what its resource groups have.
+/// Writes the totals of the resource groups to the statfs file.
 fn count(image: &mut Image, superblock: &fs_core::gfs2::disk::Superblock) {
     let system = System::find(image, superblock).expect("the system's files");
     let mut numbers = StatfsChange::default();
@@ -117,7 +117,7 @@ fn write(path: &Path, image: &Image) {
     let file = File::create(path).expect("a file");
     let bytes = image.geometry().block_bytes() as u64;
     file.set_len(image.length() * bytes).expect("a size");
-    // Pieces of a megabyte: a volume has ten thousand blocks.
+    // Write up to a megabyte at a time, because a volume has ten thousand blocks.
     let mut piece: Vec<u8> = Vec::with_capacity(1 << 20);
     let mut first = 0;
     let mut blocks: Vec<(u64, &Block)> = image.written().collect();

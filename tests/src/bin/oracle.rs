@@ -1,8 +1,7 @@
 //! Replays recordings of the kernel's lock manager against ours.
 //!
-//! It prints each step that was answered otherwise than recorded, and last how many scenarios passed and
-//! failed. It exits with 0 where all passed, 1 where one failed, and 2 where it was called wrongly or a
-//! file is no recording.
+//! It prints each step whose answer differs from the recording, and then how many scenarios passed and failed. It exits
+//! with 0 if all passed, 1 if any failed, and 2 for wrong arguments or a file that is not a recording.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,7 +13,7 @@ use tests::oracle::{Outcome, Scenario, Server, Table, read, replay};
 #[derive(Debug, Parser)]
 #[command(name = "oracle", max_term_width = 100)]
 struct Cli {
-    /// The way to our lock manager.
+    /// How to reach our lock manager.
     #[arg(long, value_enum, default_value_t = Over::Table)]
     over: Over,
 
@@ -33,7 +32,7 @@ enum Over {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    // All files are read before the first is replayed: a call that cannot be served says so at once.
+    // Read all files before replaying any, so that a bad file is reported at once.
     let recordings = cli.files.iter().map(|file| read(file));
     let recordings: Vec<Vec<Scenario>> = match recordings.collect() {
         Ok(recordings) => recordings,

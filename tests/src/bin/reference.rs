@@ -1,7 +1,7 @@
-//! Writes the reference pages in `docs/reference/`: what the programs' `--help` says, and what the `.proto` files say.
+//! Generates the pages in `docs/reference/` from the programs' `--help` and the `.proto` files.
 //!
-//! With `--check` it only compares, and exits with 1 where a page is not what it would write. It exits with 1
-//! where it cannot, and with 2 where it was called wrongly.
+//! With `--check` it only compares, and exits with 1 if a page is stale. It also exits with 1 on an error, and with 2
+//! for wrong arguments.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ use tests::reference::{COMMAND, DIRECTORY, ReferenceError, difference, pages, wr
 #[derive(Debug, Parser)]
 #[command(name = "reference", max_term_width = 100)]
 struct Cli {
-    /// Write nothing: exit with 1 where a page is not what would be written.
+    /// Write nothing, and exit with 1 if a page is stale.
     #[arg(long)]
     check: bool,
 }

@@ -1,8 +1,8 @@
-//! What the ring of two nodes costs under each policy: each writes its own file directly, out of a mapping of the
-//! other's, so that every write needs both files' glocks and the two nodes want them in opposite orders.
+//! Measures a ring of two nodes under each policy. Each node writes its own file directly from a mapping of the
+//! other's, so every write needs both files' glocks, and the two nodes want them in opposite orders.
 //!
-//! The policies take turns, so that whatever else the machine does meanwhile concerns all of them; and beside each ring
-//! one of its nodes is measured alone. `block` is left out: it deadlocks.
+//! The policies take turns, so that other load on the machine affects them equally. Each turn also measures one node
+//! alone. `block` is left out because it deadlocks.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use fs_node::{Node, Policy, Share};
 use serde_json::json;
 use tests::cluster::{Cluster, file, map, stop};
 
-/// Bytes of each file, and of each write: those that real gfs2 was measured with.
+/// The sizes of a file and of a write, as in the measurements of the kernel's gfs2.
 const FILE_BYTES: usize = 1 << 20;
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -37,7 +37,7 @@ struct Cli {
     json: bool,
 }
 
-/// What one node did.
+/// The statistics of one node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     writes: u64,
@@ -96,7 +96,7 @@ impl Turn {
         self.ring.iter().map(|node| node.writes).sum()
     }
 
-    /// 1 where both did as much.
+    /// Returns the ratio of the slower node's writes to the faster node's.
     fn share(&self) -> f64 {
         let [one, other] = self.ring.map(|node| node.writes as f64);
         one.min(other) / one.max(other).max(1.0)
@@ -124,7 +124,7 @@ impl Turn {
     }
 }
 
-/// Medians, but for the worst share and the longest write.
+/// Formats a row from the median turn. The share and the longest write are the worst of all turns.
 fn row(policy: Policy, turns: &mut [Turn], seconds: u64) -> String {
     turns.sort_by_key(Turn::writes);
     let median = turns[turns.len() / 2];
@@ -142,7 +142,7 @@ fn row(policy: Policy, turns: &mut [Turn], seconds: u64) -> String {
     )
 }
 
-/// Lets the nodes write for so long at the same time.
+/// Lets the nodes write concurrently for `lasts`.
 fn together(nodes: &[Node], lasts: Duration) -> Vec<Tally> {
     let stop = AtomicBool::new(false);
     scope(|threads| {

@@ -1,5 +1,5 @@
-//! Bytes as frames: nothing panics, what parses is the same after it was rendered, and a frame of a session's stream
-//! is the same by the short way and by the long one.
+//! Parses arbitrary bytes as frames. Nothing may panic, and a parsed frame must survive a round trip. For a frame of a
+//! session's stream, `Frame::read` must agree with decoding the protobuf message and converting it.
 
 use dlm_core::link::ToServer;
 use glockwork_proto::frames::{Frame, FrameError};
@@ -8,10 +8,10 @@ use glockwork_proto::wire::{self, PeerFrame};
 use glockwork_proto::{convert, render};
 use prost::Message;
 
-/// Reads bytes as a frame of a session, of a server to a session, and of a server to another.
+/// Parses the bytes as each kind of frame: session to server, server to session, and server to server.
 ///
 /// # Panics
-/// Where a frame that parses is another one after it was rendered, or is read in two ways.
+/// If a round trip changes a frame, or the two parsers disagree.
 pub fn run(bytes: &[u8]) {
     from_session(bytes);
     from_server(bytes);
@@ -30,7 +30,7 @@ fn from_session(bytes: &[u8]) {
     let Ok(mut parsed) = read else {
         return;
     };
-    // No client says what cannot be read.
+    // A client never sends `Unreadable`, so it is left out of the round trip.
     let unreadable = |message: &ToServer| matches!(message, ToServer::Unreadable { .. });
     parsed.messages.retain(|message| !unreadable(message));
     assert_eq!(again(&parsed), parsed);

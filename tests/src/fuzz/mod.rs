@@ -1,4 +1,4 @@
-//! What the fuzz targets do with their bytes, and the same bounded, for `cargo test`.
+//! The bodies of the fuzz targets, and inputs for a bounded run under `cargo test`.
 //!
 //! | file | target |
 //! |---|---|
@@ -15,13 +15,13 @@ use std::{fs, io};
 use glockwork_sim::Random;
 use glockwork_testing::repository;
 
-/// The most bytes of an input that is made up here: what is longer finds nothing new and takes long.
+/// The maximum length of a random input. Longer ones are slow and find nothing new.
 const INPUT_BYTES_MAX: u64 = 600;
 
-/// Inputs that are kept in the repository, in the order of their names.
+/// Reads a target's inputs from the repository, sorted by file name.
 ///
 /// # Errors
-/// Where the directory or a file cannot be read.
+/// If the directory or a file cannot be read.
 pub fn corpus(target: &str) -> io::Result<Vec<Vec<u8>>> {
     let directory = repository("tests/fuzz/corpus").join(target);
     let mut paths = Vec::new();
@@ -32,7 +32,7 @@ pub fn corpus(target: &str) -> io::Result<Vec<Vec<u8>>> {
     paths.into_iter().map(fs::read).collect()
 }
 
-/// The input of this seed: one of `corpus` with changes, or noise.
+/// Generates a seed's input: a mutated entry of `corpus`, or random bytes.
 #[must_use]
 pub fn input(seed: u64, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut random = Random::new(seed);

@@ -1,24 +1,25 @@
-//! Bytes as operations on the lock table: after each its invariants hold, and each is answered once.
+//! Interprets arbitrary bytes as operations on the lock table. Its invariants must hold after each operation, and each
+//! must be answered once.
 
 use std::collections::BTreeMap;
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{RequestFlags, ResourceName, SessionId, Tick, ValueBlock, invariants};
 
-/// The most operations of one input: checking a table takes longer the more is in it.
+/// The most operations per input, because checking a larger table takes longer.
 const OPERATIONS_MAX: u64 = 400;
 
-/// So small that a short input reaches them.
+/// Limits that a short input can reach.
 const SMALL: Limits = Limits {
     locks_per_session_max: 6,
     queue_length_max: 3,
     resources_max: 2,
 };
 
-/// Does what the bytes say.
+/// Runs the operations that the bytes encode.
 ///
 /// # Panics
-/// Where an invariant does not hold, or an operation is answered twice or not at all.
+/// If an invariant is violated, or an operation is answered twice or not at all.
 pub fn run(bytes: &[u8]) {
     let mut bytes = Bytes(bytes);
     let limits = if bytes.below(4) == 0 {
@@ -44,7 +45,7 @@ pub fn run(bytes: &[u8]) {
     world.all_are_answered();
 }
 
-/// What is left of the input; behind its end stand zeros.
+/// The unread input. Reads past its end return zeros.
 struct Bytes<'a>(&'a [u8]);
 
 impl Bytes<'_> {
@@ -60,7 +61,7 @@ impl Bytes<'_> {
         u64::from(self.next() % end)
     }
 
-    /// Nearly always none but the named ones.
+    /// Draws flags, with at most one undefined bit.
     fn flags(&mut self) -> RequestFlags {
         let bits = [self.next(), self.next(), self.next() & 0x87, 0];
         RequestFlags::from_bits_retain(u32::from_le_bytes(bits))
@@ -81,7 +82,7 @@ impl Bytes<'_> {
 
 struct World {
     table: LockTable,
-    /// Operations without an answer, and the lock that each is about.
+    /// Unanswered operations, each with its lock.
     asked: BTreeMap<OpId, (SessionId, LockId)>,
     now: Tick,
     ops: u64,
@@ -208,7 +209,7 @@ impl World {
         invariants::check(&self.table).unwrap_or_else(|violation| panic!("{violation}"));
     }
 
-    /// What is not answered waits.
+    /// Asserts that the unanswered operations are exactly those that wait in the table.
     fn all_are_answered(&self) {
         let views = self.table.view(None);
         let locks = views.iter().flat_map(|resource| &resource.locks);

@@ -1,14 +1,14 @@
-//! What stands between a program and the kernel's lock manager: its device, `fs/dlm/user.c`.
+//! The *desk* emulates the kernel's DLM device (`fs/dlm/user.c`), which sits between a program and the lock manager.
 //!
-//! The recordings were made through it, and it has habits of its own:
+//! The recordings were made through that device, which adds its own behaviour:
 //!
-//! - a lock's id is the lowest number that is free, so that a stale id may mean somebody else's lock;
-//! - any client may use any lock's id. The events go to the client that asked for the lock, with the tag
-//!   of whoever used it last;
-//! - a lock has a buffer from the first operation with `VALBLK` on. Every conversion and unlock overwrites
-//!   it with the caller's text, and it is copied back with every completion without an error but where
-//!   the two modes, as of the last completion and now, are ones between which a value is stored;
-//! - a client that is closed hears nothing any more.
+//! - A new lock gets the lowest free id, so a stale id may refer to another client's lock.
+//! - Any client may use any lock's id. The events go to the client that requested the lock, with the tag from the
+//!   lock's last operation.
+//! - A lock has a buffer from its first operation with `VALBLK` on. Every conversion and unlock overwrites the buffer
+//!   with the caller's text. Every successful completion copies it back, unless the change from the previous
+//!   completion's mode to the new mode is one that stores a value.
+//! - A closed client gets no more events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +24,15 @@ pub const SESSION: SessionId = SessionId(1);
 /// The lockspace of all resources.
 pub const LOCKSPACE: LockspaceId = LockspaceId(1);
 
-/// A lock manager, behind the desk. [`SESSION`] lives in it and has opened [`LOCKSPACE`].
+/// A lock manager behind the desk. It must know [`SESSION`], which must have opened [`LOCKSPACE`].
 pub trait Locks {
-    /// Does what it is told, and returns everything that came of it, in order.
+    /// Applies an input and returns all resulting outputs, in order.
     fn step(&mut self, input: Input) -> Vec<Output>;
     /// Lets time pass.
     fn wait(&mut self, ms: u64);
 }
 
-/// The desk.
+/// The emulated device in front of a lock manager.
 pub struct Desk<L> {
     locks: L,
     open: BTreeMap<LockId, Open>,
@@ -41,11 +41,11 @@ pub struct Desk<L> {
     no_blocking_callbacks: bool,
 }
 
-/// What the desk knows of a lock.
+/// The desk's record of a lock.
 struct Open {
-    /// Who hears of it; nobody, once that one was closed.
+    /// The client that gets the lock's events, or `None` once that client is closed.
     client: Option<u64>,
-    /// The client that it is a lock of.
+    /// The client that owns the lock.
     owner: Owner,
     resource: Vec<u8>,
     completion_tag: String,
@@ -61,7 +61,7 @@ const ENOENT: Ret = "-ENOENT";
 const EAGAIN: Ret = "-EAGAIN";
 
 impl<L: Locks> Desk<L> {
-    /// A desk without clients in front of `locks`.
+    /// Creates a desk without clients in front of `locks`.
     pub const fn new(locks: L) -> Self {
         Self {
             locks,
@@ -72,12 +72,12 @@ impl<L: Locks> Desk<L> {
         }
     }
 
-    /// What is behind the desk.
+    /// Returns the lock manager.
     pub const fn locks(&self) -> &L {
         &self.locks
     }
 
-    /// What clients hear of outputs that came of no step of theirs.
+    /// Converts outputs that no client's step caused into events.
     pub fn hear(&mut self, outputs: Vec<Output>) -> Vec<Event> {
         self.deliver(OpId(0), outputs)
     }
@@ -166,7 +166,7 @@ impl<L: Locks> Desk<L> {
         ("lkid", self.deliver(op, outputs))
     }
 
-    /// What a request is told whose name is too long, or whose mode is none.
+    /// Returns the errno for a request whose name is too long or whose mode is invalid.
     fn no_such_name_or_mode(&self, flags: RequestFlags, name: &[u8]) -> Ret {
         if !flags.contains(RequestFlags::ORPHAN) {
             return EINVAL;
@@ -266,7 +266,7 @@ impl<L: Locks> Desk<L> {
         ("0", events)
     }
 
-    /// What clients hear of these outputs. `op` is the step's own operation.
+    /// Converts outputs into the clients' events. `op` is the step's own operation.
     fn deliver(&mut self, op: OpId, outputs: Vec<Output>) -> Vec<Event> {
         let (mut events, mut gone) = (Vec::new(), Vec::new());
         for output in outputs {
@@ -283,7 +283,7 @@ impl<L: Locks> Desk<L> {
                     let Some(open) = self.open.get_mut(&lock) else {
                         continue;
                     };
-                    // An unlock ends the operation in progress, and is the only one that is answered.
+                    // An unlock also ends the pending operation, but only the unlock gets a completion.
                     if status != Status::Unlocked || answered == op {
                         events.extend(open.complete(status, mode, flags, value));
                     }
@@ -329,7 +329,7 @@ fn find<'a>(
 }
 
 impl Open {
-    /// Overwrites the buffer with `text`; what is in it is the value of the operation.
+    /// Overwrites the buffer with `text` and returns it as the operation's value, if the lock has a buffer.
     fn fill(&mut self, text: &str) -> Option<ValueBlock> {
         let buffer = self.buffer.as_mut()?;
         let len = text.len().min(dlm_core::value::VALUE_BYTES_DEFAULT);
@@ -337,7 +337,7 @@ impl Open {
         ValueBlock::new(buffer).ok()
     }
 
-    /// The event of a completion, where there is one.
+    /// Applies a completion and returns its event, if the client gets one.
     fn complete(
         &mut self,
         status: Status,
@@ -407,7 +407,7 @@ impl<L: Locks> Kernel for Desk<L> {
     }
 }
 
-/// The bytes of a name that is said to be `length` long.
+/// Returns a name's bytes, truncated or padded to `length`.
 fn name_bytes(name: &str, length: Option<usize>) -> Vec<u8> {
     let mut bytes = name.as_bytes().to_vec();
     if let Some(length) = length {
@@ -416,7 +416,7 @@ fn name_bytes(name: &str, length: Option<usize>) -> Vec<u8> {
     bytes
 }
 
-/// The buffer without its trailing zeros.
+/// Returns the buffer's text without trailing zeros.
 fn text_of(buffer: &[u8]) -> String {
     let len = buffer
         .iter()
@@ -425,7 +425,7 @@ fn text_of(buffer: &[u8]) -> String {
     String::from_utf8_lossy(&buffer[..len]).into_owned()
 }
 
-/// The answer to `op` itself.
+/// Finds the answer to `op` itself.
 fn first_answer(outputs: &[Output], op: OpId) -> Option<(LockId, Status)> {
     outputs.iter().find_map(|output| match output {
         Output::Done {
@@ -438,7 +438,7 @@ fn first_answer(outputs: &[Output], op: OpId) -> Option<(LockId, Status)> {
     })
 }
 
-/// What the kernel's call returns for a refusal.
+/// Returns the kernel's errno for a refusal.
 const fn errno(refusal: Refusal) -> Ret {
     match refusal {
         Refusal::Busy => "-EBUSY",

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_what_it_says() {
+    fn a_lock_line_is_parsed_with_its_options() {
         let line = "lock 3 t1 R EX VALBLK 0x80000 lvb=v0 namelen=9 modeval=2";
         let Ok(Operation::Lock {
             client: 3,
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_of_the_language_is_named() {
+    fn a_syntax_error_names_the_bad_word() {
         for (line, word) in [
             ("", "missing"),
             ("lokc 1 a R EX", "lokc"),

@@ -1,8 +1,8 @@
 //! Random scenarios in the language of the recordings.
 //!
-//! Four kinds: *mixed* ones with every operation and flag on two resources, *conversions* of a few locks
-//! on one resource, *stacked* flags, right and wrong, in great numbers, and *orphans*: locks that outlive
-//! their clients, and clients that look for them.
+//! There are four kinds. *Mixed* scenarios use every operation and flag on two resources. *Conversions* convert a few
+//! locks on one resource. *Stacked* ones combine many flags, valid or not. In *orphans*, locks outlive their clients,
+//! and other clients try to adopt them.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,6 @@ use std::fmt::Write as _;
 pub struct Random(glockwork_sim::Random);
 
 impl Random {
-    /// The source of this seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(glockwork_sim::Random::new(seed))
@@ -29,7 +28,7 @@ impl Random {
         of[self.below(of.len() as u64) as usize]
     }
 
-    /// Each of the flags with its chance in percent, times `factor`.
+    /// Picks each flag with its chance in percent times `factor`, but at most 50 %.
     fn flags(&mut self, chances: &[(&str, u64)], factor: u64) -> String {
         let mut flags = String::new();
         for (flag, chance) in chances {
@@ -104,18 +103,18 @@ const OF_UNLOCK: &[(&str, u64)] = &[
 
 const CLIENTS: u64 = 5;
 
-/// A kind of scenarios.
+/// The parameters of one kind of scenario.
 struct Kind {
     resources: &'static [&'static str],
     /// The modes of new locks.
     modes: &'static [&'static str],
-    /// Those that are converted to.
+    /// The target modes of conversions.
     converts: &'static [&'static str],
-    /// By which the chances of flags are multiplied.
+    /// The multiplier for the chances of flags.
     factor: u64,
-    /// The chances of operations, in percent: lock, conv, unlock, cancel, rawlkid, close; the rest waits.
+    /// The chances in percent of lock, conv, unlock, cancel, rawlkid and close. The remainder is for wait.
     odds: [u64; 6],
-    /// What is set with every other lock and conversion.
+    /// A flag added to half of the requests, and one added to half of the conversions.
     bias: (&'static str, &'static str),
 }
 
@@ -158,7 +157,7 @@ const KINDS: [Kind; 4] = [
     },
 ];
 
-/// The lines of a scenario.
+/// Generates the lines of a scenario.
 #[must_use]
 pub fn scenario(random: &mut Random) -> Vec<String> {
     let kind = &KINDS[random.below(KINDS.len() as u64) as usize];
@@ -173,11 +172,11 @@ pub fn scenario(random: &mut Random) -> Vec<String> {
     scenario.lines
 }
 
-/// A scenario in the making.
+/// A scenario under construction.
 struct Lines {
     kind: &'static Kind,
     lines: Vec<String>,
-    /// Locks that were asked for and not unlocked, most of them: whoever asked, and what they are called.
+    /// The client and tag of each requested lock. Most locks are removed when they are unlocked or their client closes.
     tags: Vec<(u64, String)>,
 }
 
@@ -201,7 +200,7 @@ impl Lines {
                 format!("conv {client} {tag} {mode}{flags}{}", value(random, number))
             }
             (2, Some((client, tag))) => {
-                // What is gone is used again now and then.
+                // Sometimes keep the tag, so that later steps use a stale lock.
                 if random.percent(80) {
                     self.tags.remove(at);
                 }
@@ -209,7 +208,7 @@ impl Lines {
                 format!("unlock {client} {tag}{flags}{}", value(random, number))
             }
             (3, Some((client, tag))) => format!("cancel {client} {tag}"),
-            // Another client's lock, one that is gone, or none at all.
+            // The id may be another client's, stale, or never assigned.
             (4, Some((client, tag))) => {
                 let number = random.pick(&["0", "1", "2", "3", "0x7fff1234"]);
                 format!("rawlkid {client} {tag} {number}")
@@ -236,7 +235,7 @@ impl Lines {
         let flags = self.flags(random, OF_LOCK, self.kind.bias.0);
         let value = value(random, number);
         self.tags.push((client, tag.clone()));
-        // Orphans are looked for where there may be some.
+        // Try adoptions mainly in scenarios that create orphans.
         let looks = self.kind.bias.0 == " PERSISTENT" && random.percent(35);
         let flags = if looks { " ORPHAN" } else { &flags };
         format!("lock {client} {tag} {resource} {mode}{flags}{value}")
@@ -250,7 +249,7 @@ impl Lines {
         flags
     }
 
-    /// Some ask for no blocking callbacks.
+    /// Sometimes makes the next operation ask for no blocking callbacks.
     fn silence(&mut self, random: &mut Random) {
         if random.percent(4) {
             self.lines.push("nobast".to_owned());

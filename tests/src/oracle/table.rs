@@ -11,7 +11,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// A desk in front of an empty table.
+    /// Creates a desk in front of an empty table.
     #[must_use]
     pub fn desk() -> Desk<Self> {
         let mut table = Self {

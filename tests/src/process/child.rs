@@ -1,4 +1,4 @@
-//! One process, and what can be done to it.
+//! A child process that a test can signal, kill and wait for.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 /// How many of a log's last lines are shown.
 const LOG_LINES_SHOWN: usize = 60;
 
-/// A process that was started here. It is killed with its whole process group when it is dropped, or the test ends.
+/// A child process. Its whole process group is killed when this is dropped or the test ends.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -22,10 +22,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it; what it says goes behind what is in `log`.
+    /// Starts the process, and appends its output to `log`.
     ///
     /// # Errors
-    /// What the system says.
+    /// If the log cannot be opened or the process cannot be started.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> io::Result<Self> {
         let said: File = OpenOptions::new().create(true).append(true).open(log)?;
         let child = command
@@ -51,81 +51,81 @@ impl Process {
         })
     }
 
-    /// What it is called in what is said of it.
+    /// Returns the name used in messages.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its number, while it has not been waited for.
+    /// Returns the process ID, or `None` once the process has been reaped.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
     }
 
-    /// Sends it a signal; nothing where it has ended.
+    /// Sends a signal, unless the process has been reaped.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If the system call fails.
     pub fn signal(&self, signal: Signal) {
         if let Some(pid) = self.pid() {
-            // It is not waited for, so that the number is still its own.
+            // The process has not been reaped, so its ID cannot have been reused.
             kill_process(pid, signal).unwrap_or_else(|error| panic!("{}: {error}", self.name));
         }
     }
 
-    /// Stops it where it stands, as a machine that is suspended (SIGSTOP).
+    /// Suspends the process with SIGSTOP, to imitate a suspended machine.
     pub fn stop(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Resumes the process with SIGCONT.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Kills it and what it started, without a word (SIGKILL), and waits until it is gone.
+    /// Kills the process group with SIGKILL, and waits for the process to exit.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If a system call fails.
     pub async fn kill(&mut self) {
         self.kill_group();
         self.wait().await;
     }
 
-    /// Asks it to end (SIGTERM), and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If a system call fails.
     pub async fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait().await
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If the system call fails.
     pub async fn wait(&mut self) -> ExitStatus {
         self.child.wait().await.expect("it is our child")
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, if the process has exited.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If the system call fails.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("it is our child")
     }
 
-    /// All it said.
+    /// Returns the whole log.
     #[must_use]
     pub fn said(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&said).into_owned()
     }
 
-    /// The last lines of what it said, under its name.
+    /// Returns the last lines of the log, headed by the process's name.
     #[must_use]
     pub fn last_words(&self) -> String {
         let said = self.said();
@@ -141,7 +141,7 @@ impl Process {
 
     fn kill_group(&self) {
         if let Some(pid) = self.pid() {
-            // It leads its group. What is left of the group when it is gone has its number no more.
+            // The process leads its group, so its ID is the group's. After it is reaped, the ID may be reused.
             let _ = kill_process_group(pid, Signal::KILL);
         }
     }

@@ -1,8 +1,7 @@
-//! What a contender does: a client as a process of its own, which takes locks, writes down that it has them,
-//! and gives them back, until it is told to end (SIGTERM). `failover contend` runs it.
+//! The contender: a client process that takes locks, records that it holds them, and releases them, until SIGTERM.
+//! `failover contend` runs it.
 //!
-//! It says a line for everything that happens to its session, see [`Said`](super::Said). When its session is
-//! lost it joins again.
+//! It prints a line for each event of its session; see [`Said`](super::Said). If it loses its session, it joins again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,25 +19,25 @@ use super::{PulseFile, Witness};
 /// The lockspace of all contenders.
 pub const LOCKSPACE: &str = "contended";
 
-/// How many locks that are only kept are asked for at once.
+/// How many kept locks are requested at once.
 const KEPT_AT_ONCE: usize = 512;
 
-/// How long a contender pauses when the cluster did not let it in, or refused a lock.
+/// The pause after a failed attempt to join, and between checks of the kept locks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What it is started with.
+/// The options of a contender.
 #[derive(Args, Clone, Debug)]
 pub struct ContendOptions {
     /// The servers.
     #[arg(long)]
     pub endpoints: String,
-    /// What it is called.
+    /// The contender's name.
     #[arg(long)]
     pub name: String,
-    /// The file to which holders write what they do.
+    /// The file in which holders record their actions.
     #[arg(long)]
     pub witness: Option<PathBuf>,
-    /// The file of the times of its grants.
+    /// The file that records the time of each grant.
     #[arg(long)]
     pub pulse: Option<PathBuf>,
     /// The locks that it takes again and again.
@@ -55,7 +54,7 @@ pub struct ContendOptions {
     pub keep: usize,
 }
 
-/// The name of the lock that a contender keeps under a number.
+/// Returns the name of one of a contender's kept locks.
 #[must_use]
 pub fn kept_name(contender: &str, number: usize) -> String {
     format!("kept-{contender}-{number}")
@@ -64,7 +63,7 @@ pub fn kept_name(contender: &str, number: usize) -> String {
 /// Contends until SIGTERM.
 ///
 /// # Errors
-/// What the system says, and what should not happen: an end of the session that nobody can explain.
+/// If the setup fails, or a lock operation fails for any reason other than a lost session.
 pub async fn contend(options: ContendOptions) -> Result<(), String> {
     let mut term = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     let (stop, stopped) = watch::channel(false);
@@ -96,7 +95,7 @@ pub async fn contend(options: ContendOptions) -> Result<(), String> {
     Ok(())
 }
 
-/// One session, from its beginning to its end.
+/// Runs one session until it ends.
 async fn live(
     options: &Arc<ContendOptions>,
     client: Client,
@@ -118,13 +117,13 @@ async fn live(
                 tasks.spawn(contender.run());
             }
         }
-        // All of them, whatever ended the first: one that holds has still to say what became of that.
+        // Wait for all tasks even if one has failed, because a holder must still record the loss of its lock.
         let mut ended = Ok(());
         while let Some(task) = tasks.join_next().await {
             ended = ended.and(task.map_err(|_| LockError::Gone)?);
         }
         ended?;
-        // Who has nothing to contend for waits for the end of the session.
+        // A contender without tasks waits here for SIGTERM or the loss of its session.
         while !*stopped.borrow() && !kept.iter().any(Guard::is_lost) {
             sleep(PAUSE).await;
         }
@@ -134,7 +133,7 @@ async fn live(
     };
     let ended: Result<(), LockError> = tokio::select! {
         ended = contending => ended,
-        // A wait for a lock that a stopped client holds is not worth waiting for.
+        // After SIGTERM, do not keep waiting for a lock that a suspended client holds.
         () = ends(stopped.clone()) => Ok(()),
     };
     match ended {
@@ -152,9 +151,9 @@ async fn live(
     Ok(())
 }
 
-/// A while after the contender was told to end.
+/// Returns two seconds after the contender was told to stop.
 async fn ends(mut stopped: watch::Receiver<bool>) {
-    // Where the sender is gone nobody says it any more.
+    // An error means that the sender is gone, so there is nothing left to wait for.
     let _ = stopped.wait_for(|stop| *stop).await;
     sleep(Duration::from_secs(2)).await;
 }
@@ -192,7 +191,7 @@ impl Contender {
         let pulse = self.options.pulse.as_deref().map(PulseFile::open);
         let mut pulse = pulse.transpose().expect("a file for grants' times");
         for round in 0_u64.. {
-            // Readers come in pairs now and then.
+            // Every fourth request is shared, so that readers sometimes overlap.
             let mode = if round % 4 == 3 { Mode::Pr } else { Mode::Ex };
             let asking = self.lockspace.lock(&self.lock, mode);
             let guard = tokio::select! {
@@ -215,7 +214,7 @@ impl Contender {
         Ok(())
     }
 
-    /// Writes down what is done under the lock, as long as it is held.
+    /// Holds the lock for a while and records each action in the witness. Records a loss instead if the lock is lost.
     async fn hold(&self, witness: &Witness, guard: &Guard) {
         let (me, lock) = (&self.options.name, &self.lock);
         let (token, mode) = (guard.token(), guard.mode());

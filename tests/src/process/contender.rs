@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_says_is_understood() {
+    fn output_is_parsed() {
         let said = Said::read(
             "joined 5\nkeeps 10\nlost the lease ran out\noutside nobody there\njoined 9\nkeeps 10\nkept 9 lost 1\n\
              closed\nthread panicked\n",

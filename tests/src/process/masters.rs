@@ -1,4 +1,4 @@
-//! Which server masters which lock, as one of the servers says.
+//! Asks a server for its slot map, to find the master of each lock.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a server may take to say it. One that is stopped never does.
+/// The timeout for an answer. A suspended server never answers.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
-/// A server that is asked for its map again and again, over one connection.
+/// A connection to one server, for repeated requests of its slot map.
 #[derive(Clone, Debug)]
 pub struct Masters(ClusterClient<Channel>);
 
 impl Masters {
-    /// Of the server at `endpoint`; none where nobody answers there.
+    /// Connects to the server at `endpoint`. Returns `None` if that fails.
     pub async fn at(endpoint: &str) -> Option<Self> {
         let transport = Endpoint::from_shared(format!("http://{endpoint}")).ok()?;
         let connecting = timeout(ANSWER_WAIT, transport.connect());
@@ -27,7 +27,7 @@ impl Masters {
         Some(Self(ClusterClient::new(channel)))
     }
 
-    /// All slots, as the server has them now; none where it does not answer.
+    /// Returns the server's current slot map, or `None` if the request fails.
     pub async fn map(&mut self) -> Option<SlotMap> {
         let asking = self.0.map(MapRequest::default());
         let reply = timeout(ANSWER_WAIT, asking).await.ok()?.ok()?.into_inner();
@@ -38,10 +38,10 @@ impl Masters {
     }
 }
 
-/// The server that masters a lock; none where nobody does.
+/// Returns the server that masters a lock, if any.
 ///
 /// # Panics
-/// If `name` is none of a lock.
+/// If `name` is not a valid resource name.
 #[must_use]
 pub fn master_of(map: &SlotMap, lockspace: LockspaceId, name: &str) -> Option<usize> {
     let name = ResourceName::new(name.as_bytes()).expect("the name of a lock");
@@ -51,7 +51,7 @@ pub fn master_of(map: &SlotMap, lockspace: LockspaceId, name: &str) -> Option<us
     usize::try_from(server.0).ok()
 }
 
-/// How many slots are not served.
+/// Counts the slots that are not served.
 #[must_use]
 pub fn not_served(map: &SlotMap) -> usize {
     map.slots.iter().filter(|place| !place.serving).count()

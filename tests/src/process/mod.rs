@@ -1,11 +1,11 @@
 //! Clusters of real processes on this machine, for tests that kill, stop and restart them.
 //!
-//! [`Servers`] starts `dlm-server`s in a temporary directory, each on an address of the loopback network that no
-//! other cluster has. Processes are in process groups of their own; what was started is ended when it is
-//! dropped, and nothing else ever is. When a test fails, the servers' logs are shown. Every wait has an end.
+//! [`Servers`] starts `dlm-server`s in a temporary directory, each on a loopback address that no other cluster uses.
+//! Each process has its own process group. Dropping a handle kills the processes that it started, and no others. If a
+//! test fails, the servers' logs are shown. Every wait has a timeout.
 //!
-//! [`Witness`] is a file to which holders of locks write while they hold them, and which is judged afterwards.
-//! [`Contender`] is a client's process that takes locks and writes there, [`Stage`] all of these together.
+//! [`Witness`] is a file to which lock holders write, and which is checked afterwards. [`Contender`] is a client
+//! process that takes locks and writes to the witness. [`Stage`] combines all of these.
 
 mod child;
 mod contend;
@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// Runs a test's body for `limit` at most. What the body owns is dropped either way, and its processes with it.
+/// Runs a test's body with a timeout. The body is dropped in either case, which kills its processes.
 ///
 /// # Panics
 /// If it takes longer.

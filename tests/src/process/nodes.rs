@@ -1,4 +1,4 @@
-//! Filesystem nodes as processes, beside lock servers.
+//! Filesystem nodes that run as processes and use a cluster of lock servers.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use tokio::time::{Duration, sleep};
 
 use super::{Process, Servers};
 
-/// The lockspace of a volume whose nodes are given none.
+/// The lockspace that the nodes use by default.
 const LOCKSPACE: &str = "glockwork";
 
 /// Room for six files for three nodes, plus the file for taking turns.
@@ -26,7 +26,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts so many, called `node1` and so on, on a new volume; each with these further arguments.
+    /// Starts `count` nodes, named `node1` and so on, on a new volume. Each gets the extra `arguments`.
     ///
     /// # Panics
     /// If one does not start.
@@ -68,26 +68,26 @@ impl Nodes {
         Process::start(&name, &mut run, &log).expect("a node")
     }
 
-    /// The volume that they share.
+    /// Returns the path of the shared volume.
     #[must_use]
     pub fn volume(&self) -> &Path {
         &self.volume
     }
 
-    /// The process of a node, counted from 1.
+    /// Returns a node's process. Nodes are numbered from 1.
     pub fn process(&mut self, number: usize) -> &mut Process {
         &mut self.processes[number - 1]
     }
 
-    /// Starts the process of a node again, which has ended.
+    /// Restarts a node whose process has exited.
     pub fn start_again(&mut self, number: usize) {
         self.processes[number - 1] = self.spawn(number);
     }
 
-    /// Waits until so many are found in the cluster, and none of them has a session out of `not`.
+    /// Waits until the cluster lists `count` nodes, none of which has a session in `not`.
     ///
     /// # Panics
-    /// If the cluster cannot be asked; if a node ends meanwhile.
+    /// If the endpoint is invalid, or fewer than `count` node processes are still running.
     pub async fn found(&mut self, count: usize, not: &[u64]) -> Vec<FoundNode> {
         let servers = dlm_client::Servers::parse(&self.endpoints).expect("an endpoint");
         loop {
@@ -107,7 +107,7 @@ impl Nodes {
         }
     }
 
-    /// Ways to all of them.
+    /// Waits for `count` nodes, and returns a handle for each.
     ///
     /// # Panics
     /// As [`Self::found`].

@@ -1,6 +1,6 @@
-//! When locks were granted: a file for each process that asks for them, and the longest time without a grant.
+//! Records the times of grants, in one file per client process, and finds the longest gap between grants.
 //!
-//! The times are of the machine's own clock, which all its processes share.
+//! Times come from the machine's boot clock, which all processes share.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Microseconds since the machine was started.
+/// Returns the microseconds since boot.
 #[must_use]
 pub fn now_us() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
@@ -18,36 +18,36 @@ pub fn now_us() -> u64 {
     now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1000
 }
 
-/// A process's file of grants, to write.
+/// A process's file of grant times, open for appending.
 #[derive(Debug)]
 pub struct PulseFile(File);
 
 impl PulseFile {
-    /// Goes on behind what is there.
+    /// Opens the file, or creates it.
     ///
     /// # Errors
-    /// What the system says.
+    /// If the file cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(Self(file))
     }
 
-    /// `lock` was granted now.
+    /// Records that `lock` was granted just now.
     ///
     /// # Errors
-    /// What the system says.
+    /// If the write fails.
     pub fn granted(&mut self, lock: &str) -> io::Result<()> {
         self.0
             .write_all(format!("{} {lock}\n", now_us()).as_bytes())
     }
 }
 
-/// When each lock was granted, to whomever, in order.
+/// The sorted grant times of each lock, over all clients.
 #[derive(Clone, Debug, Default)]
 pub struct Pulse(BTreeMap<String, Vec<u64>>);
 
 impl Pulse {
-    /// Of all those files. A line that is not whole yet does not count.
+    /// Reads and merges the files. Ignores an incomplete last line.
     #[must_use]
     pub fn read(files: &[PathBuf]) -> Self {
         let mut grants: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -66,7 +66,7 @@ impl Pulse {
         Self(grants)
     }
 
-    /// How many grants of `lock` there were in that time.
+    /// Counts the grants of `lock` in the interval.
     #[must_use]
     pub fn count(&self, lock: &str, from_us: u64, until_us: u64) -> usize {
         let times = self.0.get(lock).map_or(&[][..], Vec::as_slice);
@@ -76,15 +76,15 @@ impl Pulse {
             .count()
     }
 
-    /// How many of any lock.
+    /// Counts the grants of all locks in the interval.
     #[must_use]
     pub fn total(&self, from_us: u64, until_us: u64) -> usize {
         let locks = self.0.keys();
         locks.map(|lock| self.count(lock, from_us, until_us)).sum()
     }
 
-    /// The longest time without a grant of `lock` that began or ended in that time, and when it began. With the
-    /// last grant before, and the first one after.
+    /// Returns the length and start of the longest gap between grants of `lock` that overlaps the interval. A gap may
+    /// reach back to the last grant before the interval, and on to the first one after it.
     #[must_use]
     pub fn longest_gap(&self, lock: &str, from_us: u64, until_us: u64) -> (Duration, u64) {
         let times = self.0.get(lock).map_or(&[][..], Vec::as_slice);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_gap_reaches_from_before_to_after() {
+    fn the_longest_gap_may_extend_beyond_the_interval() {
         let pulse = pulse("10 a\n20 a\n50 a\n60 a\n15 b\n70 a\n8");
         let gap = |from, until| {
             let (gap, at) = pulse.longest_gap("a", from, until);
@@ -124,14 +124,14 @@ mod tests {
         assert_eq!(gap(15, 65), (30, 20));
         assert_eq!(gap(30, 40), (30, 20));
         assert_eq!(gap(51, 65), (10, 60));
-        // Nobody was granted it any more: up to the end at least.
+        // Without a later grant, the gap lasts until the end of the interval.
         assert_eq!(gap(60, 200), (130, 70));
         assert_eq!(pulse.longest_gap("c", 5, 9).0.as_micros(), 4);
         assert_eq!(pulse.count("a", 20, 60), 2);
     }
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn a_recorded_grant_is_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pulse");
         let before = now_us();

@@ -273,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn holders_one_after_the_other_are_good() {
+    fn consecutive_holders_pass() {
         let text = "grant 1 a x EX\nwrite 1 a x\ngrant 1 b y EX\nrelease 1 a x\ngrant 2 b x PR\n\
                     grant 2 c x PR\nrelease 2 b x\nrelease 2 c x\nrelease 1 b y\n";
         assert_eq!(judge(text), Ok(4));
     }
 
     #[test]
-    fn two_at_a_time_are_found() {
+    fn overlapping_holders_are_found() {
         let text = "grant 1 a x EX\ngrant 2 b x EX\nrelease 1 a x\nrelease 2 b x\n";
         let found = refused(text);
         assert_eq!(found.property, "exclusion");
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_lost_its_lock_or_died_held_it_up_to_its_last_deed() {
+    fn a_lost_or_dead_holder_holds_until_its_last_action() {
         for end in ["lost 1 a x", "died - a -"] {
             let text =
                 format!("grant 1 a x EX\nwrite 1 a x\ngrant 2 b x EX\n{end}\nrelease 2 b x\n");
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_found() {
+    fn malformed_lines_are_found() {
         for text in [
             "grant 1 a x",
             "grant one a x EX",
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_judged() {
+    fn recorded_actions_pass_the_check() {
         let dir = tempfile::tempdir().unwrap();
         let witness = Witness::new(dir.path().join("witness"));
         witness.grant(Token(1), "a", "x", Mode::Pw).unwrap();

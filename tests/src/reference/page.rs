@@ -45,10 +45,10 @@ pub enum ReferenceError {
     },
 }
 
-/// The characters that would be markup in a comment, which is plain text but for its backquotes.
+/// The characters to escape, because a comment is plain text apart from its backquotes.
 const MARKUP: [char; 4] = ['\\', '*', '<', '['];
 
-/// The anchor that a heading of this text gets, where pages are rendered as on GitHub.
+/// Returns the anchor that GitHub generates for a heading.
 pub(super) fn slug(heading: &str) -> String {
     let kept = heading
         .chars()
@@ -58,8 +58,8 @@ pub(super) fn slug(heading: &str) -> String {
         .collect()
 }
 
-/// A comment as paragraphs. Lists stay what they are; lines that are indented otherwise become a block, for
-/// they are laid out by hand.
+/// Converts a comment to Markdown paragraphs. Lists are kept. Other indented lines were aligned by hand, so they become
+/// a code block.
 pub(super) fn paragraphs(comment: &str) -> String {
     let mut text: Vec<String> = Vec::new();
     let mut is_list = false;
@@ -84,14 +84,14 @@ pub(super) fn paragraphs(comment: &str) -> String {
     text.join("\n")
 }
 
-/// A comment as what a table's cell takes: one line.
+/// Converts a comment to a single line for a table cell.
 pub(super) fn cell(comment: &str) -> String {
     let lines = comment.lines().map(str::trim);
     let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
     escaped(&lines.join(" ")).replace('|', "\\|")
 }
 
-/// A line whose markup shows as itself, except what is in backquotes, which is so anyway.
+/// Escapes markup, except inside backquotes.
 fn escaped(line: &str) -> String {
     let mut text = String::new();
     for (at, part) in line.split('`').enumerate() {
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn markup_in_comments_shows_as_itself() {
+    fn markup_in_comments_is_escaped() {
         assert_eq!(
             cell("DLM_LKF_*, a | b,\n `*` <c>"),
             "DLM_LKF_\\*, a \\| b, `*` \\<c>"
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_laid_out_by_hand_stays_so() {
+    fn indented_lines_become_a_code_block() {
         assert_eq!(
             paragraphs("What:\n  A    one\n  BCD  two\n\n- first\n  and more\nLast *"),
             "What:\n```text\nA    one\nBCD  two\n```\n\n- first\n  and more\nLast \\*"

@@ -10,9 +10,9 @@ use super::{COMMAND, Page, ReferenceError};
 /// A program that has a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Program {
-    /// As it is called.
+    /// The executable's name.
     pub(super) name: &'static str,
-    /// What it is, in a line.
+    /// A one-line description.
     pub(super) what: &'static str,
 }
 
@@ -31,20 +31,20 @@ pub(super) const PROGRAMS: [Program; 3] = [
     },
 ];
 
-/// How wide the help is: what it is where the terminal is wide enough.
+/// The width of the help, as on a wide terminal.
 const COLUMNS: &str = "100";
 
-/// How deep commands are within commands: more is a help that was misread.
+/// The limit on the nesting of subcommands. Reaching it means that a help text was parsed wrongly.
 const DEPTH_MAX: usize = 5;
 
-/// A command, and what it prints.
+/// A command and its help text.
 struct Help {
-    /// The program and the commands within it, with blanks between them.
+    /// The program and its subcommands, separated by spaces.
     command: String,
     text: String,
 }
 
-/// The page of the program that is at `path`.
+/// Renders the page of the program at `path`.
 pub(super) fn page(path: &Path, program: &Program) -> Result<Page, ReferenceError> {
     let mut helps = Vec::new();
     collect(path, program.name, &[], &mut helps)?;
@@ -78,7 +78,7 @@ fn sentence(what: &str) -> String {
     format!("{}.", first.chain(letters).collect::<String>())
 }
 
-/// The help of a command and of all commands in it, each before what is in it.
+/// Collects the help of a command, and then recursively that of its subcommands.
 fn collect(
     path: &Path,
     program: &str,
@@ -104,8 +104,8 @@ fn collect(
     Ok(())
 }
 
-/// What a command prints. Nothing of this machine gets into it: no terminal, and no environment, whose
-/// variables the help would show.
+/// Returns a command's `--help`. Runs it without a terminal or environment, so that the text is the same on every
+/// machine: the help would show the values of variables.
 fn ask(path: &Path, command: &str, arguments: &[&str]) -> Result<String, ReferenceError> {
     let error = |why: String| ReferenceError::Help {
         command: command.to_owned(),
@@ -128,8 +128,8 @@ fn ask(path: &Path, command: &str, arguments: &[&str]) -> Result<String, Referen
     Ok(lines.join("\n").trim_end().to_owned())
 }
 
-/// The commands that a help lists. Names stand two columns in, and what is said of them further. The command
-/// that prints help is none.
+/// Returns the subcommands that a help text lists, except `help`. Names are indented by two columns, and their
+/// descriptions by more.
 fn commands(help: &str) -> Vec<String> {
     let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let section = section.take_while(|line| line.is_empty() || line.starts_with(' '));

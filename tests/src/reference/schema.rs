@@ -1,4 +1,4 @@
-//! What the `.proto` files say, with their comments: read from the descriptors that server reflection gives out.
+//! The definitions and comments of the `.proto` files, read from the descriptors that server reflection serves.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) struct File {
     pub(super) name: String,
     pub(super) about: String,
     pub(super) services: Vec<Service>,
-    /// Messages and enums, in the order in which they stand in the file.
+    /// Messages and enums, in source order.
     pub(super) types: Vec<Type>,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Call {
     pub(super) reply: Payload,
 }
 
-/// What goes one way in a call.
+/// The request or the reply of a call.
 #[derive(Debug)]
 pub(super) struct Payload {
     pub(super) message: String,
@@ -46,11 +46,11 @@ pub(super) struct Payload {
 
 #[derive(Debug)]
 pub(super) struct Type {
-    /// With the names of the messages that it stands in, and points between them.
+    /// Prefixed with the names of the enclosing messages, separated by dots.
     pub(super) name: String,
     pub(super) about: String,
     pub(super) content: Content,
-    /// Where it stands in the file.
+    /// The line of the definition.
     line: i32,
 }
 
@@ -68,13 +68,13 @@ pub(super) struct Field {
     /// `repeated`, `optional` or nothing.
     pub(super) label: &'static str,
     pub(super) kind: FieldKind,
-    /// The group of fields of which only one is set.
+    /// The `oneof` that the field belongs to.
     pub(super) one_of: Option<String>,
 }
 
 #[derive(Debug)]
 pub(super) enum FieldKind {
-    /// A type of the language.
+    /// A built-in protobuf type.
     Scalar(String),
     Message(String),
     Enum(String),
@@ -115,7 +115,7 @@ fn file(described: &FileDescriptorProto) -> Result<File, ReferenceError> {
     let services = (0..).zip(&described.service);
     Ok(File {
         name: described.name().to_owned(),
-        // What stands above `syntax`.
+        // The file's comment is the one above `syntax`.
         about: source.comment(&[12]),
         services: services
             .map(|(at, service)| source.service(service, &[6, at]))
@@ -125,7 +125,7 @@ fn file(described: &FileDescriptorProto) -> Result<File, ReferenceError> {
 }
 
 /// Comments and lines by path. A path is a descriptor's field numbers and indices, from the file's descriptor
-/// down to what it is about: `[4, 1, 2, 0]` is the first field (2) of the second message (4).
+/// down to the item: `[4, 1, 2, 0]` is the first field (2) of the second message (4).
 struct Source(BTreeMap<Vec<i32>, (String, i32)>);
 
 impl Source {
@@ -173,7 +173,7 @@ impl Source {
         }
     }
 
-    /// A message and those within it.
+    /// Appends a message and its nested types to `types`.
     fn messages(
         &self,
         described: &DescriptorProto,
@@ -218,7 +218,7 @@ impl Source {
 }
 
 fn field(message: &DescriptorProto, field: &FieldDescriptorProto, about: String) -> Field {
-    // An optional field is alone in a group that the compiler made for it.
+    // The compiler wraps each optional field in a synthetic `oneof`.
     let group = field.oneof_index.filter(|_| !field.proto3_optional());
     let group = group.and_then(|index| message.oneof_decl.get(usize::try_from(index).ok()?));
     let label = match field.label() {
@@ -247,12 +247,12 @@ fn field(message: &DescriptorProto, field: &FieldDescriptorProto, about: String)
     }
 }
 
-/// The path of the `at`th of what has this field number in the descriptor that `path` leads to.
+/// Returns the path of element `at` of field `number` in the descriptor at `path`.
 fn inside(path: &[i32], number: i32, at: i32) -> Vec<i32> {
     [path, &[number, at]].concat()
 }
 
-/// A comment without the blank that stands after `//`.
+/// Strips the space that follows `//` on each line.
 fn plain(comment: &str) -> String {
     let lines = comment.lines();
     let lines: Vec<&str> = lines
@@ -261,7 +261,7 @@ fn plain(comment: &str) -> String {
     lines.join("\n").trim_matches('\n').to_owned()
 }
 
-/// A type's name as it is called within its package.
+/// Strips the package from a type's name.
 fn unpackaged(name: &str) -> String {
     name.trim_start_matches(".glockwork.v1.").to_owned()
 }

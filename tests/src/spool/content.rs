@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_is_known_and_nobody_elses_is() {
+    fn a_cell_is_accepted_only_in_its_own_file_and_position() {
         let (one, other) = (Slot::nth(3), Slot::nth(4));
         let mut bytes = vec![0; CELL_BYTES];
         assert_eq!(judge(one, 2, &bytes), Ok(Found::default()));

@@ -1,5 +1,5 @@
-//! What the nodes promised. The [`Ledger`] holds what must survive a crash. The [`Board`] holds what every reader must
-//! see, in a file beside the volume that all processes share.
+//! The nodes' promises about their files. The [`Ledger`] holds the state that must survive a crash. The [`Board`] holds
+//! the state that every reader must see, in a file beside the volume that all processes share.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -9,26 +9,26 @@ use std::path::Path;
 
 use super::{CELLS, File, NODES, Said, Slot};
 
-/// What is known of a file that nobody may have lost.
+/// The state of a file that must survive a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Promise {
-    /// Nothing: an operation is under way that takes something from it.
+    /// No promise: the file is being created, truncated, punched or unlinked.
     Open,
-    /// It is not there.
+    /// The file does not exist.
     Gone,
-    /// It is there, in the directory that it says or in one of these.
+    /// The file exists, in `file.directory` or in one of `or_in`.
     There { file: Box<File>, or_in: Vec<usize> },
 }
 
-/// Everything that was promised and not taken back.
+/// The current promise for each file.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(BTreeMap<Slot, Promise>);
 
 impl Ledger {
-    /// A node said something, in the order in which it said it.
+    /// Processes one line of a node's output. Lines must arrive in the order in which the node printed them.
     ///
     /// # Errors
-    /// What was promised and is not so.
+    /// If the node found a file in a state that breaks a promise.
     pub fn hear(&mut self, said: &Said) -> Result<(), String> {
         match said {
             Said::Will(slot) => {
@@ -52,7 +52,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// How many files are promised to be there.
+    /// Counts the files that must exist.
     #[must_use]
     pub fn files(&self) -> usize {
         let there = |promise: &&Promise| matches!(promise, Promise::There { .. });
@@ -61,7 +61,7 @@ impl Ledger {
 
     fn check(&self, slot: Slot, found: Option<&File>) -> Result<(), String> {
         let name = slot.name();
-        // A file that was never promised was not there when this began.
+        // A file without a promise did not exist at the start of the run.
         match (self.0.get(&slot).unwrap_or(&Promise::Gone), found) {
             (Promise::Open, _) | (Promise::Gone, None) => Ok(()),
             (Promise::Gone, Some(found)) => {
@@ -88,27 +88,27 @@ impl Ledger {
     }
 }
 
-/// The board: for each node how often it was started or ended, for each file how often something was taken from it, and for each
-/// cell the newest generation whose write has returned.
+/// Shared counters: for each node its starts and deaths, for each file its destructive operations, and for each cell
+/// the newest generation whose write has returned.
 #[derive(Debug)]
 pub struct Board(fs::File);
 
-/// What the board says of a file.
+/// The board's entry for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Odd: the file's node is dead, or was about to be killed.
+    /// Odd if the file's node is dead or about to be killed.
     pub life: u64,
-    /// Odd while something is taken from the file, its name included; grows with that.
+    /// Grows with each operation that removes data or changes the file's name, and is odd during one.
     pub losses: u64,
-    /// What its cells have at least; 0: nobody says.
+    /// The minimum generation of each cell, or 0 if there is none.
     pub cells: [u64; CELLS],
 }
 
 impl Board {
-    /// Opens it, or makes an empty one.
+    /// Opens the board, or creates an empty one.
     ///
     /// # Errors
-    /// The system's.
+    /// If the file cannot be opened or resized.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
@@ -133,7 +133,7 @@ impl Board {
         NODES + slot.number() * (CELLS + 1)
     }
 
-    /// What is true of a file now.
+    /// Reads a file's current entry.
     #[must_use]
     pub fn look(&self, slot: Slot) -> Notice {
         let at = Self::place(slot);
@@ -144,7 +144,7 @@ impl Board {
         }
     }
 
-    /// A node lives from now on, or is about to die.
+    /// Marks a node as alive, or as about to die.
     pub fn turn(&self, node: usize, lives: bool) {
         let life = self.get(node);
         if life.is_multiple_of(2) != lives || life == 0 {
@@ -152,7 +152,7 @@ impl Board {
         }
     }
 
-    /// Something is being taken from a file, or it gets a name: nobody can say what there is meanwhile.
+    /// Marks the start of an operation that removes data or changes the file's name. Clears the cells' generations.
     pub fn loses(&self, slot: Slot) {
         let at = Self::place(slot);
         self.set(at, self.get(at) | 1);
@@ -161,13 +161,13 @@ impl Board {
         }
     }
 
-    /// That is done, here or by the death of who did it.
+    /// Marks the end of that operation. If its process died, the successor calls this.
     pub fn lost(&self, slot: Slot) {
         let at = Self::place(slot);
         self.set(at, (self.get(at) + 1) & !1);
     }
 
-    /// A cell has this from now on.
+    /// Publishes a cell's minimum generation.
     pub fn has(&self, slot: Slot, cell: usize, generation: u64) {
         self.set(Self::place(slot) + 1 + cell, generation);
     }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_found_out() {
+    fn a_broken_promise_is_detected() {
         let mut ledger = Ledger::default();
         let slot = Slot::nth(1);
         let finds = |found: Option<File>| Said::Finds(slot, found);

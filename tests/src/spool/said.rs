@@ -1,4 +1,4 @@
-//! Lines on a node's standard output: what has to be there after any crash.
+//! The lines on a node's standard output, which report the state that must survive any crash.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,45 +6,45 @@ use std::str::FromStr;
 use super::content::Found;
 use super::{CELLS, Slot};
 
-/// What the cells of a file have.
+/// The contents of a file's cells.
 pub type Cells = [Found; CELLS];
 
-/// A file that is there.
+/// The state of an existing file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// In which of the directories.
+    /// The index of its directory.
     pub directory: usize,
     /// Its length in bytes.
     pub size: u64,
-    /// The generation in its extended attribute; 0: it has none.
+    /// The generation in its extended attribute, or 0 if it has none.
     pub attribute: u64,
-    /// At least this is in its cells.
+    /// The minimum contents of its cells.
     pub cells: Cells,
 }
 
-/// What a node says.
+/// One line of a node's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// It has mounted, and found so many dirty journals that were nobody's.
+    /// The node has mounted the volume.
     Mounted {
-        /// Journals.
+        /// The number of dirty journals that belonged to no node.
         dirty: u64,
     },
-    /// It has replayed so many journals of nodes that died.
+    /// The number of dead nodes' journals that the node has replayed so far.
     Replays(u64),
-    /// From now on anything may be true of this file but that it has somebody else's bytes.
+    /// The file may now be in any state, but must never contain another file's bytes.
     Will(Slot),
-    /// This file may be in this directory from now on.
+    /// The file may now also be in this directory.
     Moves(Slot, usize),
-    /// This is durable: the file is there, or is not.
+    /// This state is durable. `None` means that the file does not exist.
     Is(Slot, Option<File>),
-    /// This was found when the node was started.
+    /// The node found the file in this state when it started.
     Finds(Slot, Option<File>),
-    /// All files were looked at.
+    /// The node has examined all its files.
     Ready,
-    /// The session is lost: the cluster thinks that the node is dead.
+    /// The session is lost: the cluster considers the node dead.
     Lost(String),
-    /// Something is not as it has to be.
+    /// A check or an operation failed.
     Wrong(String),
     /// The node has left the volume.
     Ended,
@@ -69,7 +69,7 @@ impl fmt::Display for Said {
     }
 }
 
-/// A file in words.
+/// Formats a file's state for a line.
 struct Words<'a>(Option<&'a File>);
 
 impl fmt::Display for Words<'_> {
@@ -83,7 +83,7 @@ impl fmt::Display for Words<'_> {
     }
 }
 
-/// A line that says nothing of this: something of the log.
+/// The error for any other line, such as a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Other;
 
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_understood() {
+    fn every_line_parses_back() {
         let file = File {
             directory: 2,
             size: 77,

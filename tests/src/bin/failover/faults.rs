@@ -25,13 +25,13 @@ pub(crate) enum Victim {
 /// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// SIGKILL, and a server is started again when the time is over.
+    /// SIGKILL. A server is restarted when the fault ends.
     Kill,
-    /// SIGTERM, and a server is started again when the time is over.
+    /// SIGTERM. A server is restarted when the fault ends.
     End,
-    /// SIGSTOP, and SIGCONT when the time is over.
+    /// SIGSTOP, and SIGCONT when the fault ends.
     Stop,
-    /// Links are cut, and healed when the time is over.
+    /// Links are cut, and healed when the fault ends.
     Cut(Link),
 }
 
@@ -146,7 +146,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     cut("cut, a client and all servers", AllServers, Client, 8000).ends(Ends::Client),
 ];
 
-/// The client that a fault happens to.
+/// The client that is the victim of client faults.
 pub(crate) const CLIENT: usize = 0;
 
 /// The record of an injected fault.

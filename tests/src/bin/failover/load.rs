@@ -1,4 +1,4 @@
-//! Failovers that nothing was the reason of: how many there are while the machine has more to do than it can.
+//! Counts false failovers, in which no server has failed, while the machine is overloaded.
 
 use std::time::Duration;
 
@@ -12,22 +12,22 @@ use tokio::time::sleep;
 
 use super::table::progress;
 
-/// How many clients there are, and how many tasks of each want each lock.
+/// The number of clients, and of each client's tasks per lock.
 const CLIENTS: usize = 4;
 const TASKS: usize = 4;
 
-/// What makes the load.
+/// The kind of load.
 #[derive(Clone, Copy, Debug)]
 enum Load {
     /// Clients that lock and unlock as fast as they can.
     Locks,
-    /// The same, and a process for each processor that does nothing but use it.
+    /// The same, plus one busy-looping process per processor.
     Busy,
-    /// The same with four of those for each.
+    /// The same, with four such processes per processor.
     Flooded,
 }
 
-/// Prints what happened; says whether nothing did.
+/// Runs each load and prints the results. Returns whether no lock was lost and the witness saw no violation.
 pub(super) async fn run(seconds: u64, as_json: bool) -> bool {
     let lasts = Duration::from_secs(seconds);
     let mut good = true;
@@ -59,7 +59,7 @@ impl Load {
     }
 }
 
-/// What a cluster counts.
+/// Counters from the servers' metrics.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     false_failovers: u64,
@@ -121,11 +121,11 @@ async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
     verdict.locks_lost == 0 && verdict.violation.is_none()
 }
 
-/// What a load did.
+/// The results of one load.
 struct Seen {
     seconds: u64,
     grants: usize,
-    /// How much more there was afterwards than before.
+    /// How much the counters grew during the load.
     counts: Counts,
     sessions_over: usize,
     gap: Duration,
@@ -169,7 +169,7 @@ impl Seen {
     }
 }
 
-/// A process that uses a processor.
+/// Starts a busy-looping process.
 fn busy(stage: &Stage) -> Process {
     let mut command = Command::new("sh");
     command.args(["-c", "while :; do :; done"]);

@@ -24,7 +24,7 @@ struct Cli {
     #[command(subcommand)]
     inner: Option<Inner>,
 
-    /// Only the faults whose names have this in them.
+    /// Run only the faults whose names contain this text.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
 
@@ -32,27 +32,26 @@ struct Cli {
     #[arg(long, default_value_t = 1)]
     times: usize,
 
-    /// As JSON, one document a line.
+    /// Print JSON, one document per line.
     #[arg(long)]
     json: bool,
 
-    /// Instead: so many locks are held by four clients, and a server is killed.
+    /// Instead: have four clients hold this many locks, and kill a server.
     #[arg(long, value_name = "LOCKS", conflicts_with_all = ["planned", "load"])]
     recover: Option<usize>,
 
-    /// Instead: servers come and go by planned moves, with 10,000 locks and with waiters.
+    /// Instead: measure planned moves as servers return and leave, with 10,000 locks and with waiters.
     #[arg(long, conflicts_with = "load")]
     planned: bool,
 
-    /// Instead: for so many seconds both cores have more to do than they can, and failovers that nothing
-    /// was the reason of are counted.
+    /// Instead: overload all cores for this many seconds, and count false failovers.
     #[arg(long, value_name = "SECONDS")]
     load: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Inner {
-    /// A client that takes locks until it is told to end. What this program starts.
+    /// A client that takes locks until SIGTERM. This program starts it.
     #[command(hide = true)]
     Contend(ContendOptions),
     /// Instead: thousands of sessions join, idle, lose servers, leave and die.

@@ -1,4 +1,4 @@
-//! Servers that come back and that are removed: how long a lock that moves with its table is not granted.
+//! Measures the pause in a lock's grants while its table moves, because a server returns or is removed.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use super::table::progress;
 /// How many locks are kept while tables move.
 const LOCKS: usize = 10_000;
 
-/// The aim for one move.
+/// The longest acceptable pause for one move.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// How long a server is away before it comes back.
 const AWAY: Duration = Duration::from_secs(2);
 
-/// What the locks that moved went through.
+/// The measurements of one round of moves.
 struct Moves {
     what: &'static str,
-    /// The longest time without a grant of each of them.
+    /// The longest time without a grant, for each lock that moved.
     gaps: Vec<Duration>,
-    /// The longest of those that stayed where they were.
+    /// The longest time without a grant among the locks that did not move.
     stayed: Duration,
     took_us: u64,
 }
 
-/// Prints what moves cost; says whether that was little, and nothing was lost.
+/// Prints the cost of the moves. Returns whether all pauses were acceptable and nothing was lost.
 pub(super) async fn run(times: usize, as_json: bool) -> bool {
     let mut good = true;
     for time in 1..=times {
@@ -60,7 +60,7 @@ async fn once(as_json: bool) -> bool {
     good
 }
 
-/// A server is killed, the others take over, and it gets its part back.
+/// Kills a server, lets the others take over, and measures how it gets its slots back after a restart.
 async fn comes_back(stage: &mut Stage) -> Moves {
     let victim = stage.follower().await;
     stage.servers.kill(victim).await;
@@ -73,7 +73,7 @@ async fn comes_back(stage: &mut Stage) -> Moves {
     measured(stage, "a server came back", &before, from_us).await
 }
 
-/// A server is told to go.
+/// Measures the removal of a server.
 async fn is_removed(stage: &mut Stage) -> Moves {
     let victim = stage.follower().await;
     let others = stage.servers.numbers().filter(|other| *other != victim);
@@ -94,7 +94,7 @@ async fn is_removed(stage: &mut Stage) -> Moves {
 
 async fn measured(stage: &Stage, what: &'static str, before: &SlotMap, from_us: u64) -> Moves {
     let until_us = now_us();
-    // The first grants after the last move.
+    // Wait for the first grants after the last move.
     sleep(Duration::from_millis(500)).await;
     let after = stage.map().await;
     let pulse = stage.pulse();

@@ -1,4 +1,4 @@
-//! Many locks, and the server that masters a third of them is killed: how long until all are there again.
+//! Kills the server that masters a third of many locks, and measures the time until all are served again.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use super::table::progress;
 /// How many clients hold the locks.
 const CLIENTS: usize = 4;
 
-/// How often the survivors are asked where all slots are.
+/// How often the surviving servers are asked for their slot maps.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// What a recovery took, in microseconds after the kill.
+/// The times of a recovery's stages, in microseconds after the kill.
 #[derive(Clone, Copy, Debug, Default)]
 struct Took {
-    /// The slots have other masters: their locks are re-asserted from here on.
+    /// The slots have new masters, and clients begin to re-assert their locks.
     moved_us: u64,
-    /// All of them are served.
+    /// All slots are served.
     served_us: u64,
 }
 
-/// Prints what it took; says whether it was a second or less, and nothing was lost.
+/// Prints the recovery times. Returns whether re-asserting took at most a second and nothing was lost.
 pub(super) async fn run(locks: usize, times: usize, as_json: bool) -> bool {
     let mut good = true;
     for time in 1..=times {
@@ -70,7 +70,7 @@ async fn once(locks: usize, leads: bool, as_json: bool) -> bool {
     say((locks, share, leads), took, gap, &verdict, as_json)
 }
 
-/// How many locks a server has, as it says.
+/// Returns the number of locks that a server reports for itself.
 async fn share(stage: &Stage, victim: usize) -> u64 {
     let status = stage.servers.status(victim).await.unwrap_or_default();
     let servers = status["cluster"]["servers"].as_array().cloned();
@@ -81,7 +81,7 @@ async fn share(stage: &Stage, victim: usize) -> u64 {
         .unwrap_or_default()
 }
 
-/// Asks the survivors until all slots are served. The first that says so counts: it knows.
+/// Polls the surviving servers until any of them reports that all slots are served.
 async fn watch(survivors: &mut [Masters], victim: usize, from_us: u64) -> Took {
     let mut took = Took::default();
     loop {

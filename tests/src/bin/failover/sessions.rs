@@ -1,4 +1,4 @@
-//! As many sessions as a cluster takes: they join, idle, lose servers, leave, and die, each time all at once.
+//! Runs the maximum number of sessions. They join, idle, lose servers, leave and die, each time all at once.
 //!
 //! Every session has its own connections and holds a lock. A bystander on another thread takes locks meanwhile.
 
@@ -53,7 +53,7 @@ struct Run {
     longest_us: Arc<AtomicU64>,
     /// When this phase began, and what the servers and this process had used by then.
     begun: (Instant, Vec<Duration>),
-    /// How often the cluster has given up a server that ran.
+    /// How often the cluster has declared a running server lost.
     false_failovers: usize,
     good: bool,
 }
@@ -218,7 +218,7 @@ impl Run {
         }
     }
 
-    /// Adds up a server's metrics that begin so.
+    /// Sums a server's metrics whose lines start with `prefix`.
     async fn gauge(&mut self, server: usize, prefix: &str) -> u64 {
         let metrics = self.servers.metrics(server).await;
         let lines = metrics.lines().filter(|line| line.starts_with(prefix));

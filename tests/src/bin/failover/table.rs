@@ -1,4 +1,4 @@
-//! The table: each fault on a cluster of its own.
+//! Runs each fault on a fresh cluster, and prints the results as a table.
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
@@ -10,26 +10,26 @@ use tokio::time::sleep;
 
 use super::faults::{CLIENT, Ends, FAULTS, Fault, Victim, strike};
 
-/// How long everything runs before and after a fault.
+/// How long the cluster runs undisturbed before and after a fault.
 const CALM: Duration = Duration::from_millis(1000);
 
-/// One fault, once.
+/// The result of one run of a fault.
 struct Row {
     fault: &'static Fault,
     verdict: Verdict,
-    /// The longest time without a grant of a lock of the victim's, and of any other.
+    /// The longest time without a grant among the victim's locks. `other_gap` is the same for all other locks.
     gap: Duration,
     other_gap: Duration,
-    /// What is not as it has to be.
+    /// The checks that failed.
     wrong: Vec<String>,
 }
 
-/// Whether there are faults that have this in their names.
+/// Returns whether any fault's name contains `only`.
 pub(super) fn has(only: &str) -> bool {
     FAULTS.iter().any(|fault| fault.name.contains(only))
 }
 
-/// Prints the table; says whether everything in it is as it has to be.
+/// Prints the table. Returns whether all checks passed.
 pub(super) async fn run(only: Option<&str>, times: usize, as_json: bool) -> bool {
     let chosen = FAULTS
         .iter()
@@ -61,7 +61,7 @@ pub(super) async fn run(only: Option<&str>, times: usize, as_json: bool) -> bool
     good
 }
 
-/// Says on a terminal what is being done.
+/// Shows a progress line if standard error is a terminal.
 pub(super) fn progress(what: &str) {
     if std::io::stderr().is_terminal() {
         eprint!("\r\x1b[K{what}");
@@ -111,7 +111,7 @@ impl Row {
         let names = stage.contenders.iter().map(|one| one.name());
         let expected: BTreeSet<&str> = match self.fault.ends {
             Ends::Nobody => BTreeSet::new(),
-            // A killed client says nothing of its end.
+            // A killed client cannot report the loss of its session.
             Ends::Client if killed => BTreeSet::new(),
             Ends::Client => BTreeSet::from([client]),
             Ends::All => names.collect(),

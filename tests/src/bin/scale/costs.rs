@@ -10,11 +10,11 @@ use glockwork_proto::frames::Frame;
 use glockwork_proto::link::FromServerFrame;
 use tests::sim::scale::cost::PLACE_NS;
 
-/// The best of so many rounds counts: in the others the machine did something else, too.
+/// Only the fastest round counts, because other work on the machine disturbed the rest.
 const ROUNDS: usize = 50;
 const TURNS: u32 = 100;
 
-/// Prints what a slot of a whole map costs a server that writes it, and a client that reads it.
+/// Prints the time per slot that a server needs to encode a full map, and a client to decode it.
 pub(super) fn measure() {
     let place = |slot: SlotId| SlotPlace {
         slot,

@@ -23,19 +23,19 @@ struct Cli {
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_values_t = [3, 10, 30, 100, 300, 1000])]
     nodes: Vec<usize>,
 
-    /// Numbers of lock servers, each with all of the nodes.
+    /// Numbers of lock servers. Each is combined with every number of nodes.
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_values_t = [3, 7, 16, 32, 64])]
     servers: Vec<usize>,
 
-    /// What everything that is random is drawn from.
+    /// The random seed.
     #[arg(long, value_name = "N", default_value_t = 2)]
     seed: u64,
 
-    /// As JSON, one document for each size.
+    /// Print JSON, one document per size.
     #[arg(long)]
     json: bool,
 
-    /// Write docs/scale.md and its plots anew, of all sizes.
+    /// Regenerate docs/scale.md and its plots, for all sizes.
     #[arg(long, conflicts_with_all = ["nodes", "servers"])]
     write: bool,
 

@@ -1,10 +1,10 @@
-//! The plots of the page.
+//! The plots of docs/scale.md.
 
 use glockwork_runs::plot::{Curves, Picture};
 
 use super::sweep::{Measured, OWN};
 
-/// All of them: operations, waits, what the leader does at rest, recoveries.
+/// Draws all plots: throughput, lock waits, the idle leader's load, and recovery times.
 pub(super) fn all(measured: &[Measured]) -> [Picture; 4] {
     let curves =
         |name, (title, below): (&str, &str), logarithmic, value: &dyn Fn(&Measured) -> f64| {
@@ -58,7 +58,7 @@ pub(super) fn all(measured: &[Measured]) -> [Picture; 4] {
     ]
 }
 
-/// A line for each number of servers, over the number of nodes.
+/// Returns one curve per number of servers, with the number of nodes on the x axis.
 fn lines(
     measured: &[Measured],
     value: &dyn Fn(&Measured) -> f64,

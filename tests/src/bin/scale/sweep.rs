@@ -1,24 +1,24 @@
-//! All sizes, one after the other.
+//! Simulates each cluster size in turn.
 
 use std::io::IsTerminal as _;
 
 use serde_json::{Value, json};
 use tests::sim::scale::{Lost, Rest, Size, Work, Workload, at_rest_and_work, loss};
 
-/// What nodes do.
+/// The workloads that the nodes run.
 pub(super) const WORKLOADS: [Workload; 3] = [Workload::OWN, Workload::SHARED, Workload::MIX];
 
-/// The place of the first of them.
+/// The index of `Workload::OWN` in `WORKLOADS`.
 pub(super) const OWN: usize = 0;
 
-/// What came of one size.
+/// The measurements for one cluster size.
 #[derive(Clone, Debug)]
 pub(super) struct Measured {
     pub(super) size: Size,
     pub(super) rest: Rest,
     /// In the order of [`WORKLOADS`].
     pub(super) works: Vec<Work>,
-    /// One server that does not lead, and the leader's rack.
+    /// The loss of one follower, and of the leader's rack.
     pub(super) losses: [Lost; 2],
 }
 
@@ -54,8 +54,8 @@ pub(super) fn run(nodes: &[usize], servers: &[usize], seed: u64) -> Vec<Measured
     measured
 }
 
-/// How long all locks are served again after a loss, in the smallest cluster and for so many seeds: what was
-/// also measured with real processes. The least, the middle, and the most, in milliseconds.
+/// Returns the minimum, median and maximum time over `seeds` seeds until all locks are served again after a loss, in
+/// milliseconds. Uses the smallest cluster, which was also measured with real processes.
 pub(super) fn recoveries(leader: bool, seeds: u64) -> [u64; 3] {
     let size = Size {
         nodes: 3,
@@ -67,7 +67,7 @@ pub(super) fn recoveries(leader: bool, seeds: u64) -> [u64; 3] {
     [0, served.len() / 2, served.len() - 1].map(|at| served[at])
 }
 
-/// One line that the next one takes the place of; lines where nobody looks at a terminal.
+/// Shows progress. On a terminal, each line replaces the previous one.
 fn progress(what: &str) {
     if std::io::stderr().is_terminal() {
         eprint!("\r\x1b[K{what}");

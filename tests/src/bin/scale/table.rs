@@ -1,4 +1,4 @@
-//! The tables, as they are printed and as they stand in the page.
+//! Formats the tables, for both standard output and docs/scale.md.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use tests::sim::scale::{About, Lost, Size};
 
 use super::sweep::{Measured, WORKLOADS};
 
-/// A table of a number for each size: a row for so many nodes, a column for so many servers.
+/// Formats a table with a row per number of nodes and a column per number of servers.
 fn grid(measured: &[Measured], cell: impl Fn(&Measured) -> String) -> String {
     let sizes = |of: fn(&Size) -> usize| {
         let mut sizes: Vec<usize> = measured.iter().map(|one| of(&one.size)).collect();
@@ -32,7 +32,7 @@ fn grid(measured: &[Measured], cell: impl Fn(&Measured) -> String) -> String {
     table + "\n"
 }
 
-/// Operations a second, and the busiest server.
+/// Tabulates operations per second, and the busiest server's load.
 pub(super) fn operations(measured: &[Measured], workload: usize) -> String {
     grid(measured, |one| {
         let work = &one.works[workload];
@@ -40,7 +40,7 @@ pub(super) fn operations(measured: &[Measured], workload: usize) -> String {
     })
 }
 
-/// What an operation waits for its lock.
+/// Tabulates the median and 99th percentile of the wait for a lock.
 pub(super) fn latencies(measured: &[Measured], workload: usize) -> String {
     grid(measured, |one| {
         let work = &one.works[workload];
@@ -48,14 +48,14 @@ pub(super) fn latencies(measured: &[Measured], workload: usize) -> String {
     })
 }
 
-/// The leader of a cluster at rest, and the other servers.
+/// Tabulates the load of the leader and of the other servers in an idle cluster.
 pub(super) fn rest(measured: &[Measured]) -> String {
     grid(measured, |one| {
         format!("{}, {}", percent(one.rest.leader), percent(one.rest.others))
     })
 }
 
-/// What the largest cluster does for each workload.
+/// Tabulates each workload's results for one cluster size.
 pub(super) fn workloads(one: &Measured) -> String {
     let mut table = String::from(
         "| workload | messages for an operation | operations | mean server | busiest | a node | wait, p50 | p99 |\n\
@@ -78,7 +78,7 @@ pub(super) fn workloads(one: &Measured) -> String {
     table
 }
 
-/// What is sent in clusters at rest.
+/// Tabulates the messages of idle clusters.
 pub(super) fn messages(measured: &[&Measured]) -> String {
     let kinds = [About::KeepAlives, About::Servers, About::Raft];
     let mut table = String::from(
@@ -97,7 +97,7 @@ pub(super) fn messages(measured: &[&Measured]) -> String {
     table
 }
 
-/// What losses cost: until slots have other servers, until all are served, and the longest wait.
+/// Tabulates the milliseconds after a loss until slots have new masters and until all are served, and the longest wait.
 pub(super) fn losses(measured: &[Measured], which: usize) -> String {
     grid(measured, |one| {
         let Lost {
@@ -110,7 +110,7 @@ pub(super) fn losses(measured: &[Measured], which: usize) -> String {
     })
 }
 
-/// A whole number with commas.
+/// Formats a number with thousands separators.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut grouped = String::new();
@@ -123,7 +123,7 @@ pub(super) fn grouped(number: u64) -> String {
     grouped
 }
 
-/// A part as people read it.
+/// Formats a fraction as a percentage.
 pub(super) fn percent(part: f64) -> String {
     let percent = part * 100.0;
     if percent < 9.95 {
@@ -133,7 +133,7 @@ pub(super) fn percent(part: f64) -> String {
     }
 }
 
-/// A time as people read it.
+/// Formats a duration in µs or ms.
 pub(super) fn span(us: u32) -> String {
     if us < 1_000 {
         format!("{us} µs")

@@ -13,7 +13,7 @@ use tests::spool::{CELLS, DIRECTORIES, FILES, File, Said, Slot, offset};
 
 use crate::desk::{self, ATTRIBUTE, Desk, say};
 
-/// Cells that lie one beside the other, from each on.
+/// Cells come in contiguous groups of this many. A write stays within one group.
 const TOGETHER: usize = 4;
 
 /// A clerk of this node.
@@ -25,7 +25,7 @@ pub(crate) struct Clerk<'a> {
 }
 
 impl<'a> Clerk<'a> {
-    /// Looks at his files, which a predecessor may have left.
+    /// Creates a clerk and examines its files, which an earlier process may have left.
     pub(crate) fn new(desk: &'a Desk<'a>, number: usize, seed: u64) -> Self {
         let task = desk.node.task("looks");
         let files = std::array::from_fn(|file| {
@@ -73,7 +73,7 @@ impl<'a> Clerk<'a> {
     }
 }
 
-/// One file that a clerk has in his hands.
+/// The file that a clerk is working on.
 struct AtHand<'a> {
     desk: &'a Desk<'a>,
     task: &'a Task,
@@ -91,13 +91,13 @@ impl AtHand<'_> {
         self.random.below(end as u64) as usize
     }
 
-    /// Says that the file survives everything from now on.
+    /// Syncs the file and reports its state as durable.
     fn sync(&self, inode: u64, file: &File) {
         self.must(self.task.sync(inode), "making durable");
         say(&Said::Is(self.slot, Some(file.clone())));
     }
 
-    /// Does what takes something from the file, or changes its name; nobody is told what there is meanwhile.
+    /// Runs an operation that removes data or changes the file's name. The board promises nothing meanwhile.
     fn taking<T>(&self, operation: impl FnOnce() -> T) -> T {
         self.desk.board.loses(self.slot);
         let done = operation();
@@ -130,7 +130,7 @@ impl AtHand<'_> {
         (inode, file)
     }
 
-    /// Does something with it, and returns what it is then; `None`: gone.
+    /// Applies a random operation. Returns the file's new state, or `None` if it was unlinked.
     fn change(&mut self, inode: u64, mut file: File) -> Option<File> {
         match self.below(16) {
             0..4 => self.write(inode, &mut file),
@@ -159,7 +159,7 @@ impl AtHand<'_> {
         Some(file)
     }
 
-    /// So many cells from one on, filled.
+    /// Generates data for up to `most` cells from `first` on. Returns their count, generation and bytes.
     fn filled(&mut self, first: usize, most: usize) -> (usize, u64, Vec<u8>) {
         let together = TOGETHER - first % TOGETHER;
         let count = 1 + self.below(together.min(most));
@@ -171,7 +171,7 @@ impl AtHand<'_> {
         (count, generation, bytes)
     }
 
-    /// A write has returned.
+    /// Records a completed write in `file` and on the board.
     fn wrote(&self, file: &mut File, first: usize, generation: u64, bytes: usize) {
         for (nth, at) in (0..bytes).step_by(CELL_BYTES).enumerate() {
             let words = (bytes - at).min(CELL_BYTES) / 8;
@@ -185,7 +185,7 @@ impl AtHand<'_> {
     }
 
     fn write(&mut self, inode: u64, file: &mut File) {
-        // A short file lies in its inode.
+        // A short file is stored in its inode.
         let is_short = file.size <= 3000 && self.below(2) == 0;
         let first = if is_short { 0 } else { self.below(CELLS) };
         let (_, generation, mut bytes) = self.filled(first, TOGETHER);
@@ -302,7 +302,7 @@ impl AtHand<'_> {
         self.moved(file, to);
     }
 
-    /// As a mail spool does it: it has two names for a moment.
+    /// Moves the file by link and unlink, as a mail spool does, so that it briefly has two names.
     fn move_by_links(&mut self, inode: u64, file: &mut File) {
         let (from, to) = (file.directory, self.below(DIRECTORIES.len()));
         if from == to {
@@ -327,7 +327,7 @@ impl AtHand<'_> {
 
     fn set_attribute(&mut self, inode: u64, file: &mut File) {
         file.attribute = self.desk.next();
-        // In the inode's first block of attributes, or in blocks of its own.
+        // The value goes into the inode's first attribute block, or needs blocks of its own.
         let words = 1 + self.below(2) * self.below(1000);
         let value = file.attribute.to_le_bytes().repeat(words);
         let set = self
@@ -336,7 +336,7 @@ impl AtHand<'_> {
         self.must(set, "the attribute of");
     }
 
-    /// Takes its name away. Where it is mapped it is read on.
+    /// Unlinks the file. Sometimes maps it first, and checks that the mapping stays readable.
     fn unlink(&mut self, inode: u64, file: &File) {
         let is_mapped = file.size >= CELL_BYTES as u64 && self.below(2) == 0;
         let mapping = is_mapped.then(|| self.map(inode, 0));
@@ -361,7 +361,7 @@ impl AtHand<'_> {
     }
 }
 
-/// Files of a directory, at most: more than fit into its inode, and into its first leaf.
+/// The most files in a directory: more than fit into its inode or its first leaf.
 const FILES_MAX: u64 = 150;
 
 /// Fills a directory with files, renames it and removes it, again and again.
@@ -370,10 +370,10 @@ pub(crate) fn build(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
     let mut random = Random::new(seed);
     let own = format!("tree{}", desk.number);
     let tree = desk.directory(&task, task.root(), &own);
-    // What a predecessor left.
+    // Remove an earlier process's leftovers.
     clear(desk, &task, tree);
     while !stop.load(Ordering::Relaxed) {
-        // Small ones more often than large ones.
+        // Prefer small directories.
         let most = 1 + random.below(FILES_MAX);
         let count = 1 + random.below(most);
         let work = desk.directory(&task, tree, "work");

@@ -1,4 +1,4 @@
-//! What all threads of the node share: its files, the board, and its voice.
+//! The state that all threads of the node share: its directories, the board, and standard output.
 
 use std::io::{Write, stdout};
 use std::path::Path;
@@ -12,32 +12,31 @@ use fs_node::{IoError, Node, Task, UserBuf};
 use tests::spool::content::{CELL_BYTES, judge};
 use tests::spool::{Board, Cells, DIRECTORIES, File, Said, Slot, offset};
 
-/// The attribute in which a generation is.
+/// The extended attribute that holds a generation.
 pub(crate) const ATTRIBUTE: &str = "user.generation";
 
-/// How long the end of a session may take to be known after an operation that failed by it.
+/// How long the node may take to notice a lost session after an operation has failed because of the loss.
 const LOST: Duration = Duration::from_millis(300);
 
-/// Says something, in one piece.
+/// Prints a line with a single write.
 pub(crate) fn say(said: &Said) {
     let mut line = said.to_string();
     line.push('\n');
     let mut stdout = stdout().lock();
-    // Nobody who could be told is there without it.
+    // If standard output is closed, there is nowhere to report the error.
     let _ = stdout.write_all(line.as_bytes());
     let _ = stdout.flush();
 }
 
-/// The node gave the volume up.
+/// Reports that the node withdrew from the volume, and exits.
 pub(crate) fn withdrawn(why: &str) {
     say(&Said::Wrong(format!("the node withdraws: {why}")));
     exit(1);
 }
 
-/// A file that was found: its number, and what it has.
+/// An existing file's inode number and state.
 pub(crate) type Found = (u64, File);
 
-/// See the module's text.
 pub(crate) struct Desk<'a> {
     pub(crate) node: &'a Node,
     pub(crate) board: Board,
@@ -60,7 +59,7 @@ impl<'a> Desk<'a> {
         desk
     }
 
-    /// A directory, which is made where there is none.
+    /// Returns a directory's inode number, and creates the directory if necessary.
     pub(crate) fn directory(&self, task: &Task, parent: u64, name: &str) -> u64 {
         match task.make_directory(parent, name) {
             Err(IoError::Filesystem(Error::Exists)) => {
@@ -70,12 +69,12 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// A generation for a write that others see whole or not at all; one more is for words that are stored one by one.
+    /// Returns a new, even generation for an atomic write. Add 1 for words that are stored one by one.
     pub(crate) fn next(&self) -> u64 {
         self.generation.fetch_add(2, Ordering::Relaxed) + 2
     }
 
-    /// What has to succeed. What fails since the session is lost ends the process as a death does.
+    /// Unwraps the result of an operation that must succeed. A failure ends the process through `wrong`.
     pub(crate) fn must<T, E: std::fmt::Display>(&self, done: Result<T, E>, what: &str) -> T {
         match done {
             Ok(done) => done,
@@ -83,7 +82,7 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// Ends the process with what is wrong, unless the session is lost.
+    /// Reports a failure and exits. If the session is lost, reports that instead.
     pub(crate) fn wrong(&self, what: &str) -> ! {
         sleep(LOST);
         if let Err(lost) = self.node.lease() {
@@ -93,15 +92,15 @@ impl<'a> Desk<'a> {
         exit(1);
     }
 
-    /// The cluster takes this node for dead: it is.
+    /// Exits because the cluster considers this node dead.
     pub(crate) fn lost(&self, why: &str) -> ! {
         self.board.turn(self.number, false);
         say(&Said::Lost(why.to_owned()));
         exit(3);
     }
 
-    /// Where a file is: the directory, and its number. With two names it is in the first, and the other one is taken
-    /// away: a crash came between.
+    /// Returns a file's directory and inode number. If a crash between link and unlink left two names, keeps the first
+    /// and removes the other.
     fn places(&self, task: &Task, slot: Slot) -> Option<(usize, u64)> {
         let mut places = Vec::new();
         for (at, &directory) in self.directories.iter().enumerate() {
@@ -127,7 +126,7 @@ impl<'a> Desk<'a> {
         Some((first, inode))
     }
 
-    /// Looks at a file that nobody changes meanwhile, and says what it has.
+    /// Reads and reports a file's state. The file must not change meanwhile.
     pub(crate) fn find(&self, task: &Task, slot: Slot) -> Option<Found> {
         let found = self.places(task, slot).map(|(directory, inode)| {
             let size = self.must(task.attributes(inode), "the inode").size;
@@ -166,7 +165,7 @@ impl<'a> Desk<'a> {
     }
 }
 
-/// What a file has of a cell, through the page cache.
+/// Reads a cell through the page cache. The result is short if the file ends before the cell does.
 pub(crate) fn read(task: &Task, inode: u64, cell: usize) -> Result<Vec<u8>, IoError> {
     let mut bytes = vec![0; CELL_BYTES];
     let size = task.attributes(inode)?.size;

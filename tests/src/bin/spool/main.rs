@@ -1,5 +1,5 @@
-//! A node with clerks who do what a mail spool and a build do, and readers who look at what the clerks of all nodes did.
-//! It is made to be killed: what it says on standard output has to be true of the volume afterwards.
+//! A node whose clerks act like a mail spool and a build, and whose reader checks the files of all nodes. Tests kill
+//! it, and then check that the volume matches its standard output.
 
 mod clerk;
 mod desk;
@@ -22,7 +22,7 @@ use tracing_subscriber::EnvFilter;
 
 use desk::{Desk, say};
 
-/// How often it looks whether it has replayed a journal.
+/// How often the node checks its replay count and its lease.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// A node with clerks and readers, which ends on SIGTERM.
@@ -41,19 +41,19 @@ struct Cli {
     #[arg(long)]
     endpoints: String,
 
-    /// The file in which every process reads what it must see.
+    /// The shared file that lists the state that every reader must see.
     #[arg(long)]
     board: PathBuf,
 
-    /// Greater than that of every process before it: generations begin there.
+    /// The base of this process's generations. Must exceed that of every earlier process.
     #[arg(long)]
     life: u64,
 
-    /// What is done when.
+    /// The seed for the choice of operations.
     #[arg(long)]
     seed: u64,
 
-    /// Instead: look at the files of all nodes once, and end.
+    /// Only examine the files of all nodes once, and exit.
     #[arg(long)]
     look: bool,
 }
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Has everybody work until the process is told to end.
+/// Runs the clerks, the reader and the build until SIGTERM.
 fn work(desk: &Desk<'_>, cli: &Cli) {
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");

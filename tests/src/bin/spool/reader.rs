@@ -1,4 +1,4 @@
-//! Who reads all files all the time, on three ways, and must never see anything older than what was there.
+//! The reader, which keeps reading all files in three ways and must never see stale data.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use crate::desk::{self, Desk};
 
 const BY_MAPPING: u64 = 1;
 
-/// The generations that this reader saw last, with the count of losses under which that was.
+/// For each cell, the file's `losses` count at the last read, and the newest generation seen under that count.
 type Seen = BTreeMap<(Slot, usize), (u64, u64)>;
 
 pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
@@ -33,7 +33,7 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
             }
             let lives = after.life == before.life && after.life.is_multiple_of(2);
             let known = seen.get(&(slot, cell));
-            // What was seen on another node had been written back there, so that no death takes it away.
+            // Another node wrote back any data that this node has read, so that data survives the writer's death.
             let known = known.filter(|_| slot.node != desk.number);
             let known = known.filter(|(losses, _)| *losses == before.losses);
             let known = known.map_or(0, |(_, generation)| *generation);
@@ -43,7 +43,7 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
                 .and_then(|bytes| judge_read(slot, cell, &bytes, way != BY_MAPPING));
             let (oldest, wrong) = match judged {
                 Ok(found) => (found.oldest, None),
-                // A file without a name, as its owner had it before he died.
+                // The file's node died, and may have left the file without a name.
                 Err(_) if !lives && known == 0 => continue,
                 Err(error) => (0, Some(error)),
             };
@@ -59,7 +59,7 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
     }
 }
 
-/// What a cell has now: through the page cache, by direct I/O, or by a mapping.
+/// Reads a cell through the page cache, by direct I/O, or through a mapping.
 fn look(
     desk: &Desk<'_>,
     task: &Task,
