@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_and_doubles_are_as_many_as_was_said() {
+    fn loss_and_duplication_match_their_rates() {
         let mut network = Network::new(Random::new(2));
         (network.loss_per_mille, network.double_per_mille) = (100, 50);
         let fates = fates(&mut network);

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_names_the_seed_the_property_the_facts_and_the_way_back() {
+    fn a_report_names_the_seed_property_facts_and_command_to_repeat() {
         let mut history = History::default();
         history.push(Tick(7), ProcessId(2), Fact::Healed);
         history.push(Tick(10), ProcessId(2), Fact::TablesRead);

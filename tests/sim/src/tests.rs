@@ -1,4 +1,4 @@
-//! The world itself, the log's replicas in it, and the whole cluster.
+//! Tests of the simulator itself, of the log's replicas, and of the whole cluster.
 //!
 //! `GLOCKWORK_SEED=N cargo test -p glockwork-sim` runs that seed only, `GLOCKWORK_LOUD=1` prints it.
 

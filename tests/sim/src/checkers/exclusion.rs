@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_that_exclude_each_other_are_found() {
+    fn incompatible_locks_are_found() {
         let mut story = Story::new();
         story.granted(1, Mode::Pr, 1);
         story.granted(2, Mode::Cr, 2);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conversion_under_way_holds_what_it_cannot_lose() {
+    fn a_pending_conversion_holds_only_the_mode_it_cannot_lose() {
         let mut story = Story::new();
         story.granted(1, Mode::Pr, 1);
         let down = story.ask(1, Want::Convert { mode: Mode::Cw });
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_granted_in_another_mode_relies_on_no_more() {
+    fn a_pending_conversion_holds_at_most_its_alternative_mode() {
         for (flags, good) in [(RequestFlags::ALTPR, true), (RequestFlags::empty(), false)] {
             let mut story = Story::new();
             story.granted(1, Mode::Pw, 1);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_give_up_its_mode_relies_on_nothing() {
+    fn a_pending_convdeadlk_conversion_holds_nothing() {
         let mut story = Story::new();
         story.granted(1, Mode::Pr, 1);
         let want = Want::Convert { mode: Mode::Ex };

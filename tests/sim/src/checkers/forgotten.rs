@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_have_what_is_held() {
+    fn the_tables_must_contain_every_held_lock() {
         let mut good = Story::new();
         good.granted(1, Mode::Pr, 1);
         good.granted(2, Mode::Pr, 2);

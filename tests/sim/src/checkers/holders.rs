@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_exclude_each_other_are_found_until_one_lets_go_or_is_gone() {
+    fn incompatible_holders_are_found_unless_the_first_has_ended() {
         for (first, second, good) in [
             (Mode::Pr, Mode::Pr, true),
             (Mode::Cw, Mode::Cw, true),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_grow_from_node_to_node_and_stay_on_one() {
+    fn tokens_must_grow_between_nodes_but_may_repeat_on_one() {
         for (client, mode, token, good) in [
             (1, Mode::Ex, 5, true),
             (1, Mode::Ex, 4, false),

@@ -10,7 +10,7 @@
 //! | `replays.rs` | a dead session's journal is replayed before its locks go to others, never after |
 //! | `faultless.rs` | the sessions' claims are consistent |
 //! | `holders.rs` | no two tasks hold a glock in states that exclude each other |
-//! | `pauses.rs` | only the cluster's word ends a pause, and a session that resumes has all its locks |
+//! | `pauses.rs` | a paused session dies only if the cluster declares it dead, and resumes with all its locks |
 //! | `replicas.rs` | states after the same entry are equal |
 //! | `progress.rs` | after all faults end, every request is answered within a bound |
 //!

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_came_later_is_not_served_before() {
+    fn a_request_that_overtakes_an_earlier_one_is_found() {
         for (first, second, good) in [(1, 2, true), (2, 1, false)] {
             let mut story = Story::new();
             let one = story.request(1, Mode::Ex);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn places_count_whoever_was_told_first() {
+    fn queue_positions_decide_the_order_not_reply_times() {
         for (places, good) in [([5, 6], true), ([6, 5], false)] {
             let mut story = Story::new();
             let two = story.request(2, Mode::Pr);
@@ -210,7 +210,7 @@ mod tests {
 
     /// Covers a lost master that granted both requests, but whose reply to the first never arrived.
     #[test]
-    fn what_is_granted_anew_may_have_had_its_turn_in_time() {
+    fn a_grant_repeated_after_recovery_may_have_a_larger_token() {
         let token = |epoch: u64, count: u64| (epoch << 40) + count;
         let slot = |story: &Story| {
             let of = story.resource();
@@ -255,7 +255,7 @@ mod tests {
 
     /// Covers a first holder that left and whose master was lost, so that the second gets a remaining holder's token.
     #[test]
-    fn who_was_served_before_the_other_asked_came_first() {
+    fn a_grant_received_before_the_next_request_is_in_order() {
         for (heard_first, good) in [(true, true), (false, false)] {
             let mut story = Story::new();
             let one = story.request(1, Mode::Pr);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_overtake_may() {
+    fn a_headque_request_may_overtake() {
         let mut story = Story::new();
         let one = story.request(1, Mode::Ex);
         story.queued(1, one, 5);

@@ -1,4 +1,5 @@
-//! Checks that only the cluster's word ends a session that may pause, and tells the other checkers what a pause means.
+//! Checks that a session that may pause ends only if the cluster declares it dead. Translates pauses for other
+//! checkers.
 //!
 //! A session that resumes has relied on its locks throughout its pause, so none may have been lost or given away. One
 //! that never resumes has relied on none since its lease ended.
@@ -31,7 +32,7 @@ pub fn with_losses(history: &History) -> History {
     judged
 }
 
-/// Reports the first session that took itself for dead although no server had declared that.
+/// Reports the first session that considered itself dead although no server had declared that.
 pub fn check(history: &History) -> Result<(), Violation> {
     let (mut sessions, mut dead) = (BTreeMap::new(), BTreeSet::new());
     for entry in history.entries() {

@@ -56,7 +56,7 @@ mod tests {
     const BOUND_US: u64 = 1_000;
 
     #[test]
-    fn an_answer_is_due_a_bound_after_it_was_asked_for_and_all_was_healed() {
+    fn an_answer_is_due_within_the_bound_after_healing() {
         for (after_us, good) in [(900, true), (1_100, false)] {
             let mut story = Story::new();
             let one = story.request(1, Mode::Ex);

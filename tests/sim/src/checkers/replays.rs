@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_is_wanted_when_its_locks_are_others_is_found() {
+    fn a_replay_ordered_after_a_conflicting_grant_is_found() {
         let mut story = story(true);
         let (client, lockspace) = (ClientId(4), story.resource().lockspace);
         story.fact(Fact::ReplayWanted {

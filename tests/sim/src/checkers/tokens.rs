@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_was_given_up_before_it_was_heard_of_may_be_heard_of_late() {
+    fn a_grant_received_after_its_unlock_may_have_a_smaller_token() {
         for (given_up, token, good) in [(true, 7, true), (false, 7, false), (true, 8, false)] {
             let mut story = Story::new();
             let first = story.request(1, Mode::Ex);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_grow_over_a_lockspace_that_ended() {
+    fn tokens_must_grow_across_a_reopened_lockspace() {
         for (second, good) in [(8, true), (7, false)] {
             let mut story = Story::new();
             story.granted(1, Mode::Ex, 7);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_what_goes_together_need_not_grow() {
+    fn tokens_of_compatible_grants_need_not_grow() {
         let mut story = Story::new();
         story.granted(1, Mode::Pr, 7);
         story.granted(2, Mode::Pr, 5);

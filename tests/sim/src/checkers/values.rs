@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_is_read() {
+    fn a_read_must_return_the_stored_value() {
         for (read, good) in [
             (valid(b"one"), true),
             (valid(b"two"), false),
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_not_valid_after_its_writer_died_or_said_so() {
+    fn a_value_may_be_invalid_after_its_writer_died_or_invalidated_it() {
         let mut died = stored();
         died.granted(3, Mode::Ex, 3);
         let mut read_only = died.clone();
@@ -451,7 +451,7 @@ mod tests {
     /// Checks that the flag applies to the unlock unless another conversion replaces it. A failed try may or may not
     /// have set it.
     #[test]
-    fn ivvalblk_of_the_last_conversion_marks_with_the_unlock() {
+    fn ivvalblk_of_the_last_conversion_applies_to_the_unlock() {
         for (another, good) in [(false, true), (true, false)] {
             let mut story = stored();
             story.granted(3, Mode::Ex, 3);
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unlocked_after_such_a_try_is_stored_or_not_valid() {
+    fn an_unlock_after_a_failed_ivvalblk_try_may_store_or_invalidate() {
         for (status, read, good) in [
             (Status::TryFailed, Stored::Valid(b"new".to_vec()), true),
             (Status::TryFailed, Stored::NotValid, true),
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_dies_is_no_reason() {
+    fn a_dead_reader_does_not_explain_an_invalid_value() {
         let mut story = stored();
         story.granted(3, Mode::Pr, 3);
         story.died(3);
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_without_locks_begins_again() {
+    fn a_resource_without_locks_may_lose_its_value() {
         let mut story = stored();
         let nl = story.ask(9, Want::Unlock);
         let mut early = story.clone();
@@ -556,7 +556,7 @@ mod tests {
     /// Checks a store made between the start of recovery and the claim. A store made after the claim goes to the new
     /// master.
     #[test]
-    fn a_store_that_is_claimed_is_made_anew_with_its_slot() {
+    fn a_store_pending_at_the_claim_may_leave_the_value_invalid() {
         let slot_of = |story: &Story| {
             let of = story.resource();
             SlotId::of(of.lockspace, &of.name).number()
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_of_its_slot_is_a_reason() {
+    fn a_recovery_of_its_slot_explains_an_invalid_value() {
         for (other, good) in [(0, true), (1, false)] {
             let mut story = stored();
             let of = story.resource();

@@ -1,6 +1,6 @@
 //! A client of the cluster: one real [`Session`] after the other, and an actor that uses it.
 //!
-//! In a pause the session goes on, but the actor and the glocks do nothing, and hear of nothing until it resumes.
+//! During a pause the session keeps running. The actor and the glocks do nothing, and get no events until it resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -58,7 +58,7 @@ pub struct Client {
     pause_us_max: u64,
     /// When the lease ended, if the session is paused.
     paused_since: Option<Tick>,
-    /// What the session has said about locks and replays in its pause.
+    /// The session's outputs about locks and replays, held back during a pause.
     deferred: VecDeque<SessionOutput>,
 }
 
@@ -114,7 +114,7 @@ impl Client {
         self.session.as_ref().and_then(Session::lease_ends)
     }
 
-    /// Returns what it means if the lease ends.
+    /// Returns the fact to record if the lease expires.
     pub(super) const fn expiry(&self) -> Fact {
         let client = self.id();
         match self.pause_us_max {

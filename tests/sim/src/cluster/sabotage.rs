@@ -48,7 +48,7 @@ pub enum Sabotage {
     WritesInPause,
     /// A paused client reads from its caches.
     ReadsInPause,
-    /// Clients take the news of their death for a renewal.
+    /// Clients treat the notice of their death as a renewal.
     ResumesDead,
 }
 

@@ -16,12 +16,12 @@ use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, r
 use crate::faults::Coverage;
 use crate::report::{Report, attempt, seeds};
 
-const CALM: &str = "tests::cluster::where_nothing_goes_wrong_nobody_is_lost";
+const CALM: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
 const LOST: &str = "tests::cluster::nothing_is_lost";
 const JOURNALS: &str =
     "tests::cluster::no_lock_is_given_away_before_its_dead_holders_journal_is_replayed";
 const SAME: &str = "tests::cluster::the_same_seed_makes_the_same_run";
-const ONCE: &str = "tests::cluster::what_found_something_once_is_well";
+const ONCE: &str = "tests::cluster::regression_seeds_pass";
 
 /// The number of seeds in a thorough run, and in a long one.
 const SEEDS: u64 = 250;
@@ -104,7 +104,7 @@ const KEPT: [(u64, Course, Taste); 6] = [
 ];
 
 #[test]
-fn what_found_something_once_is_well() {
+fn regression_seeds_pass() {
     for (seed, course, taste) in KEPT {
         let scenario = Scenario {
             course: Some(course),
@@ -118,7 +118,7 @@ fn what_found_something_once_is_well() {
 }
 
 #[test]
-fn where_nothing_goes_wrong_nobody_is_lost() {
+fn no_session_or_server_is_lost_without_faults() {
     let calm = Scenario {
         calm: true,
         ..Scenario::default()

@@ -144,7 +144,7 @@ fn datagrams_over_a_cut_link_are_lost_and_over_a_stalled_one_wait() {
 }
 
 #[test]
-fn a_break_is_heard_of_when_word_of_it_gets_through() {
+fn a_break_is_noticed_when_the_reset_gets_through() {
     let mut world = two();
     world.set_gate(A, B, Gate::Cut);
     world.break_streams(A, B);
@@ -157,7 +157,7 @@ fn a_break_is_heard_of_when_word_of_it_gets_through() {
 }
 
 #[test]
-fn a_stream_that_one_end_closes_is_closed_at_the_other_after_what_was_sent() {
+fn a_close_arrives_after_the_messages_sent_before_it() {
     let mut world = two();
     world.order(0, A, Order::Over(KEY, 1));
     world.order(0, A, Order::Close(KEY));
@@ -167,7 +167,7 @@ fn a_stream_that_one_end_closes_is_closed_at_the_other_after_what_was_sent() {
 }
 
 #[test]
-fn a_dead_process_is_heard_of_and_a_machine_that_is_off_is_not() {
+fn peers_notice_a_dead_process_but_not_a_host_that_is_off() {
     let mut world = two();
     world.kill(B, State::Dead);
     world.run(100_000);
@@ -186,7 +186,7 @@ fn a_dead_process_is_heard_of_and_a_machine_that_is_off_is_not() {
 }
 
 #[test]
-fn a_stream_to_nobody_is_given_up() {
+fn opening_a_stream_to_a_host_that_is_off_times_out() {
     let mut world = two();
     world.kill(B, State::Off);
     world.order(0, A, Order::Open(B, 8));
@@ -197,7 +197,7 @@ fn a_stream_to_nobody_is_given_up() {
 }
 
 #[test]
-fn a_stopped_process_hears_everything_at_once_and_its_clock_went_on() {
+fn a_resumed_process_gets_its_queued_inputs_and_its_clock_has_advanced() {
     let mut world = two();
     let before = world.clock(B);
     world.stop(B);

@@ -81,7 +81,7 @@ fn the_others_serve_within_two_seconds_if_any_one_disk_hangs() {
 }
 
 #[test]
-fn no_server_gives_way_if_all_disks_hang() {
+fn no_server_loses_its_lease_if_all_disks_hang() {
     for seed in seeds(4) {
         let tally = Tally::default();
         let mut world = hang(seed, &tally, &SERVERS);

@@ -61,13 +61,13 @@ fn renewals_without_a_round_are_found() {
 }
 
 #[test]
-fn a_server_that_goes_on_after_a_restart_is_found() {
+fn a_server_that_keeps_its_incarnation_after_a_restart_is_found() {
     let course = Course::Restarts;
     found(Sabotage::SameProcess, course, Taste::Any, &["faultless"]);
 }
 
 #[test]
-fn what_is_heeded_below_the_epoch_is_found() {
+fn accepting_messages_of_an_older_epoch_is_found() {
     found(Sabotage::NoFloor, Course::Late, Taste::Any, &HELD);
 }
 
@@ -90,7 +90,7 @@ fn a_claim_in_the_mode_before_a_demotion_is_found() {
 }
 
 #[test]
-fn a_lost_place_is_found() {
+fn a_lost_queue_position_is_found() {
     found(Sabotage::NoPlace, Course::Masters, Taste::Any, &["order"]);
 }
 
