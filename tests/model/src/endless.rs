@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_is_found_with_the_way_to_it() {
+    fn a_cycle_is_found_with_the_path_to_it() {
         let edges = &[(0, 'a', 1), (1, 'b', 2), (2, 'c', 3), (3, 'd', 1)];
         assert_eq!(endless(edges), some("a", "bcd"));
         assert_eq!(endless(&[(0, 'a', 1), (1, 'b', 1)]), some("a", "b"));
     }
 
     #[test]
-    fn a_cycle_that_only_an_unfair_scheduler_goes_round_in_is_none() {
+    fn a_cycle_that_needs_an_unfair_scheduler_is_no_livelock() {
         // `c` is always enabled but never scheduled.
         let unfair = &[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2), (1, 'c', 2)];
         assert_eq!(endless(unfair), None);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_strongly_fair_ends_a_cycle_in_which_it_is_possible_at_times() {
+    fn a_strongly_fair_action_ends_a_cycle_that_sometimes_enables_it() {
         assert_eq!(endless(&[(0, 'a', 1), (1, 'b', 0), (0, 's', 2)]), None);
         // `s` does not end a cycle that avoids the state in which it is enabled.
         let edges = &[
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_round_does_what_it_has_to() {
+    fn the_reported_cycle_includes_every_action_that_fairness_requires() {
         // The shortest cycle omits `c`, although `c` is enabled throughout.
         let edges = &[
             (0, 'a', 1),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_go_on_alike_are_one() {
+    fn tables_with_the_same_future_behaviour_are_equal() {
         let masters = Masters::new();
         let (first, said) = masters.step(Master::NEW, 0, request(Mode::Ex));
         assert_eq!(first.granted[0], Mode::Ex);

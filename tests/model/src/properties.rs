@@ -139,7 +139,7 @@ pub(crate) fn wait_graph(world: &World, state: &Cluster) -> Graph {
     deadlock::build(&views, &reports)
 }
 
-/// What a node says of its tasks.
+/// Returns a node's report of its tasks.
 fn report(world: &World, state: &Cluster, node: u8, lockspace: LockspaceId) -> NodeReport {
     let setup = &world.setup;
     let glock = |lock| {

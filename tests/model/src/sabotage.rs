@@ -1,25 +1,25 @@
-//! Mistakes that are made on purpose, each of which has to be found.
+//! Deliberate bugs that the model checker must find.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One of them.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Pages stay pinned while the locks that they stand under are dropped and taken again.
+    /// Pages stay pinned while their locks are dropped and taken again.
     PinsKept,
-    /// A page of the buffer that is resident is pinned as it is, without a hold on its lock.
+    /// A resident page of the buffer is pinned without a hold on its lock.
     PinsUnheld,
-    /// A lock that is held in too weak a state is asked for in a stronger one while it is held.
+    /// A task requests a stronger state for a lock while it still holds the weaker one.
     Converts,
-    /// The resource group's lock is waited for inside of the transaction.
+    /// A task waits for the resource group's lock inside the transaction.
     TransactionWaits,
-    /// A lock is given away, and its page stays in the cache.
+    /// A node releases a lock but keeps its page cached.
     PagesKept,
 }
 
 impl Sabotage {
-    /// All of them.
+    /// All sabotages.
     pub const ALL: [Self; 5] = [
         Self::PinsKept,
         Self::PinsUnheld,
@@ -28,7 +28,7 @@ impl Sabotage {
         Self::PagesKept,
     ];
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

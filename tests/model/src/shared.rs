@@ -1,14 +1,13 @@
 //! A part of a state, shared by all the states that have it.
 //!
-//! A step changes one or two parts of a state with a dozen of them. The others are not copied, and not
-//! hashed again.
+//! A step changes one or two of a state's dozen parts. The others are neither copied nor hashed again.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A value with its hash, copied when it is changed.
+/// A copy-on-write value with a cached hash.
 pub(crate) struct Shared<T>(Arc<Hashed<T>>);
 
 #[derive(Clone)]
@@ -26,7 +25,7 @@ impl<T: Clone + Hash> Shared<T> {
         shared
     }
 
-    /// The value, to be changed. [`Shared::seal`] must follow before the hash is asked for.
+    /// Returns the value for modification. Call [`Shared::seal`] before the hash is needed.
     pub(crate) fn edit(&mut self) -> &mut T {
         let hashed = Arc::make_mut(&mut self.0);
         hashed.hash = None;
@@ -37,7 +36,7 @@ impl<T: Clone + Hash> Shared<T> {
     pub(crate) fn seal(&mut self) {
         if self.0.hash.is_none() {
             let hash = hash_of(&self.0.value);
-            // Whoever edited it has the only one.
+            // `edit` made the `Arc` unique, so this does not copy.
             Arc::make_mut(&mut self.0).hash = Some(hash);
         }
     }
@@ -79,15 +78,15 @@ impl<T: fmt::Debug> fmt::Debug for Shared<T> {
     }
 }
 
-/// The hash of a value: the same in every run, so that a state has the same number in every run.
+/// Hashes a value deterministically, so that a state has the same number in every run.
 pub(crate) fn hash_of<T: Hash>(value: &T) -> u64 {
     let mut hasher = Folding(0x9e37_79b9_7f4a_7c15);
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// A folded multiplication for each word, as in wyhash. Nobody chooses what is hashed here, and states are
-/// far too few for two of them to meet by chance.
+/// A folded multiplication for each word, as in wyhash. The input is not adversarial, and there are far too few states
+/// for an accidental collision.
 struct Folding(u64);
 
 impl Folding {
@@ -135,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_changes_alone() {
+    fn editing_a_copy_leaves_the_original_unchanged() {
         let first = Shared::new(vec![1, 2]);
         let mut second = first.clone();
         assert!(Arc::ptr_eq(&first.0, &second.0) && first == second);

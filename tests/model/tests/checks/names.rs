@@ -81,12 +81,12 @@ fn both_nodes_can_remove_at_once() {
 }
 
 #[test]
-fn a_search_ends_although_its_thread_keeps_the_sweep_out() {
+fn a_search_ends_although_its_thread_blocks_the_sweep() {
     assert_clean(&search_under_lock());
     assert_found(search_under_lock(), Sabotage::NoLifetime, Fault::Deadlock);
 }
 
-/// Without the sabotage's stand-in, this is what a daemon does that gives one only to the callers that it can see.
+/// The sabotage models a daemon that gives a stand-in only to the callers that it can identify.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
     for (to, has_id) in [(2, false), (2, true), (3, false), (3, true)] {

@@ -134,7 +134,7 @@ fn locks_outlive_the_pins_of_a_part() {
 
 /// Adds cached pages, holes, slow reads and signals.
 #[test]
-fn any_two_tasks_end_whatever_was_there_before() {
+fn any_two_tasks_end_under_varied_conditions() {
     let works = if is_long() {
         everything_with_two()
     } else {

@@ -88,7 +88,7 @@ fn every_call_sees_another_nodes_truncation() {
     ));
 }
 
-/// The sabotage is what a daemon does whose requests wait on its threads: with enough of them it hangs for good.
+/// The sabotage models a daemon whose waiting requests occupy its threads. Enough such requests hang it permanently.
 #[test]
 fn more_callers_than_threads_get_the_size() {
     let scene = truncated(&[&[Stat], &[Read], &[Lock]]);
