@@ -151,7 +151,7 @@ impl Drop for Mounted {
 }
 
 #[tokio::test]
-async fn what_one_mount_writes_the_other_reads() {
+async fn one_mount_reads_the_other_mounts_writes() {
     let device = File::options().read(true).write(true).open("/dev/fuse");
     let may_mount = "unshare -m true || test -u \"$(command -v fusermount3)\"";
     let device = device.map_err(|error| format!("/dev/fuse: {error}"));

@@ -1,6 +1,6 @@
-//! The fuzz targets, bounded: on the inputs that are kept, and on some thousand more.
+//! Runs the fuzz targets on the stored corpus and on a few thousand generated inputs.
 //!
-//! `GLOCKWORK_LONG=1` makes a hundred times as many; `GLOCKWORK_SEED=7` makes the one of that seed again.
+//! `GLOCKWORK_LONG=1` generates a hundred times as many. `GLOCKWORK_SEED=7` repeats the input of that seed.
 
 use std::panic::catch_unwind;
 
@@ -28,11 +28,11 @@ fn run(target: &str, inputs: u64, body: fn(&[u8])) {
 }
 
 #[test]
-fn frames_are_read_as_they_are_written_or_not_at_all() {
+fn frames_round_trip_or_are_rejected() {
     run("frames", 20_000, frames::run);
 }
 
 #[test]
-fn operations_leave_the_table_whole_and_are_answered() {
+fn operations_keep_the_invariants_and_are_answered() {
     run("operations", 2_000, operations::run);
 }

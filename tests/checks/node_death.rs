@@ -1,8 +1,8 @@
 //! The recording of a node's death, played on a cluster of two masters and two sessions.
 //!
-//! The node dies with its locks and with the slots that it was the master of. What the other node saw of
-//! the kernel's recovery it must see of ours, with one difference: the kernel lost the value of R5 without
-//! a word, and ours keeps it, since the survivor held the lock in PR and knew it.
+//! The node dies with its locks and the slots that it mastered. The survivor must see the same events in our recovery
+//! as in the kernel's, with one difference: the kernel silently lost the value of R5. We keep it, because the survivor
+//! held the lock in PR and knew the value.
 
 #[allow(dead_code, reason = "the property test of the core uses more of it")]
 #[path = "../../dlm-server/core/tests/recovery/client.rs"]
@@ -32,11 +32,11 @@ const CONFIG: Config = Config {
     waiting_per_session_max: 100,
 };
 
-/// The masters of all slots that have a resource, and what waits to be heard.
+/// The masters of all slots that have a resource, and their undelivered outputs.
 struct Cluster {
     now: Tick,
     masters: BTreeMap<SlotId, SlotMaster>,
-    /// Which slots the node that dies is the master of.
+    /// The slots that the dying node masters.
     lost: Vec<SlotId>,
     slot_of: BTreeMap<(SessionId, LockId), SlotId>,
     survivor: Client,
@@ -143,7 +143,7 @@ impl Cluster {
         self.tell(slot, SlotInput::Operation { epoch, operation });
     }
 
-    /// The node is lost: its slots recover elsewhere, while its session is dead and not purged.
+    /// Recovers the dead node's slots on new masters, while its session is dead but not yet purged.
     fn recover(&mut self) {
         let (claims, again) = self.survivor.claims();
         assert_eq!(again, []);
@@ -193,7 +193,7 @@ fn recover(slot: SlotId, epoch: Epoch, members: Vec<Member>) -> (SlotMaster, Vec
     (master, out)
 }
 
-/// A node: its session's way to the cluster. The desk knows one session only.
+/// Connects a desk to the cluster as one node. Replaces the session ID, because every desk uses the same one.
 struct Node {
     cluster: Rc<RefCell<Cluster>>,
     session: SessionId,
@@ -226,7 +226,7 @@ fn recording(name: &str) -> Scenario {
     scenarios.into_iter().next().expect("one scenario")
 }
 
-/// Plays these steps of the recording, which differ by nothing.
+/// Replays these steps of the recording, and asserts that the answers match.
 fn play(desk: &mut Desk<Node>, scenario: &Scenario, numbers: std::ops::RangeInclusive<u64>) {
     for step in &scenario.steps {
         if numbers.contains(&step.number) {
@@ -248,7 +248,7 @@ fn play(desk: &mut Desk<Node>, scenario: &Scenario, numbers: std::ops::RangeIncl
     }
 }
 
-/// The events with the value that the kernel lost.
+/// Returns the events with the value that the kernel lost put back.
 fn kept(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events {

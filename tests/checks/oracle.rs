@@ -72,7 +72,7 @@ fn the_table_answers_as_the_kernel_did() {
 }
 
 #[test]
-fn so_does_the_model() {
+fn the_model_answers_as_the_kernel_did() {
     assert_pass(1, Slow::desk);
 }
 
@@ -190,7 +190,7 @@ const OUTCOMES: &[&str] = &[
 ];
 
 #[test]
-fn a_wrong_recording_is_seen() {
+fn a_mismatch_with_the_recording_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("wrong.jsonl");
     let granted = r#"{"ev":"ast","c":1,"t":"a","st":"0"}"#;
@@ -213,7 +213,7 @@ fn a_wrong_recording_is_seen() {
 }
 
 #[test]
-fn what_is_no_recording_is_named_with_its_line() {
+fn a_malformed_recording_is_reported_with_its_line() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("wrong.jsonl");
     let good = r#"{"s":"x","i":1,"op":"wait 0","ret":"0","ev":[]}"#;
@@ -256,7 +256,7 @@ fn what_is_no_recording_is_named_with_its_line() {
 }
 
 #[test]
-fn the_program_says_how_it_went_with_its_last_line_and_its_exit_status() {
+fn the_program_prints_a_summary_and_sets_its_exit_status() {
     let directory = tempfile::tempdir().expect("a directory");
     let (right, wrong, none) = ("right.jsonl", "wrong.jsonl", "none.jsonl");
     let step = r#"{"s":"x","i":1,"op":"close 1","ret":"0","ev":[]}"#;
@@ -310,7 +310,7 @@ fn the_program_says_how_it_went_with_its_last_line_and_its_exit_status() {
 }
 
 #[test]
-fn whoever_asks_for_no_callbacks_gets_none_however_it_is_said() {
+fn every_form_of_nobast_suppresses_blocking_callbacks() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("silent.jsonl");
     let (granted, b) = (

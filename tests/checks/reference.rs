@@ -10,7 +10,7 @@ fn made() -> Vec<Page> {
 }
 
 #[test]
-fn pages_are_what_would_be_written() {
+fn pages_are_up_to_date() {
     let different = difference(&made()).expect("the pages can be read");
     assert!(
         different.is_none(),
@@ -20,7 +20,7 @@ fn pages_are_what_would_be_written() {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     for page in made() {
         let anchors = anchors(&page);
         let links = page.text.match_indices("](");
@@ -64,7 +64,7 @@ fn anchors(page: &Page) -> BTreeSet<String> {
 
 /// Every RPC and message that the gRPC page's examples name exists.
 #[test]
-fn examples_name_what_there_is() {
+fn examples_name_existing_rpcs_and_messages() {
     let pages = made();
     let page = pages.iter().find(|page| page.name == "grpc.md");
     let text = &page.expect("the page of the services").text;

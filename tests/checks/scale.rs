@@ -1,4 +1,4 @@
-//! Facts about a small simulated cluster, of those that docs/scale.md shows for all sizes.
+//! Checks on a small simulated cluster some of the results that docs/scale.md shows for all sizes.
 
 use tests::sim::scale::{About, Lost, Size, Workload, at_rest_and_work, cost, loss};
 
@@ -53,14 +53,14 @@ fn the_same_seed_makes_the_same_numbers() {
 }
 
 #[test]
-fn what_is_cached_costs_no_message_and_what_is_new_four() {
+fn a_cached_lock_costs_no_message_and_a_new_one_four() {
     let (rest, works) = at_rest_and_work(SMALL, SEED, &WORKLOADS);
     let [cached, own, shared] = &works[..] else {
         panic!("{works:?}");
     };
     assert_eq!(cached.messages, 0.0, "seed {SEED}: {cached:?}");
-    // A request, an unlock, and their answers. What was under way at both ends of the time is not counted
-    // with its operation.
+    // A request, an unlock, and their answers. Operations in flight at either end of the measurement make the ratio
+    // inexact.
     assert!((3.9..4.1).contains(&own.messages), "seed {SEED}: {own:?}");
     assert!(
         shared.messages > 0.0 && shared.messages < 2.0,
@@ -94,7 +94,7 @@ fn all_locks_are_served_after_a_server_and_after_a_rack_is_lost() {
         assert_eq!(servers, if rack { 2 } else { 1 }, "seed {SEED}: {lost:?}");
         assert!(slots > 0, "seed {SEED}: {lost:?}");
         assert_eq!(sessions, 0, "seed {SEED}: {lost:?}");
-        // Nobody takes another one's lease away without a reason.
+        // The loss of one follower must not cost another server its lease.
         assert!(rack || lost.leases == 0, "seed {SEED}: {lost:?}");
     }
 }

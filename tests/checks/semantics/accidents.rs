@@ -1,4 +1,4 @@
-//! What looks like an accident of the kernel and is kept all the same: programs may have come to count on it.
+//! Kernel behaviour that looks accidental. We match it, because programs may depend on it.
 
 use super::script::play;
 
@@ -18,7 +18,7 @@ fn a_cancel_is_remembered_until_the_next_conversion() {
 }
 
 #[test]
-fn a_forceunlock_given_with_the_request_forbids_it_to_the_unlock() {
+fn forceunlock_on_the_request_makes_a_forced_unlock_fail() {
     play(
         r#"
         lock 1 a R EX FORCEUNLOCK > lkid a(0)
@@ -28,7 +28,7 @@ fn a_forceunlock_given_with_the_request_forbids_it_to_the_unlock() {
     );
 }
 
-/// Not with a read that finds no value, either.
+/// A read that finds no value does not set the flag either.
 #[test]
 fn valnotvalid_is_set_on_non_reading_conversions_but_not_without_valblk() {
     play(
@@ -43,9 +43,9 @@ fn valnotvalid_is_set_on_non_reading_conversions_but_not_without_valblk() {
     );
 }
 
-/// From the next conversion on, which need not carry the flag.
+/// The lock stores values after its next conversion, which need not carry the flag.
 #[test]
-fn a_conversion_refused_with_valblk_makes_a_lock_that_stores() {
+fn a_refused_valblk_conversion_lets_the_lock_store_later() {
     play(
         r#"
         lock 9 k R NL VALBLK       > lkid k(0 "")
@@ -62,7 +62,7 @@ fn a_conversion_refused_with_valblk_makes_a_lock_that_stores() {
 }
 
 #[test]
-fn unlock_without_valblk_stores_where_the_last_operation_had_it() {
+fn unlock_without_valblk_stores_if_the_last_operation_had_it() {
     play(
         r#"
         lock 9 k R NL VALBLK > lkid k(0 "")
@@ -98,7 +98,7 @@ fn a_conversion_from_pw_to_ex_reads() {
     );
 }
 
-/// The value does not.
+/// The value itself is dropped with the resource.
 #[test]
 fn the_invalid_mark_outlives_the_resource_for_ten_seconds() {
     play(
@@ -117,7 +117,7 @@ fn the_invalid_mark_outlives_the_resource_for_ten_seconds() {
     );
 }
 
-/// Though nothing is in its way when it comes.
+/// The request waits although it is compatible with all holders when it arrives.
 #[test]
 fn a_grantable_headque_request_waits_for_the_next_change() {
     play(
@@ -131,7 +131,7 @@ fn a_grantable_headque_request_waits_for_the_next_change() {
     );
 }
 
-/// Though the lock that wants it stands far behind.
+/// This holds even if the request for that mode is far back in the queue.
 #[test]
 fn a_holder_is_told_of_the_strongest_mode_that_waits() {
     play(
@@ -145,7 +145,7 @@ fn a_holder_is_told_of_the_strongest_mode_that_waits() {
     );
 }
 
-/// A holder of PR that was told of EX is not told of CW, though it gives way to neither.
+/// A PR holder that got a callback for EX gets none for CW, although it blocks both.
 #[test]
 fn blocking_callbacks_compare_modes_by_number() {
     play(
@@ -201,7 +201,7 @@ fn adoption_takes_any_flags() {
     );
 }
 
-/// The events go to who asked for it.
+/// The events go to the client that requested the lock.
 #[test]
 fn any_client_may_use_any_lock() {
     play(

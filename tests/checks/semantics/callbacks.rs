@@ -1,10 +1,10 @@
-//! Blocking callbacks: who is told, of which mode, how often.
+//! Blocking callbacks: which holders get them, for which mode, and how often.
 
 use super::script::play;
 
-/// Not those that are not.
+/// Compatible holders get no callback.
 #[test]
-fn holders_in_the_way_are_told_the_newest_first() {
+fn blocking_holders_get_callbacks_newest_first() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)
@@ -44,7 +44,7 @@ fn a_grant_rearms_the_blocking_callback() {
 }
 
 #[test]
-fn a_new_holder_is_told_of_who_waits() {
+fn a_new_holder_gets_a_callback_for_existing_waiters() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)
@@ -69,7 +69,7 @@ fn a_converting_lock_is_not_told() {
 }
 
 #[test]
-fn noqueue_tells_nobody_unless_noqueuebast() {
+fn noqueue_sends_no_callback_without_noqueuebast() {
     play(
         r#"
         lock 1 a R PR                     > lkid a(0)
@@ -106,7 +106,7 @@ fn pr_and_cw_are_told_of_each_other_until_ex() {
 }
 
 #[test]
-fn a_cancelled_wait_is_not_told_again() {
+fn a_cancel_does_not_rearm_the_blocking_callback() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)

@@ -1,9 +1,9 @@
-//! Another mode for a lock that is held, and the conversion deadlock.
+//! Conversions of held locks, and conversion deadlocks.
 
 use super::script::play;
 
 #[test]
-fn a_conversion_is_granted_in_place_past_all_that_wait() {
+fn a_compatible_conversion_overtakes_all_waiters() {
     play(
         r#"
         lock 1 x R CR > lkid x(0)
@@ -32,7 +32,7 @@ fn quecvt_queues_behind_conversions() {
 }
 
 #[test]
-fn quecvt_changes_nothing_where_no_conversion_waits() {
+fn quecvt_changes_nothing_if_no_conversion_waits() {
     play(
         r#"
         lock 1 x R CR      > lkid x(0)
@@ -68,7 +68,7 @@ fn a_conversion_downwards_is_granted_and_grants_others() {
     );
 }
 
-/// It keeps its mode, and the other one goes on.
+/// The refused lock keeps its mode, and the earlier conversion keeps waiting.
 #[test]
 fn of_two_conversions_that_wait_for_each_other_the_later_one_is_refused() {
     play(
@@ -125,7 +125,7 @@ fn the_flags_of_the_first_conversion_do_not_help_the_second() {
 }
 
 #[test]
-fn noqueue_meets_no_deadlock() {
+fn noqueue_fails_with_eagain_instead_of_edeadlk() {
     play(
         r#"
         lock 1 a R PR       > lkid a(0)
@@ -149,7 +149,7 @@ fn two_conversions_of_which_one_can_be_granted_are_no_deadlock() {
     );
 }
 
-/// It is a matter of the deadlock search.
+/// Such a deadlock is left to the deadlock search.
 #[test]
 fn a_deadlock_over_two_resources_is_not_refused() {
     play(

@@ -2,7 +2,7 @@
 
 use super::script::play;
 
-/// Held, waiting, converting.
+/// The states are held, waiting and converting.
 #[test]
 fn unlock_ends_a_lock_in_every_state() {
     play(
@@ -60,7 +60,7 @@ fn cancel_of_a_conversion_keeps_the_mode() {
 }
 
 #[test]
-fn cancel_of_what_is_held_changes_nothing() {
+fn cancel_of_a_granted_lock_changes_nothing() {
     play(
         r#"
         lock 1 a R EX         > lkid a(0)
@@ -101,7 +101,7 @@ fn a_converting_or_waiting_lock_is_not_converted() {
 }
 
 #[test]
-fn cancel_of_the_lock_that_is_gone_is_refused() {
+fn cancel_of_a_released_lock_fails_with_enoent() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)

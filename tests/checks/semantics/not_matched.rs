@@ -1,9 +1,9 @@
-//! Where the kernel would grant what must not be granted.
+//! Cases in which we differ from the kernel, because it would grant a lock wrongly.
 
 use super::script::play;
 
 #[test]
-fn an_expedite_that_was_adopted_grants_nothing() {
+fn expedite_on_an_adoption_grants_nothing() {
     play(
         r#"
         lock 1 a R NL PERSISTENT      > lkid a(0)

@@ -1,4 +1,4 @@
-//! Who is served first.
+//! The order of grants.
 
 use super::script::play;
 
@@ -61,7 +61,7 @@ fn queued_conversions_are_granted_in_the_order_they_came() {
 }
 
 #[test]
-fn headque_stands_before_all_others() {
+fn headque_queues_ahead_of_all_requests() {
     play(
         r#"
         lock 1 a R EX         > lkid a(0)
@@ -76,7 +76,7 @@ fn headque_stands_before_all_others() {
 }
 
 #[test]
-fn headque_stands_before_other_conversions() {
+fn headque_queues_ahead_of_other_conversions() {
     play(
         r#"
         lock 1 x R PR       > lkid x(0)
@@ -89,7 +89,7 @@ fn headque_stands_before_other_conversions() {
     );
 }
 
-/// On arrival, and from within the queue.
+/// This applies both on arrival and while the request is queued.
 #[test]
 fn noorder_is_granted_out_of_turn() {
     play(
@@ -105,7 +105,7 @@ fn noorder_is_granted_out_of_turn() {
 }
 
 #[test]
-fn expedite_is_granted_whatever_waits() {
+fn expedite_is_granted_despite_waiters() {
     play(
         r#"
         lock 1 a R PR          > lkid a(0)
@@ -116,7 +116,7 @@ fn expedite_is_granted_whatever_waits() {
     );
 }
 
-/// Conversions from the head of their queue, then requests from the head of theirs.
+/// Conversions are granted first, then requests, each from the head of their queue.
 #[test]
 fn a_release_grants_all_that_it_can() {
     play(

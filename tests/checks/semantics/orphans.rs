@@ -30,7 +30,7 @@ fn an_orphan_is_adopted_in_its_own_mode_only() {
 }
 
 #[test]
-fn an_orphan_is_told_nothing() {
+fn an_orphan_gets_no_callbacks() {
     play(
         r#"
         lock 1 a R EX PERSISTENT > lkid a(0)
@@ -43,7 +43,7 @@ fn an_orphan_is_told_nothing() {
 }
 
 #[test]
-fn a_persistent_lock_that_waits_goes_with_its_owner() {
+fn a_waiting_persistent_lock_ends_with_its_owner() {
     play(
         r#"
         lock 1 a R EX            > lkid a(0)
@@ -70,7 +70,7 @@ fn a_persistent_lock_that_converts_stays_in_its_old_mode() {
     );
 }
 
-/// Whatever was done with it since.
+/// A later conversion of the orphan does not change that order.
 #[test]
 fn of_several_orphans_the_one_left_first_is_adopted() {
     play(
@@ -88,7 +88,7 @@ fn of_several_orphans_the_one_left_first_is_adopted() {
 }
 
 #[test]
-fn the_locks_of_a_client_go_one_after_the_other() {
+fn closing_a_client_releases_its_locks_one_by_one() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)

@@ -1,4 +1,4 @@
-//! Bad input: each refusal by its name, and what a session may do and see.
+//! Bad input: each kind of refusal, and the limits of what a session may do and see.
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{Refusal, RequestFlags as F, ResourceName, SessionId, Status, Tick, ValueBlock};
@@ -34,7 +34,7 @@ impl Locks {
         out
     }
 
-    /// How the operation itself ended.
+    /// Applies an operation and returns its own status.
     fn status(&mut self, input: Input) -> Status {
         let op = OpId(self.ops);
         let done = self
@@ -101,7 +101,7 @@ fn a_lock_id_is_used_once() {
 }
 
 #[test]
-fn a_session_has_no_say_in_anothers_locks() {
+fn a_session_cannot_use_another_sessions_locks() {
     let mut locks = Locks::new(Limits::DEFAULT);
     locks.lock((1, 1), "r", Mode::Nl, F::empty());
     let converted = locks.convert((2, 1), Mode::Ex, None);
@@ -144,7 +144,7 @@ fn a_value_that_is_too_long_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn each_limit_of_the_table_is_a_refusal_of_its_own() {
+fn each_table_limit_has_its_own_refusal() {
     let mut locks = Locks::new(Limits {
         locks_per_session_max: 3,
         queue_length_max: 1,

@@ -41,7 +41,7 @@ fn a_failed_conversion_keeps_its_mode() {
 }
 
 #[test]
-fn an_alternative_is_granted_where_the_mode_is_not() {
+fn the_alternative_mode_is_granted_if_the_requested_one_conflicts() {
     play(
         r#"
         lock 1 a R PR               > lkid a(0)
@@ -55,7 +55,7 @@ fn an_alternative_is_granted_where_the_mode_is_not() {
 }
 
 #[test]
-fn an_alternative_is_no_second_chance_where_the_mode_is_granted() {
+fn the_alternative_mode_is_unused_if_the_requested_one_is_grantable() {
     play(
         r#"
         lock 1 a R CR       > lkid a(0)
@@ -76,7 +76,7 @@ fn a_queued_lock_takes_the_alternative_when_its_turn_comes() {
     );
 }
 
-/// But for a lock that wants PR.
+/// The exception is a request for PR.
 #[test]
 fn altpr_takes_precedence_over_altcw() {
     play(
@@ -89,7 +89,7 @@ fn altpr_takes_precedence_over_altcw() {
 }
 
 #[test]
-fn bits_without_a_meaning_do_nothing() {
+fn meaningless_flag_bits_are_ignored() {
     play(
         r#"
         lock 1 a R EX NODLCKBLK TIMEOUT   > lkid a(0)

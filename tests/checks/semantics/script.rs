@@ -1,12 +1,12 @@
-//! A scenario as text: an operation a line in the language of the recordings, and what comes of it.
+//! Scenarios as text. Each line has an operation in the language of the recordings, and its expected result.
 //!
 //! ```text
 //! lock 2 b R EX > lkid a!EX
 //! unlock 1 a    > 0 a(-DLM_EUNLOCK) b(0)
 //! ```
 //!
-//! Behind the arrow stand what the call returns, then what arrives, in order: `a(0)` is the completion of
-//! lock `a`, with its status, its flags and the value that was read, `a!EX` a blocking callback for EX.
+//! After the arrow come the call's return value and then the events, in order. `a(0)` is the completion of lock `a`,
+//! with its status, its flags and the value that was read. `a!EX` is a blocking callback for EX.
 
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ pub(crate) fn play(script: &str) {
     }
 }
 
-/// What one operation is answered.
+/// Runs one operation and formats its result.
 pub(crate) fn answer(kernel: &mut impl Kernel, operation: &str) -> String {
     let operation = Operation::parse(operation).expect("of the language");
     let (ret, events) = kernel.step(&operation);

@@ -1,21 +1,21 @@
-//! The tables: modes beside modes, flags beside operations, conversions and their values.
+//! The tables of mode compatibility, of valid flags per operation, and of value transfers in conversions.
 
 use dlm_core::Mode;
 use tests::oracle::Table;
 
 use super::script::answer;
 
-/// Whether a lock can be had beside one that is held; rows and columns are NL, CR, CW, PR, PW, EX.
+/// Whether two modes are compatible. Rows and columns are NL, CR, CW, PR, PW, EX.
 const COMPATIBLE: [&str; 6] = ["111111", "111110", "111000", "110100", "110000", "100000"];
 
 /// Whether a conversion may carry `QUECVT`: the row is the mode held.
 const MAY_QUECVT: [&str; 6] = ["011111", "001111", "000111", "001011", "000001", "000000"];
 
-/// What a conversion does with the value: it reads, it writes, or nothing.
+/// Whether a conversion reads the value (`r`), writes it (`w`), or does neither (`-`).
 const VALUE: [&str; 6] = ["rrrrrr", "-rrrrr", "--rrrr", "---rrr", "wwwwwr", "wwwwww"];
 
-/// Each flag by itself, on a new CR, a new NL, a conversion from CR to PR, one back, an unlock of PR:
-/// accepted (`+`), or refused for its flags (`-`), or because there is no such lock or orphan (`n`).
+/// The result of each flag alone on a new CR, a new NL, a conversion from CR to PR, one from PR to CR, and an unlock of
+/// PR: accepted (`+`), refused as invalid (`-`), or refused because there is no such lock or orphan (`n`).
 const FLAGS: [(&str, &str); 19] = [
     ("NOQUEUE", "++++-"),
     ("CANCEL", "----+"),
@@ -43,7 +43,7 @@ fn at(table: [&str; 6], row: Mode, column: Mode) -> char {
     cell.expect("a column for each mode")
 }
 
-/// What the last of these operations is answered.
+/// Runs the operations and returns the last one's result.
 fn last_of(operations: &[String]) -> String {
     let mut table = Table::desk();
     let answers = operations.iter().map(|one| answer(&mut table, one));
@@ -70,7 +70,7 @@ fn two_locks_are_held_at_once_only_in_compatible_modes() {
 }
 
 #[test]
-fn a_conversion_is_granted_where_the_others_modes_allow_it() {
+fn a_conversion_is_granted_if_compatible_with_other_holders() {
     for other in Mode::ALL {
         let holders = Mode::ALL
             .into_iter()
@@ -133,7 +133,7 @@ fn a_conversion_reads_or_writes_the_value_by_its_two_modes() {
 }
 
 #[test]
-fn each_flag_is_accepted_where_the_table_says() {
+fn each_flag_is_accepted_as_the_table_says() {
     let operations: [(&[&str], &str); 5] = [
         (&[], "lock 1 a R CR"),
         (&[], "lock 1 a R NL"),

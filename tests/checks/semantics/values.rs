@@ -1,4 +1,4 @@
-//! Value blocks: what moves them and what makes them not valid.
+//! Value blocks: the operations that read, store and invalidate them.
 
 use super::script::play;
 
@@ -25,7 +25,7 @@ fn a_value_never_written_is_zeros() {
 }
 
 #[test]
-fn a_queued_grant_reads_what_is_there_by_then() {
+fn a_queued_request_reads_the_value_when_it_is_granted() {
     play(
         r#"
         lock 9 w R EX VALBLK          > lkid w(0 "")
@@ -94,7 +94,7 @@ fn ivvalblk_and_valblk_together_mark_and_do_not_store() {
     );
 }
 
-/// A reader does not.
+/// A lost reader leaves the value valid.
 #[test]
 fn a_writer_that_is_lost_leaves_a_value_that_is_not_valid() {
     play(
@@ -112,7 +112,7 @@ fn a_writer_that_is_lost_leaves_a_value_that_is_not_valid() {
 }
 
 #[test]
-fn the_value_goes_with_the_last_lock() {
+fn the_value_is_dropped_with_the_last_lock() {
     play(
         r#"
         lock 1 a R EX VALBLK       > lkid a(0 "")
