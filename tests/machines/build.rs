@@ -1,4 +1,4 @@
-//! Which compiler it is: instructions are compared with those of the same one only.
+//! Records the compiler's version, because instruction counts are comparable only for the same compiler.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Bytes as operations on the lock table.
+//! Interprets arbitrary bytes as operations on the lock table.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| tests::fuzz::operations::run(bytes));

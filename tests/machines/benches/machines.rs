@@ -1,4 +1,4 @@
-//! What the machines cost, in time.
+//! Measures the running time of the pure state machines.
 
 #![allow(
     missing_docs,

@@ -1,4 +1,4 @@
-//! What clients and servers send each other.
+//! Workloads for the frames between clients and servers.
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, OpId, Owner, RequestFlags, SlotId};

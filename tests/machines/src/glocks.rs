@@ -1,4 +1,4 @@
-//! The machine of a glock.
+//! Workloads for the glock state machine.
 
 use dlm_core::{Mode, Owner, Status, Tick, Token};
 use glock_core::{
@@ -65,7 +65,7 @@ pub(crate) fn cached() -> Box<dyn FnMut()> {
     })
 }
 
-/// Another node wants it: what is cached is written back and dropped, and then it is asked for again.
+/// Gives the glock up to another node, with a write-back and an invalidation, and then requests it again.
 pub(crate) fn given_up() -> Box<dyn FnMut()> {
     let mut node = Node::new();
     Box::new(move || {

@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 /// How far a count may exceed the baseline, in percent.
 const TOLERANCE_PERCENT: f64 = 3.0;
 
-/// Count the instructions of the pure machines, and hold them against the baseline
+/// Count the instructions of the pure machines, and compare them with the baseline
 ///
-/// Ends with 1 where one takes 3 % more than that.
+/// Exits with 1 if a count exceeds the baseline by more than 3 %.
 #[derive(Debug, Parser)]
 #[command(name = "instructions", max_term_width = 100)]
 struct Cli {
-    /// Have the baseline say what is counted now
+    /// Save the current counts as the baseline
     #[arg(long)]
     write: bool,
-    /// Say it as JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Instead: do a machine's work so often, for whoever counts
+    /// Only run one workload for this many turns, as the child process under valgrind
     #[arg(long, hide = true, num_args = 2, value_names = ["WORK", "TURNS"])]
     run: Option<Vec<u64>>,
 }
@@ -137,24 +137,24 @@ fn print(rows: &[Row]) {
     }
 }
 
-/// Turns that are counted; as many more come before them.
+/// The number of counted turns. As many uncounted turns precede them.
 const TURNS: u64 = 500;
 
-/// Why nothing was counted.
+/// A failure to count, or to save the counts.
 #[derive(Debug, thiserror::Error)]
 enum CountError {
-    /// There is no valgrind.
+    /// valgrind could not be started.
     #[error("valgrind cannot be run: {0}; install it, as with apt-get install valgrind")]
     Valgrind(io::Error),
-    /// It was there, and did not count.
+    /// valgrind ran but reported no count.
     #[error("valgrind counted nothing: {0}")]
     Silent(String),
-    /// The baseline.
+    /// The baseline could not be written.
     #[error("the baseline cannot be written: {0}")]
     Baseline(io::Error),
 }
 
-/// The instructions of one turn of a work, by its place in the list.
+/// Counts the instructions of one turn of the workload with this index.
 fn count_turn(work: usize) -> Result<u64, CountError> {
     let (once, twice) = (count_turns(work, TURNS)?, count_turns(work, 2 * TURNS)?);
     Ok(twice.saturating_sub(once) / TURNS)
@@ -198,7 +198,7 @@ fn baseline_path() -> std::path::PathBuf {
 }
 
 impl Baseline {
-    /// The one that there is; an empty one where there is none.
+    /// Reads the baseline, or returns an empty one if it is missing or malformed.
     fn read() -> Self {
         let text = fs::read(baseline_path()).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()

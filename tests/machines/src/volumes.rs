@@ -16,7 +16,7 @@ const NEW: New<'_> = New {
     gid: 0,
 };
 
-/// An empty one of 64 MiB, and its root directory.
+/// Creates an empty volume of 64 MiB, and returns it with its root directory.
 fn volume() -> (Image, u64) {
     let geometry = Geometry::new(4096).expect("a block size");
     let options = Options {

@@ -1,4 +1,4 @@
-//! What the tests of all packages share. It imports none of our packages; the clusters that do are in `tests`.
+//! Test helpers for all packages. This crate imports none of our packages; the test clusters, which do, are in `tests`.
 
 pub mod child;
 pub mod effort;
@@ -14,7 +14,7 @@ pub mod wait;
 
 use std::path::{Path, PathBuf};
 
-/// Returns the place of a file, given its path from the repository's root.
+/// Resolves a path that is relative to the repository's root.
 #[must_use]
 pub fn repository(path: impl AsRef<Path>) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_of_this_machine_and_free() {
+    fn addresses_are_local_and_free() {
         let mut all = BTreeSet::new();
         for _ in 0..3 {
             let addresses = free_addresses(3);

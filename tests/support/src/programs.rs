@@ -1,4 +1,4 @@
-//! Our programs, as they are in today's sources.
+//! Builds our programs from the current sources, and finds them.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Blocking waits that end.
+//! Blocking waits with a timeout.
 
 use std::thread;
 use std::time::{Duration, Instant};
