@@ -1,20 +1,21 @@
-//! Loads and stores that can fail: what a user's program does, except that SIGBUS comes back as a value.
+//! Loads and stores that return an error instead of raising SIGBUS.
 //!
-//! A page that cannot be had (the volume failed, the session is gone) is SIGBUS to the thread that touches
-//! it, as in the kernel. For a program that is a signal; for a task in the node's own process it must not
-//! end the node. So these few instructions stand alone, and the signal's handler, when it finds the thread
-//! in them, lets it return with an error. Anywhere else the signal does what it did before.
+//! If a page cannot be faulted in (the volume failed, or the session is lost), the thread that touches it gets SIGBUS,
+//! as with a kernel filesystem. A task runs in the node's own process, so that signal must not kill the node. The
+//! accesses are therefore separate assembly routines. If the signal interrupts one of them, the handler makes it return
+//! an error. For a fault anywhere else, the handler restores the signal's previous action.
 
 use std::arch::global_asm;
 use std::sync::{Once, OnceLock};
 
-/// The page is not there and cannot be had: what SIGBUS means.
+/// A mapped page cannot be faulted in. A program would get SIGBUS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SIGBUS: cannot access a page of the mapping: the volume failed, or the session is lost")]
 pub struct BusError;
 
-// Leaf routines without a stack frame: at any instruction the return address is where it was at entry,
-// so that `glockwork_access_failed` can return to the caller from any of them.
+// Each routine returns 0 on success. They are leaf routines without a stack frame, so the return address stays where it
+// was at entry, and the signal handler can jump from any instruction to `glockwork_access_failed`, which returns 1. The
+// handler recognizes them by address: `glockwork_load` must come first, and `glockwork_access_failed` last.
 #[cfg(target_arch = "x86_64")]
 global_asm!(
     ".global glockwork_load",
@@ -83,10 +84,10 @@ unsafe extern "C" {
 /// Loads a word.
 ///
 /// # Safety
-/// `addr` is aligned and in a mapping that lives.
+/// `addr` must be aligned and in a live mapping.
 pub(super) unsafe fn load(addr: usize) -> Result<u64, BusError> {
     let mut value = 0;
-    // SAFETY: as promised; the routine touches nothing else.
+    // SAFETY: the caller guarantees that `addr` is valid; the routine writes only to `value`.
     let failed = unsafe { glockwork_load(addr, &raw mut value) };
     if failed == 0 {
         Ok(value)
@@ -98,28 +99,27 @@ pub(super) unsafe fn load(addr: usize) -> Result<u64, BusError> {
 /// Stores a word.
 ///
 /// # Safety
-/// `addr` is aligned and in a writable mapping that lives, and no Rust reference points there.
+/// `addr` must be aligned and in a live, writable mapping, and no Rust reference may point to it.
 pub(super) unsafe fn store(addr: usize, value: u64) -> Result<(), BusError> {
-    // SAFETY: as promised.
+    // SAFETY: the caller guarantees that `addr` is valid.
     let failed = unsafe { glockwork_store(addr, value) };
     if failed == 0 { Ok(()) } else { Err(BusError) }
 }
 
-/// Copies bytes, upwards.
+/// Copies bytes in ascending address order.
 ///
 /// # Safety
-/// Both ranges lie in memory that lives, do not overlap, and the one that is written is nobody else's
-/// by Rust's rules.
+/// Both ranges must be in live memory and must not overlap. No other Rust reference may point into the destination.
 pub(super) unsafe fn copy(to: usize, from: usize, bytes: usize) -> Result<(), BusError> {
-    // SAFETY: as promised.
+    // SAFETY: the caller guarantees that both ranges are valid.
     let failed = unsafe { glockwork_copy(to, from, bytes) };
     if failed == 0 { Ok(()) } else { Err(BusError) }
 }
 
-/// What SIGBUS and SIGSEGV did before.
+/// The previous actions of SIGBUS and SIGSEGV, in that order.
 static BEFORE: OnceLock<[libc::sigaction; 2]> = OnceLock::new();
 
-/// Installs the handler of SIGBUS and SIGSEGV, once for the process.
+/// Installs the handler for SIGBUS and SIGSEGV, once per process.
 pub(super) fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -128,18 +128,18 @@ pub(super) fn install() {
         let mut before = [empty; 2];
         let signals = [libc::SIGBUS, libc::SIGSEGV];
         for (signal, before) in signals.into_iter().zip(&mut before) {
-            // SAFETY: only asks, into a structure of ours.
+            // SAFETY: this only reads the current action into a local structure.
             unsafe { libc::sigaction(signal, std::ptr::null(), before) };
         }
-        // Known before the handler can run.
+        // Save the previous actions before the handler can run.
         let _ = BEFORE.set(before);
         let mut action = empty;
         action.sa_sigaction = on_signal as *const () as usize;
-        // On the alternate stack that std gives its threads, so that std's own handler, which tells of
-        // stack overflows, still works after ours.
+        // Use the alternate stack that std gives its threads, so that std's own handler can still report a stack
+        // overflow after ours.
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
         for signal in signals {
-            // SAFETY: the structure is valid, and the handler does nothing but look at the context.
+            // SAFETY: the structure is valid, and the handler only uses the context and calls sigaction.
             unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) };
         }
     });
@@ -161,8 +161,8 @@ extern "C" fn on_signal(signal: i32, _info: *mut libc::siginfo_t, context: *mut 
     } else {
         &before[1]
     };
-    // SAFETY: restores what was there; the instruction runs again and meets that. sigaction may be
-    // called in a signal handler.
+    // SAFETY: this restores the previous action, which handles the fault when the instruction runs again. sigaction is
+    // async-signal-safe.
     unsafe { libc::sigaction(signal, before, std::ptr::null_mut()) };
 }
 
@@ -182,7 +182,7 @@ mod tests {
     use std::ptr;
 
     #[test]
-    fn a_bad_page_comes_back_as_an_error() {
+    fn access_to_a_bad_page_returns_an_error() {
         install();
         // SAFETY: a new mapping without any access.
         let addr = unsafe {
@@ -191,7 +191,7 @@ mod tests {
         } as usize;
         let mut word = 7u64;
         let here = &raw mut word as usize;
-        // SAFETY: the word is ours; the page cannot be accessed, which is the point.
+        // SAFETY: the word is a local variable; the page is inaccessible on purpose.
         unsafe {
             assert_eq!(load(here), Ok(7));
             assert_eq!(store(here, 8), Ok(()));

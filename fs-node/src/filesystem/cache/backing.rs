@@ -1,7 +1,7 @@
-//! The memory files behind the cache, however few files the process may open.
+//! The memory files behind the cache. They work even with a low limit on open files.
 //!
-//! A memory has a file of its own if one can be spared. Otherwise it gets a window of one sparse file that all such
-//! memories share. That is only the second choice, since the kernel drops the pages of one file one call at a time.
+//! A `Memory` gets its own file if a descriptor can be spared. Otherwise it gets a window in one shared sparse file.
+//! That is only a fallback, because the kernel serializes the calls that drop pages of one file.
 
 use std::ffi::CStr;
 use std::io;
@@ -19,7 +19,7 @@ const WINDOW_BYTES: usize = 1 << 46;
 /// As many as fit into a file, and twice as many as a process has mappings by default.
 const WINDOWS: usize = isize::MAX as usize / WINDOW_BYTES;
 
-/// Open files that the cache leaves to connections and to the program around it, beside half of the rest.
+/// The cache leaves this many descriptors, and half of the rest, to connections and the embedding program.
 const FILES_KEPT: u64 = 64;
 
 static OWN_FILES: AtomicU64 = AtomicU64::new(0);
@@ -39,7 +39,7 @@ struct Windows {
 
 /// Opens the shared file, before the process runs out of files.
 pub(super) fn prepare() {
-    // Under a limit on file sizes the kernel would end the process for so long a file.
+    // With a limit on file sizes, the kernel would kill the process for creating such a long file.
     if SHARED.get().is_none()
         && getrlimit(Resource::Fsize).current.is_none()
         && let Ok(fd) = memfd_create(c"glockwork-shared", MemfdFlags::CLOEXEC)
@@ -129,7 +129,7 @@ impl Drop for Backing {
                 OWN_FILES.fetch_sub(1, Ordering::Relaxed);
             }
             Self::Window(shared, number) => {
-                // Its next user expects zeros.
+                // The window's next user expects zeros.
                 if self.punch(0, WINDOW_BYTES).is_ok() {
                     shared.windows().free.push(number);
                 }

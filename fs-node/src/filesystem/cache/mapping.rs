@@ -76,7 +76,7 @@ impl Vma {
         let addr = self.memory.addr() + (shown.start - self.first_page) * PAGE_BYTES;
         let len = shown.len() * PAGE_BYTES;
         match uffd.protect(addr, len, true) {
-            // A barred page splits the kernel's mapping, and an old kernel protects within one piece only.
+            // A barred page splits the kernel's VMA, and an old kernel cannot write-protect across VMAs.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (addr..addr + len)
                 .step_by(PAGE_BYTES)
                 .try_for_each(|page| uffd.protect(page, PAGE_BYTES, true)),
@@ -121,7 +121,7 @@ impl Vma {
         match refusal {
             Refusal::Poisoned(addr) => self.memory.forget_page(addr),
             Refusal::Barred(addr) => {
-                // A shared page has to fault again: early kernels forget its protection when access is given back.
+                // A shared page has to fault again: early kernels forget its protection when access is restored.
                 if self.share == Share::Shared {
                     self.memory.forget_page(addr);
                 }

@@ -50,7 +50,7 @@ pub(crate) struct CacheCounters {
     pub(crate) write_backs: AtomicU64,
     pub(crate) invalidations: AtomicU64,
     pub(crate) io_errors: AtomicU64,
-    /// Inodes whose dirty pages went with a lost glock.
+    /// Inodes whose dirty pages were discarded because their glock was lost.
     pub(crate) losses: AtomicU64,
 }
 

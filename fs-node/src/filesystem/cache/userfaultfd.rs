@@ -159,7 +159,7 @@ const _: () = assert!(size_of::<Message>() == 32);
 /// A userfaultfd with the features that the page cache needs.
 #[derive(Debug)]
 pub(crate) struct Userfaultfd {
-    /// The error says why a node runs without one.
+    /// The error is the reason why the node runs without a userfaultfd.
     fd: Result<OwnedFd, String>,
     poison: bool,
     maps_protected: bool,
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn the_requests_are_the_kernels() {
+    fn ioctl_numbers_match_the_kernel_header() {
         assert_eq!(IOC_NEW, 0xAA00);
         assert_eq!(IOC_API, 0xC018_AA3F);
         assert_eq!(IOC_REGISTER, 0xC020_AA00);

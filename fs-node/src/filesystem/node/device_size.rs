@@ -1,8 +1,8 @@
-//! Tells a node that grows the volume whether all others can follow.
+//! Lets a node that grows the volume check that all other nodes can use the new space.
 //!
-//! Before a node opens the volume's lockspace, it takes a lock in the nodes' lockspace whose name has the size of its
-//! device. If another node asks for that lock, it measures again. A node without such a lock is of a version that
-//! notices neither new resource groups nor new journals.
+//! Before a node opens the volume's lockspace, it takes a lock in the nodes' lockspace whose name contains the size of
+//! its device. If another node asks for that lock, the holder measures its device again. A node without such a lock
+//! runs a version that notices neither new resource groups nor new journals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const PREFIX: &str = "device blocks ";
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Why the volume must not change its shape now.
+/// Why the volume must not grow now.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error(
@@ -37,12 +37,12 @@ pub(super) enum Obstacle {
     Unknown(anyhow::Error),
 }
 
-/// Shows the device's size for as long as the session lives.
+/// Publishes the device's size until the session ends.
 pub(super) async fn show(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), LockError> {
     let mut guard = lock(&nodes, &volume).await?;
     tokio::spawn(async move {
         while guard.blocked().await.is_some() {
-            // Only a new grant gets the next callback.
+            // A lock gets only one callback per grant, so take it again.
             match lock(&nodes, &volume).await {
                 Ok(new) => guard = new,
                 Err(error) => tracing::debug!(%error, "the node cannot show its device's size"),
@@ -53,14 +53,15 @@ pub(super) async fn show(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), Lo
 }
 
 async fn lock(nodes: &Lockspace, volume: &Arc<Volume>) -> Result<Guard, LockError> {
-    // The kernel gives the size under the device's inode lock, or asks a file server. This thread renews the lease.
+    // Getting the size may block on the device's inode lock or a file server, and this thread must keep renewing the
+    // lease.
     let volume = Arc::clone(volume);
     let measured = spawn_blocking(move || volume.length()).await;
     let blocks = measured.map_err(|_| LockError::Gone)?;
     nodes.lock(format!("{PREFIX}{blocks}"), Mode::Pr).await
 }
 
-/// Checks that each live node in the volume's lockspace follows a change, and has a device of at least `blocks`.
+/// Checks that each live node in the volume's lockspace can handle growth, and has a device of at least `blocks`.
 pub(super) async fn check_all(volume: &Lockspace, blocks: u64) -> Result<(), Obstacle> {
     let until = Instant::now() + ANSWER_MAX;
     loop {
@@ -73,7 +74,7 @@ pub(super) async fn check_all(volume: &Lockspace, blocks: u64) -> Result<(), Obs
     }
 }
 
-/// Looks once, and asks nodes with a smaller device to measure again.
+/// Checks once, and asks nodes with a smaller device to measure again.
 async fn find_obstacle(volume: &Lockspace, blocks: u64) -> anyhow::Result<Option<Obstacle>> {
     let (client, nodes) = (volume.client(), nodes_lockspace(volume.name()));
     let cluster = inspect::cluster(client.servers()).await?;

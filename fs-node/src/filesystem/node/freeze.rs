@@ -7,8 +7,8 @@
 //! Meanwhile each node waits for the first lock again, and thaws when it gets that, or at the freezer's time limit. A
 //! node that is about to mount waits for the same lock.
 //!
-//! The locks prove nothing to the freezer, because a node may be dead or not know them. The journals do: a mounted
-//! node's is clean only while it is frozen, and a node writes a new header before anything else when it thaws.
+//! The locks prove nothing to the freezer, because a node may be dead or too old to take them. The journals do: a
+//! mounted node's is clean only while it is frozen, and a node writes a new header before anything else when it thaws.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -26,18 +26,19 @@ use super::{Cancel, NodeError};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
-/// The resource whose value is the freezer's time limit in seconds, as four bytes with the highest first.
+/// The resource whose value is the freezer's time limit in seconds, as four big-endian bytes.
 pub const LIMIT: &str = "freeze limit";
 
-/// How long a step waits before the node looks whether the freeze is over.
+/// How long a step waits before the node checks whether the freeze is over.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// How long a node waits for the removals under way. One may need a directory that a held call on another node keeps.
+/// How long a node waits for the removals under way. One may need a directory that is locked by a blocked call on
+/// another node.
 const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What all nodes do in a freeze, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing. It waits for nodes that mount or unmount, and keeps further ones out.
+    /// Nothing. This step waits for nodes that are mounting or unmounting, and blocks further mounts.
     Gather,
     /// Writes what programs have stored into mappings.
     Save,
@@ -74,7 +75,7 @@ impl Step {
 /// The locks that make a freezer wait for this node.
 pub(super) struct Seat {
     nodes: Lockspace,
-    /// Those of the steps that the node has yet to take, the next one last.
+    /// The locks of the steps that the node has yet to take, in reverse order.
     guards: Vec<Guard>,
 }
 
@@ -102,7 +103,8 @@ impl Seat {
         taken.map_err(NodeError::Lockspace)
     }
 
-    /// Replaces all locks, because one gets a callback only once. The `first` keeps freezers from the others meanwhile.
+    /// Retakes all locks, because a lock gets only one callback. Holding `first` keeps freezers from the others
+    /// meanwhile.
     async fn renew(&mut self, first: Guard) -> Result<(), LockError> {
         self.guards = vec![first];
         for step in &Step::ALL[1..] {
@@ -235,7 +237,8 @@ impl Member<'_> {
             _ = self.stopped.changed() => return Ok(false),
             asked = self.seat.asked() => asked?,
         }
-        // This request goes out before the unlock, so that no second freezer can take the first one's steps for its own.
+        // Send this request before the unlock, so that a second freezer cannot mistake the first one's steps for its
+        // own.
         over.granted = poll_once(over.request.as_mut()).await;
         if over.granted.is_none() {
             self.seat.guards.pop();
@@ -323,7 +326,7 @@ impl Member<'_> {
     }
 }
 
-/// Runs a future as far as it goes without waiting.
+/// Polls a future once, without waiting.
 async fn poll_once<F: Future + ?Sized>(mut future: Pin<&mut F>) -> Option<F::Output> {
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),

@@ -1,8 +1,8 @@
-//! Finds what a lost superblock said, so that `--read-only` can rescue the files.
+//! Reconstructs a lost superblock, so that `--read-only` can rescue the files.
 //!
-//! An inode holds its own block number, which gives the block size, and tells it from a copy in a journal or an image.
-//! Only two directories are their own parents: the master directory and the root. mkfs puts them behind the journals,
-//! in that order.
+//! An inode holds its own block number, which gives the block size, and distinguishes the inode from a copy in a
+//! journal or an image. Only two directories are their own parents: the master directory and the root. mkfs puts them
+//! after the journals, in that order.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::filesystem::volume::{Uncached, Volume};
 const SECTOR_BYTES: usize = 512;
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The search ends after so many bytes without metadata. A journal has no such gap, so the root would have come by then.
+/// The search ends after this many bytes without metadata. A journal has no such gap, so the root would have come by
+/// then.
 const GAP_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the device with a superblock in memory, or `None` if it has no root directory either.

@@ -1,11 +1,12 @@
 //! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`].
 //!
 //! Every node holds one lock in PR, whose value is the tenure's number and whether it uses reservations. A node that
-//! gets it in EX is the first, and bids for the volume.
-//! Any other node's failed try makes the holders beat, and it joins once it has seen that on its
-//! own device. A copy of the volume has the same UUID, journals and tenure, but no beat arrives on it.
+//! gets it in EX is the first, and bids for the volume. Any other node's failed try makes the holders write a beat, and
+//! it joins once it has seen that beat on its own device. A copy of the volume has the same UUID, journals and tenure,
+//! but no beat arrives on it.
 //!
-//! The lock lies in the nodes' lockspace. In the volume's own, a node could be assigned a replay before its proof.
+//! The lock lies in the nodes' lockspace. In the volume's own, a node could be assigned a replay before it has proved
+//! that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -29,9 +30,9 @@ use crate::filesystem::store::{Door, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
 
-/// A newcomer's first pause between two looks for a beat. Each is that much longer than the one before.
+/// A joining node's first pause between two checks for a beat. Each further pause grows by this much.
 const PROOF_PAUSE: Duration = Duration::from_millis(2);
-/// After so many looks it asks for a beat again.
+/// After this many checks, the node requests a beat again.
 const PROOF_LOOKS: u32 = 16;
 
 /// How long a leaving node waits for the servers to say whether it is the last.
@@ -44,7 +45,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// Opens the door for writes, once the node has proved that its device and its lockspace belong together.
+    /// Enables writes, once the node has proved that its device and its lockspace belong together.
     pub(super) fn enter(
         config: &NodeConfig,
         volume: &Arc<Volume>,
@@ -231,7 +232,7 @@ impl Newcomer<'_> {
         tenure
             .beat(self.door())
             .map_err(|error| self.failed(error))?;
-        // This is not cancelled, so that the node gets to free the volume again.
+        // Do not cancel this wait, so that the node can still free the volume afterwards.
         let storing = guard.convert_storing(Mode::Pr, self.value(owner.tenure));
         Handle::current()
             .block_on(storing)
@@ -272,7 +273,8 @@ impl Newcomer<'_> {
         Ok(is_won)
     }
 
-    /// Refuses a volume whose nodes need a fence that this cluster knows nothing of. A paused machine is silent too.
+    /// Refuses a volume whose nodes in another cluster still need a fence. Missing beats prove nothing, since their
+    /// machines may only be paused.
     fn refuse_if_unfenced(&self, own: &Owner) -> Result<(), NodeError> {
         let other = self.owner()?;
         let Some(other) = other.filter(|other| other.fenced && other.servers != own.servers) else {
@@ -349,8 +351,8 @@ impl Member {
                 return self.retirement.withdraw(&self.volume, why);
             }
             if is_asked && has_beaten {
-                // The conversion tells the asker that the beat is complete, and lets the lock get the next callback.
-                // The beats must not wait for it.
+                // The conversion tells the requester that the beat is complete, and rearms the lock's callback. It must
+                // not delay the next beats.
                 let converted = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
                 is_asked = !matches!(converted, Ok(Ok(_)));
             }
@@ -364,8 +366,8 @@ impl Member {
         }
     }
 
-    /// Runs `work` on a thread that may block, and returns whether it has succeeded. After a failure, the next write has
-    /// to beat itself.
+    /// Runs `work` on a thread that may block, and returns whether it has succeeded. After a failure, the next write
+    /// has to do the beat.
     async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
         let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
         let done = spawn_blocking(move || work(&tenure, volume.door())).await;

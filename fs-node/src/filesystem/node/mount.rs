@@ -109,7 +109,7 @@ pub(super) fn mount(
     };
     let glocks = Glocks::new(lockspace, Arc::new(hooks), glock_config);
     glocks.shrink_above(GLOCKS_KEPT);
-    // It is not cached, so that a dead node has it only if it died while it mounted.
+    // The glock is not cached, so that a dead node holds it only if it died while mounting.
     let one = lock(&glocks, MOUNT, HolderFlags::NOCACHE, cancel).map_err(IoError::from)?;
     // No glock protects the blocks that were read so far.
     volume.forget_all();
@@ -263,8 +263,8 @@ fn has_unpublished(volume: &Volume, files: &JournalFiles, quotas: QuotaMode) -> 
             && Pending::read(&raw, files.quota).is_ok_and(|left| left.changes().next().is_some())
 }
 
-/// Spares later mounts the search for what the last owners of these journals have left. The caller has claimed its own
-/// journal, and still holds the glock that keeps other nodes from taking these.
+/// Marks these journals as settled, so that later mounts need not search for their last owners' unlinked inodes. The
+/// caller has claimed its own journal, and still holds the glock that keeps other nodes from taking these.
 fn settle(volume: &Volume, journals: &[Clean]) {
     for Clean { journal, head, .. } in journals {
         let (address, block) = head.settled(journal, now()).block(journal);

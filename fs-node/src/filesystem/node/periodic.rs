@@ -34,7 +34,7 @@ const AGE_MAX_UNLOCKED: u32 = 6;
 const AGE_MAX_CACHED: u32 = 90;
 /// The most idle glocks that are released at once, so that programs do not queue behind them.
 const RELEASED_MAX: usize = 4096;
-/// Smaller changes of free space are not worth taking the counts from all other nodes early.
+/// Smaller changes of free space are not published early, because that takes the counts' glock from all other nodes.
 const EARLY_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) type PeriodicThread = VitalThread<Sender<()>>;
@@ -104,7 +104,7 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
         let before = std::mem::replace(&mut unpublished, volume.log().local().free);
         let blocks = unpublished.unsigned_abs();
         let is_large = blocks >= EARLY_BYTES_MIN >> volume.geometry().block_shift();
-        // While a program writes, only a change that shows in df's percentage goes out early.
+        // While a program writes, only a change that shows in df's percentage is published early.
         let is_news = unpublished == before || blocks >= volume.length() / 100;
         let numbers_every = match is_large && is_news {
             true => Duration::ZERO,
@@ -130,7 +130,7 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     }
 }
 
-/// Releases glocks that nobody has held for long, except those of open files: programs read and map their cached pages
+/// Releases glocks that have been idle for long, except those of open files: programs read and map their cached pages
 /// without a holder.
 fn release_idle(filesystem: &Filesystem) {
     let old = filesystem.glocks.age_unused(|state, age| match state {

@@ -24,12 +24,13 @@ use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
 
-/// How long a cancelled start goes on with a fence. A session that owes a replay cannot say goodbye.
+/// How long a cancelled start keeps trying to fence. A session that owes a replay cannot say goodbye.
 const FENCING_MAX: Duration = Duration::from_secs(5);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// gfs2's `GFS2_MOUNT_LOCK`. A node holds it from before it takes a journal until that names its session.
+/// gfs2's `GFS2_MOUNT_LOCK`. A node holds it from before it takes a journal until the journal's header names its
+/// session.
 pub(super) const MOUNT: GlockName = GlockName {
     kind: GlockType::Nondisk,
     number: 0,
@@ -166,8 +167,8 @@ async fn wait(
     }
 }
 
-/// Takes the key of the session `dead` away, if the volume uses reservations. Until then its journal can still change.
-/// It blocks its thread.
+/// Removes the key of the session `dead`, if the volume uses reservations. Until then its journal can still change.
+/// Blocks the thread.
 async fn fence(volume: &Volume, dead: SessionId) -> io::Result<()> {
     match volume.registration() {
         Some(own) => own.fence(Some(dead)).await,
@@ -210,7 +211,7 @@ pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
     Ok(heads(volume)?.iter().any(|head| !head.is_clean()))
 }
 
-/// Finds the journals, and refuses an index of resource groups that no replay can mend. The index may be half written
+/// Finds the journals, and refuses an index of resource groups that no replay can repair. The index may be half written
 /// if a node is growing the volume, or has died doing so.
 pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
     let glanced = volume.glance_at_index();

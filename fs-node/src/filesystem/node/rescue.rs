@@ -81,7 +81,7 @@ fn read(raw: &Uncached<'_>, files: JournalFiles, length: u64) -> Result<Replay, 
     journal::replay(raw, &found, &journal::look(raw, &found)?, length)
 }
 
-/// Takes every copy that is readable, and returns the error of one that is not.
+/// Applies every readable block copy of the journal to the overlay. Returns an error if a copy is unreadable.
 fn apply(raw: &Uncached<'_>, replay: &Replay, overlay: &mut Overlay) -> io::Result<Option<Error>> {
     let mut damage = None;
     for number in replay.blocks() {
@@ -94,7 +94,7 @@ fn apply(raw: &Uncached<'_>, replay: &Replay, overlay: &mut Overlay) -> io::Resu
     Ok(damage)
 }
 
-/// Makes a log that lies nowhere and stays empty. It carries all nodes' unpublished statfs changes.
+/// Creates an empty log that has no blocks on the volume. It only carries all nodes' unpublished statfs changes.
 fn idle_log(volume: &Volume) -> Log {
     const BLOCKS: u32 = 1 << 14;
     let system = volume.system();

@@ -163,7 +163,7 @@ fn open_device(
         Sharing::Alone => DeviceFile::open_alone,
         Sharing::ReadOnly => DeviceFile::open_read_only,
     };
-    // The gate comes first, because it waits for a predecessor that is ending, and names one that is not.
+    // Pass the gate first, because it waits for a predecessor that is exiting, and reports one that keeps running.
     let usage = gate::pass_alone(path, sharing == Sharing::Alone)?;
     Ok((open(path)?, usage))
 }

@@ -1,8 +1,8 @@
 //! Stopping a node, with or without its lock servers.
 //!
 //! Saving the programs' changes needs only the lease, so it comes first. The rest may wait for the servers. If they
-//! stay away, a second thread cuts it short: the journal then stays dirty, and the node's last words on the volume
-//! spare it the fence before the replay.
+//! stay unreachable, a second thread aborts the wait: the journal then stays dirty, and the node's last words on the
+//! volume (`store/last_words.rs`) make a fence before the replay unnecessary.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -18,10 +18,11 @@ use crate::filesystem::store::{has_time_for_a_write, last_words};
 
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The servers count as away if they have not renewed the lease for two thirds of it, or for this long.
+/// The servers count as unreachable if they have not renewed the lease for two thirds of it, or for this long.
 const UNRENEWED_MAX: Duration = Duration::from_secs(10);
 
-/// How long a node waits for the end of a pause, and then for a leader who hears of its end. Each outlasts an election.
+/// How long a node waits for a pause to end, and then for a leader to receive its goodbye. Each is longer than an
+/// election.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 
@@ -29,12 +30,12 @@ impl Node {
     /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first: a
     /// remaining mapping becomes inaccessible.
     ///
-    /// If the lock servers are away, it ends within a lease and 10 s, and another node replays the journal. It also
-    /// ends a node that has lost its session, so that this process can start another.
+    /// If the lock servers are unreachable, this returns within a lease and 10 s, and another node replays the journal.
+    /// It also ends a node that has lost its session, so that this process can start another.
     ///
     /// # Errors
-    /// What could not be saved. If the device fails, the session ends without a goodbye, and another node replays the
-    /// journal.
+    /// If changes could not be saved. If the device fails, the session ends without a goodbye, and another node replays
+    /// the journal.
     pub fn stop(self) -> Result<(), NodeError> {
         let inner = &*self.inner;
         let was_lost = inner.client.lease().is_err();
@@ -50,7 +51,7 @@ impl Node {
         let is_live = inner.client.lease().is_ok();
         let has_failed = !was_lost && inner.filesystem.volume.withdrawn().is_some();
         inner.give_up();
-        // After an eviction or a failure of the device, the fence takes its course.
+        // After an eviction or a device failure, do not wait: the cluster fences the node as usual.
         let patience = match was_cut_short || is_live && !has_failed {
             true => GOODBYE_MAX,
             false => Duration::ZERO,
@@ -126,7 +127,7 @@ impl Inner {
         result.and(left)
     }
 
-    /// Gives the device up, with last words if the node still has its lease.
+    /// Stops all writes to the device, and writes the node's last words if it still has its lease.
     fn give_up(&self) {
         let volume = &self.filesystem.volume;
         if self.vouching.is_none() || volume.withdrawn().is_some() {
@@ -138,8 +139,8 @@ impl Inner {
         }
     }
 
-    /// Ends all waits of [`Self::leave`] if the servers are away, and returns whether it came to that before the node
-    /// had `left`.
+    /// Aborts all waits of [`Self::leave`] if the servers are unreachable. Returns whether it had to, before `left`
+    /// reported the end.
     fn cut_short(&self, left: &Receiver<()>, is_saved: &AtomicBool) -> bool {
         if self.sharing != Sharing::Cluster {
             return false;

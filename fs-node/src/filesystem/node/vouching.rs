@@ -29,8 +29,8 @@ pub(super) struct Vouching {
 }
 
 impl Vouching {
-    /// Vouches for others, and records the session. It must not have opened a lockspace yet. The next wait reports a
-    /// cancel.
+    /// Vouches for ended sessions, and records this one, which must not have opened a lockspace yet. A cancel is
+    /// reported by the caller's next wait.
     pub(super) fn begin(
         config: &NodeConfig,
         volume: &Arc<Volume>,
@@ -78,8 +78,8 @@ impl Vouching {
     }
 }
 
-/// Ends the session of a node that has given its device up, and makes sure for `patience` that the cluster knows.
-/// Otherwise the record stays for the machine's next node.
+/// Ends the session of a node that has stopped writing, and tries for up to `patience` to inform the cluster. If that
+/// fails, the record stays for the machine's next node.
 pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, patience: Duration) {
     let Some(own) = own else {
         return runtime.block_on(client.clone().close());

@@ -1,4 +1,4 @@
-//! Transfers that direct I/O would refuse go through aligned memory: blocks in ordinary memory, and parts of sectors.
+//! Aligned bounce buffers for transfers that direct I/O would reject: blocks in unaligned memory, and partial sectors.
 
 use std::io;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use fs_core::gfs2::Block;
 use super::{DeviceFile, RawBuf, Store};
 use crate::filesystem::cache::AlignedBuf;
 
-/// Blocks that lie one after the other are written at once, up to so many bytes.
+/// The largest single write of consecutive blocks.
 const RUN_BYTES: usize = 1 << 20;
 
 /// Reads one block.
 ///
 /// # Errors
-/// The device's; its end.
+/// If the device fails or ends before the block does.
 pub(crate) fn read_block(store: &dyn Store, offset: u64, bytes: usize) -> io::Result<Block> {
     let buf = AlignedBuf::new(bytes);
     let raw = RawBuf {
@@ -27,10 +27,10 @@ pub(crate) fn read_block(store: &dyn Store, offset: u64, bytes: usize) -> io::Re
     }
 }
 
-/// Writes blocks, which come in the order of their numbers.
+/// Writes blocks, which must be sorted by number.
 ///
 /// # Errors
-/// The device's.
+/// If the device fails.
 pub(crate) fn write_blocks<'a>(
     store: &dyn Store,
     block_bytes: usize,

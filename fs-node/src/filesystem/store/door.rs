@@ -1,4 +1,4 @@
-//! A node's only way to its device. Every write and discard passes the same checks here, one by one.
+//! A node's only access to its device. Every write and discard passes the same checks here.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,15 +14,15 @@ use super::tenure::Tenure;
 use super::valve::Valve;
 use super::{DeviceFile, RawBuf, Store};
 
-/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. In a
-/// pause, no write begins and no operation ends.
+/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
+/// the node is paused, no write starts and no operation returns.
 pub(crate) struct Door {
     device: Arc<DeviceFile>,
     is_shared: bool,
     lease: OnceLock<Arc<LeaseTimer>>,
     tenure: OnceLock<Arc<Tenure>>,
     registration: OnceLock<Registration>,
-    /// Why no write passes any more.
+    /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
     /// Shut while the volume is frozen. The tenure's sectors bypass it.
@@ -30,7 +30,8 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// Takes the device. If it `is_shared`, no write passes before [`Self::start_lease`] and [`Self::set_tenure`].
+    /// Wraps the device. If it `is_shared`, writes fail until [`Self::start_lease`] and [`Self::set_tenure`] are
+    /// called.
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
             device: Arc::new(device),
@@ -64,12 +65,12 @@ impl Door {
         self.registration.get()
     }
 
-    /// Returns whether the volume is certainly still this cluster's.
+    /// Returns whether a recent beat proves that this cluster still owns the volume.
     pub(crate) fn has_recent_beat(&self) -> bool {
         self.tenure.get().is_some_and(|tenure| !tenure.is_due())
     }
 
-    /// Makes sure of that, or fails if it is not.
+    /// Writes a beat unless the last one is recent. Fails if the cluster has lost the volume.
     pub(crate) fn beat(&self) -> io::Result<()> {
         self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
     }
@@ -79,13 +80,13 @@ impl Door {
         self.requests.oldest()
     }
 
-    /// Lets no further write begin.
+    /// Makes all further writes fail.
     pub(crate) fn close(&self, why: &str) {
         self.closed.get_or_init(|| why.to_owned());
     }
 
-    /// Gives the device up: closes the door, and waits for the writes under way. A goodbye must follow this, because
-    /// the cluster then releases the node's locks at once.
+    /// Closes the door and waits for the writes in progress. The session may say goodbye only after this, because the
+    /// cluster then releases the node's locks at once.
     pub(crate) fn give_up(&self) {
         self.close("the node has left");
         if let Some(lease) = self.lease.get() {
@@ -93,7 +94,8 @@ impl Door {
         }
     }
 
-    /// Gives the device up, and then makes one more write before the superblock. It does not wait for the lease.
+    /// Calls `give_up`, then does one last write, at an offset below the superblock. Fails instead of waiting for the
+    /// lease.
     pub(super) fn give_up_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
         self.give_up();
         let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
@@ -103,7 +105,7 @@ impl Door {
         self.with_key(|| self.device.flush())
     }
 
-    /// Runs `write`, which changes the device from byte `offset` on, if the node may.
+    /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
         self.requests.repeat(|| {
@@ -146,15 +148,15 @@ impl Door {
         loop {
             tenure.map_or(Ok(()), |tenure| tenure.confirm(self))?;
             let permit = lease.permit_unless(|| self.check_open())?;
-            // A pause in between outlasts the beat.
+            // The beat may have expired while this thread waited for the lease.
             if !tenure.is_some_and(|tenure| tenure.is_due()) {
                 return Ok(permit);
             }
         }
     }
 
-    /// Holds the result of an operation back that ended after the lease, and fails it unless the lease is renewed. A
-    /// read may have found another file's data, and a write may have missed the replay.
+    /// Delays the result of an operation that ended after the lease expired, and fails it unless the lease is renewed.
+    /// A read may have returned another file's data, and a write may have arrived after the journal's replay.
     fn under_lease<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Some(lease) = self.lease.get() {
             lease.confirm(|| self.check_open())?;

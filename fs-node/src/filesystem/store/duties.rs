@@ -1,4 +1,4 @@
-//! What the node's own threads are busy with, so that one that hangs is noticed.
+//! Tracks what the node's background threads are doing, to detect a thread that hangs.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A device that fails on request: under test, or in a scenario.
+//! Injects device faults, for tests and failure scenarios.
 
 mod unflushed;
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn it_fails_as_long_as_it_is_to_and_works_before_and_after() {
+    fn io_fails_only_while_the_fault_is_active() {
         let store = FaultyStore::new(Arc::new(Hole));
         assert!(store.read(0, &[]).is_ok());
         store.fail(StoreFault::Fail, None);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stalled_goes_on_when_that_is_over() {
+    fn stalled_io_resumes_when_the_fault_ends() {
         let store = FaultyStore::new(Arc::new(Hole));
         store.fail(StoreFault::Stall, None);
         thread::scope(|scope| {

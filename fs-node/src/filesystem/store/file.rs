@@ -33,7 +33,7 @@ pub struct DeviceFile {
     bar: Option<Bar>,
 }
 
-/// A descriptor for writes alone, which can be made to fail them.
+/// A separate descriptor for writes, which can be replaced to make them fail.
 #[derive(Debug)]
 struct Bar {
     writer: OwnedFd,
@@ -51,8 +51,8 @@ impl DeviceFile {
         Ok(Self { bar, ..self })
     }
 
-    /// Makes every write and discard fail that has not yet entered the kernel, wherever its thread is, or ends that.
-    /// Returns whether it has worked.
+    /// Makes all writes and discards fail that have not yet entered the kernel, or allows them again. Returns whether
+    /// it succeeded.
     pub(super) fn set_barred(&self, is_barred: bool) -> bool {
         self.bar.as_ref().is_some_and(|bar| {
             let source = match is_barred {
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partly_done_list_goes_on_where_it_stopped() {
+    fn partial_transfer_resumes_where_it_stopped() {
         let bufs = [RawBuf { addr: 100, len: 10 }, RawBuf { addr: 300, len: 20 }];
         assert_eq!(after(&bufs, 0), bufs);
         assert_eq!(after(&bufs, 10), bufs[1..]);

@@ -1,10 +1,11 @@
-//! The sectors in which leaving nodes vouch for themselves, in case no lock server hears their goodbye.
+//! A node's *last words*: a sector in which a leaving node attests that it has stopped writing, in case no lock server
+//! receives its goodbye.
 //!
-//! A node writes its session's number and nonce as its very last write. So whoever reads them knows that it has
-//! stopped, and that stays true on any copy of the volume. A sector that is overwritten or erased only costs a fence.
+//! A node writes its session's number and nonce as its very last write. They prove that it has stopped, also on any
+//! copy of the volume. If the sector is overwritten or erased, the only cost is a fence.
 //!
-//! They lie before the superblock, where gfs2 keeps nothing. A journal would not do: a node has released its own before
-//! it says goodbye, and a newcomer would need longer to read all journals than a fence takes to begin.
+//! The sectors lie before the superblock, where gfs2 keeps nothing. A journal would not do: a node has released its own
+//! before it says goodbye, and the fence would begin before a starting node had read all journals.
 
 use std::io;
 
@@ -18,13 +19,13 @@ use crate::filesystem::cache::AlignedBuf;
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;
-/// Journals share them in turn.
+/// A journal's sector is its number modulo this count.
 const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 
 /// There is no checksum, because the cluster refuses a wrong nonce.
 const MAGIC: &[u8; 16] = b"Glockwork left 1";
 
-/// Gives the device up, and then writes the words for the owner of `journal`. Fails at once without a lease.
+/// Stops all other writes, then writes the attestation into the sector of `journal`. Fails at once without a lease.
 pub(crate) fn write(door: &Door, journal: usize, own: Attest) -> io::Result<()> {
     let words = [
         &MAGIC[..],

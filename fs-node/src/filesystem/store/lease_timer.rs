@@ -1,8 +1,8 @@
 //! Lets a write begin only under the session's lease, and has the kernel enforce that.
 //!
-//! A process can be stopped between its look at the clock and its system call. So while a write is under way, a POSIX
-//! timer is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing
-//! has no such gap, because its next write must look at the clock again. Its timer is off, and it outlives its lease.
+//! A process can be stopped between reading the clock and its system call. So while a write is under way, a POSIX timer
+//! is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing has
+//! no such gap, because its next write must read the clock again. Its timer is off, and it outlives its lease.
 //!
 //! A node that may pause has to outlive a write that hangs, since one outage often cuts both the servers and the
 //! storage off. So if it still runs when no write may begin any more, it *bars* its descriptor and turns the timer off.
@@ -19,17 +19,17 @@ use dlm_locks::{Client, Lease};
 
 use super::DeviceFile;
 
-/// No write begins in the last such part of a lease. Those under way can then finish, so that a node that is cut off
-/// is not killed.
+/// No write begins in the last `1 / PARTS` of a lease. Writes in progress can then finish, so that a node that is cut
+/// off is not killed.
 const PARTS: u32 = 8;
 
-/// How often in a lease the timer's thread moves the timer for a write that hangs.
+/// How many times per lease the timer's thread moves the timer while a write hangs.
 const LOOKS: u32 = 16;
 
-/// How often a waiting thread looks at the lease or the writes again.
+/// The interval at which a waiting thread rechecks the lease or the writes.
 const POLL: Duration = Duration::from_millis(5);
 
-/// The same after the lease's end, when hundreds of threads may wait for a long time.
+/// The interval after the lease has expired, when hundreds of threads may wait for a long time.
 const PAUSED_POLL: Duration = Duration::from_millis(50);
 
 /// Ends the process if a write may still begin when a session's lease ends.
@@ -52,7 +52,7 @@ struct State {
     of_threads: Vec<Timer>,
 }
 
-/// The permission for the thread that got it to write, until it is dropped.
+/// Allows the thread that obtained it to write, until it is dropped.
 #[doc(hidden)]
 pub struct Permit {
     timer: Arc<LeaseTimer>,
@@ -111,7 +111,7 @@ impl LeaseTimer {
             if state.writes == 0 || state.is_barred {
                 continue;
             }
-            // Since Linux 6.13, turning a timer off takes back the signal that a stopped thread has yet to handle.
+            // Since Linux 6.13, turning a timer off cancels the signal that a stopped thread has yet to handle.
             let has_fired = lease.is_some_and(|lease| !runs(lease));
             if usable.is_none() && !has_fired && this.set_barred(true) {
                 (state.is_barred, state.bars) = (true, state.bars + 1);
@@ -147,7 +147,7 @@ impl LeaseTimer {
         }
     }
 
-    /// Waits until the lease runs, which proves that the node has had its locks until now. Fails as
+    /// Waits until the lease is valid, which proves that the node has held its locks until now. Fails like
     /// [`Self::permit_unless`].
     pub(super) fn confirm(&self, check: impl Fn() -> io::Result<()>) -> io::Result<()> {
         self.await_lease(runs, check)
@@ -195,7 +195,7 @@ impl LeaseTimer {
         }
         state.set(lease.ends);
         state.writes += 1;
-        // The process may have been stopped before the timer was set. Once it is, it covers barred writes again.
+        // The process may have been stopped before the timer was set. With the timer set, the bar can be lifted.
         let is_in_time = self.client.lease().is_ok_and(runs);
         state.is_barred = state.is_barred && !(is_in_time && self.set_barred(false));
         let (timer, bars) = (Arc::clone(self), state.bars);

@@ -1,8 +1,8 @@
 //! The number that a node without lock servers writes into its journal in place of a session's.
 //!
-//! The journal is all that other machines can see of such a node, and it looks the same whether the node lives or has
-//! crashed. Only the node's own machine can tell, by its [`glockwork_volume::Usage`]. So the number names the machine,
-//! and all others refuse the volume while the journal is dirty.
+//! The journal is all that other machines can see of such a node, and it looks the same whether the node is running or
+//! has crashed. Only the node's own machine can tell, by its [`glockwork_volume::Usage`]. So the number names the
+//! machine, and all others refuse the volume while the journal is dirty.
 //!
 //! | bits | content |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Asks the lock servers why a volume has no beat. Its nodes may be gone, or their writes may hang on the way to it, and
-//! arrive later. Or the device is a copy, and they beat on the original.
+//! Asks the lock servers why a volume has no beat. Its nodes may be dead, or their writes may be stuck in flight and
+//! arrive later. Or the device is a copy, and the nodes write their beats to the original.
 //!
 //! | the servers know | the device is |
 //! |---|---|
@@ -24,20 +24,20 @@ pub(crate) const RESOURCE: &str = "tenure";
 /// The flags of a try that sends that callback.
 pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
-/// A node's first conversion may follow a beat from before the question. The second cannot.
+/// A node's first conversion may follow a beat from before the request. The second cannot.
 const ANSWERS_NEEDED: u32 = 2;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whom to ask about a silent volume, besides the servers that the volume names.
+/// The lock servers to ask about a volume without beats, besides those that the volume records.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
     /// The caller's own servers.
     pub servers: Option<Servers>,
-    /// Whether the caller relies on those anyway, so that their silence is a failure.
+    /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator has vouched for the nodes. Only a live one that shows no beat then counts.
+    /// Whether the operator has vouched for the nodes. Then only a live node that completes no beat fails the check.
     pub is_vouched_for: bool,
 }
 
@@ -62,7 +62,7 @@ impl Silence {
 
     fn recorded(&self, owner: &Owner) -> Option<Servers> {
         let list = &owner.servers;
-        // The record cuts a long list anywhere.
+        // The owner sector may truncate a long list in the middle of an address.
         let servers = Servers::parse(list).ok();
         let servers = servers.or_else(|| Servers::parse(list.rsplit_once(',')?.0).ok())?;
         Some(
@@ -73,7 +73,7 @@ impl Silence {
         )
     }
 
-    /// Returns why the volume must stay, if one cluster knows a reason.
+    /// Returns why the volume must not be taken over, if this cluster knows a reason.
     async fn object(
         &self,
         challenge: &mut Challenge<'_>,
@@ -90,7 +90,7 @@ impl Silence {
                 }
                 Err(_) => return None,
                 Ok(nodes) => {
-                    // Servers that know a node must also say what has become of it.
+                    // Once the servers have listed a node, a later failure to answer must not free the volume.
                     must_answer = true;
                     self.judge(challenge, &nodes).await?
                 }
@@ -125,7 +125,7 @@ impl Silence {
                 "{name} has it mounted in {place} and is alive, but its device does not answer; its writes may still \
                  arrive, so repair its path to the disk, or power its machine off"
             )),
-            // Without the right to ask, the operator's word has to do. Any other failure may be temporary.
+            // Without the right to request a beat, trust the operator. Any other failure may be temporary.
             Err(_) if self.is_vouched_for && challenge.is_denied().await => None,
             Err(error) => Some(format!(
                 "{name} is alive in {place}, and cannot be asked whether this device is its own: {error}"
@@ -156,7 +156,8 @@ async fn nodes(servers: &Servers, lockspace: &str) -> Result<Vec<ClusterSession>
     let beside = nodes_lockspace(lockspace);
     sessions.retain(|one| {
         let has_open = |name: &str| one.lockspaces.iter().any(|open| open == name);
-        // A live session without the nodes' lockspace only takes locks. Of a dead one, a server may remember no more.
+        // A live session without the nodes' lockspace is not a node. For a dead session, a server may remember only the
+        // volume's lockspace.
         has_open(lockspace) && (one.state == "dead" || one.state == "live" && has_open(&beside))
     });
     Ok(sessions)
@@ -177,7 +178,7 @@ struct Challenge<'a> {
     servers: &'a Servers,
     lockspace: &'a str,
     nodes: Option<Lockspace>,
-    /// By epoch, session and lock. A new master forgets callbacks, which must not pass for an answer.
+    /// By epoch, session and lock. A new master forgets callbacks, which must not count as an answer.
     answers: BTreeMap<(u32, u64, u64), u32>,
 }
 
@@ -193,7 +194,7 @@ impl<'a> Challenge<'a> {
 
     /// Returns whether a node has completed a beat since the first call. Otherwise asks again.
     async fn is_met(&mut self) -> anyhow::Result<bool> {
-        // These count only if the try below has marked their locks again.
+        // These counts stay valid only if the try below marks their locks again.
         let before = std::mem::take(&mut self.answers);
         let beside = nodes_lockspace(self.lockspace);
         let is_wanted = |one: &Resource| one.object.name.as_bytes() == RESOURCE.as_bytes();

@@ -1,5 +1,5 @@
-//! Errors that pass by themselves, such as those of an array that fails over. They strike all nodes at once, so a node
-//! that gave up at the first would take the cluster with it.
+//! Temporary device errors, such as during an array's failover. They hit all nodes at once, so withdrawing at the first
+//! one would take down the whole cluster.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// How long a read, write or flush is repeated. Linux gives a SCSI command as long: six tries of 30 s.
 const REPEATING_MAX: Duration = Duration::from_secs(180);
 
-/// The errno values of the block layer's `blk_errors` that blame a path or a shortage. `blk_path_error` also counts
-/// EIO, but that stands for everything else, too.
+/// The errno values of the block layer's `blk_errors` that indicate a path failure or a lack of resources.
+/// `blk_path_error` also counts EIO, but that is also the code for all other errors.
 const PATH_ERRORS: [i32; 6] = [
     libc::ENOLINK,
     libc::ETIMEDOUT,
@@ -31,7 +31,7 @@ pub(super) fn temporary(why: impl Into<String>) -> io::Error {
     io::Error::other(Temporary(why.into()))
 }
 
-/// Returns whether the same call may succeed later without anybody's help. A start can fail so.
+/// Returns whether the same call may succeed later without intervention. A node's start can fail with such an error.
 #[doc(hidden)]
 #[must_use]
 pub fn is_temporary(error: &io::Error) -> bool {
@@ -80,7 +80,7 @@ impl Requests {
         self.waiting.oldest()
     }
 
-    /// Repeats `attempt` while a path or a temporary error is to blame, as multipath would on another path.
+    /// Retries `attempt` after path errors and temporary errors, as multipath would on another path.
     pub(super) fn repeat<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.repeat_for(REPEATING_MAX, attempt)
     }
@@ -103,7 +103,7 @@ impl Requests {
             thread::sleep(PAUSE);
             match attempt() {
                 Err(error) if may_pass(&error) && since.elapsed() < limit => {}
-                // Without its errno, no outer call repeats it, and a program gets EIO.
+                // Drop the errno, so that no outer call retries and the program gets EIO.
                 Err(error) if may_pass(&error) => {
                     break Err(io::Error::other(format!(
                         "{error}, for {} s",
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_outlasts_the_trouble_of_a_path_and_counts_as_waiting() {
+    fn request_is_retried_after_path_errors_and_counts_as_waiting() {
         let requests = Requests::default();
         let mut results = vec![Ok(()), Err(temporary("busy")), errno(libc::ENOLINK)];
         let repeated = requests.repeat(|| {

@@ -1,4 +1,4 @@
-//! The reads and writes of [`fs_core::tenure`], which has the protocol. `node/membership.rs` is the locks' side of it.
+//! The device I/O for the protocol in [`fs_core::tenure`]. `node/membership.rs` does the locking.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,16 +19,16 @@ use super::silence::{self, Silence};
 use super::{DeviceFile, RawBuf, Store, read_block};
 use crate::filesystem::cache::AlignedBuf;
 
-/// The pause between two looks at the beat of a volume's recorded owner.
+/// The interval between two reads of the recorded owner's beat.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long the original's nodes have to show that a device is a copy.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
-/// After so many slow beats in a row, a node marks its tenure as slow. One may be a path's failover.
+/// After this many slow beats in a row, a node marks its tenure as slow. A single one may be due to a path failover.
 const SLOW_BEATS: u64 = 2;
 
-/// A node's share in its cluster's tenure of the volume.
+/// A node's part in its cluster's tenure of the volume.
 pub(crate) struct Tenure {
     lease_us: u64,
     /// The last beat. It is locked during the next one.
@@ -55,7 +55,7 @@ impl Tenure {
         }
     }
 
-    /// Returns how often the node should beat, so that no write has to.
+    /// Returns how often the node should beat, so that no write has to wait for a beat.
     pub(crate) const fn period(&self) -> Duration {
         Duration::from_micros(self.lease_us / 4)
     }
@@ -72,7 +72,8 @@ impl Tenure {
 
     /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
-        // A beat that took long itself proves nothing. If the next one does too, the tenure becomes slow.
+        // A slow beat may have expired by the time it completes. If the next one is slow too, the tenure is marked
+        // slow.
         while self.is_due() {
             let mut beat = self.last();
             if self.is_due() {
@@ -82,7 +83,7 @@ impl Tenure {
         Ok(())
     }
 
-    /// Shows on the device that the node lives, and checks that the tenure does.
+    /// Writes a beat, and checks that the volume's owner is still this tenure.
     pub(crate) fn beat(&self, device: &dyn Store) -> io::Result<()> {
         self.renew(device, &mut self.last())
     }
@@ -113,7 +114,7 @@ impl Tenure {
     fn extend(&self, device: &dyn Store, beat: &Beat, began_us: u64) -> io::Result<()> {
         let before = self.slow_beats.load(Ordering::Relaxed);
         let factor = if before == SLOW_BEATS { SLOW_FACTOR } else { 1 };
-        // The last quarter is left for the way from the check to the device.
+        // The last quarter is the margin for a write to get from the check to the device.
         let due_us = began_us + self.lease_us * factor / 4 * 3;
         self.due_us.store(due_us, Ordering::Release);
         if before < SLOW_BEATS {
@@ -147,8 +148,8 @@ pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
 
 type FillSector<'a> = &'a dyn Fn(&mut [u8]);
 
-/// Runs a bid, and returns whether the volume is free. It writes nothing without a way to `record` the owner. `pause` sleeps,
-/// and may fail to cancel the bid. `ask` is [`Silence::check`].
+/// Runs a bid, and returns whether the volume is free. Writes nothing if `record`, which fills the owner sector, is
+/// `None`. `pause` sleeps, and cancels the bid by failing. `ask` is [`Silence::check`].
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
@@ -195,11 +196,11 @@ pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
     find_owner(path, false, |_| Ok(()))
 }
 
-/// Works like [`live_owner`] for a command that is about to write. It asks the lock servers before it believes silence,
-/// and then erases the record: its nodes may only be paused, and must not go on with what they have cached.
+/// Works like [`live_owner`] for a command that is about to write. If there is no beat, it asks the lock servers, and
+/// then erases the owner sector: the owner's nodes may only be paused, and must not resume with stale caches.
 ///
 /// # Errors
-/// `ResourceBusy` if they know a node that may still write.
+/// `ResourceBusy` if the servers know a node that may still write.
 #[doc(hidden)]
 pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Owner>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;

@@ -4,7 +4,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-/// A place that all threads pass while it is open, and only the one that shut it otherwise.
+/// A gate for threads. While it is shut, only the thread that shut it can enter.
 #[derive(Debug, Default)]
 pub(crate) struct Valve {
     state: Mutex<State>,
@@ -17,7 +17,7 @@ struct State {
     shut_by: Option<ThreadId>,
 }
 
-/// A thread's stay behind a valve. The thread must not enter the same valve again meanwhile.
+/// The guard of a thread that has entered a valve. The thread must not enter the same valve again while it holds this.
 pub(crate) struct Inside<'a>(&'a Valve);
 
 impl Valve {

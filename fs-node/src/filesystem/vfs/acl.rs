@@ -28,7 +28,7 @@ const ENTRIES_MAX: usize = 300;
 
 struct Acl {
     bytes: Vec<u8>,
-    /// Where the rights lie that are the mode's three octal digits, from the lowest.
+    /// The positions of the rights that correspond to the mode's three octal digits, lowest digit first.
     digits: [usize; 3],
 }
 
@@ -73,7 +73,7 @@ impl Acl {
         self.bytes.len() / ENTRY_BYTES
     }
 
-    /// Checks whether the list says more than a mode can.
+    /// Checks whether the list has entries that a mode cannot express.
     const fn is_extended(&self) -> bool {
         self.entries() > self.digits.len()
     }

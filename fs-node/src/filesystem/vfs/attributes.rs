@@ -41,8 +41,8 @@ impl Filesystem {
         })
     }
 
-    /// Removes the capabilities of a file whose contents are about to change, whoever changes them. The kernel cannot
-    /// be relied on for that: it remembers that a file had none. The caller holds EX.
+    /// Removes the capabilities of a file whose contents are about to change, for any writer. The kernel cannot be
+    /// relied on for that: it caches that a file had none. The caller holds EX.
     pub(super) fn drop_capabilities(&self, owner: Owner, dinode: &Dinode) -> Result<(), IoError> {
         if !self.is_capable(dinode)? {
             return Ok(());

@@ -1,7 +1,7 @@
-//! What a node remembers of damage: the blocks that it has logged, and the resource groups that it leaves alone.
+//! Tracks corruption: the damaged blocks that the node has logged, and the resource groups that it no longer uses.
 //!
-//! Damage fails only the operations that meet it. A withdrawal would pass it on: the node that replays the journal
-//! would meet the same block.
+//! Damage fails only the operations that hit it. A withdrawal would spread it: the node that replays the journal would
+//! hit the same block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use fs_core::gfs2::Corrupt;
 use fs_core::gfs2::disk::IndexEntry;
 
-/// In each period, the log names a block once, and no more than this many.
+/// In each period, a block is logged only once, and at most this many blocks are logged.
 const LOGGED_MAX: usize = 100;
 const PERIOD: Duration = Duration::from_secs(10 * 60);
 

@@ -86,7 +86,8 @@ impl Filesystem {
         self.zero_rest(owner, number, kept)?;
         let end = usize::try_from(kept).unwrap_or(usize::MAX);
         if self.volume.log().has_uncommitted(GlockName::inode(number)) {
-            // A commit may still give the file these pages' blocks, and a crash may come before that of the truncation.
+            // A commit may still assign these pages' blocks to the file, and the node may crash before the truncation
+            // commits.
             cached.write_back(end / fs_core::limits::PAGE_BYTES..ALL.end)?;
         }
         cached.cut(end);

@@ -88,7 +88,8 @@ impl Filesystem {
             return Err(Error::Invalid.into());
         }
         if (flags ^ dinode.flags).contains(DinodeFlags::JDATA) {
-            // The data take another way from now on. No cached or journaled copy may overwrite or hide them later.
+            // The data is written by a different path from now on. No cached or journaled copy may overwrite or hide it
+            // later.
             let glock = GlockName::inode(number);
             let placed = cached
                 .clear(ALL)

@@ -1,7 +1,7 @@
-//! Which resource group new blocks come from.
+//! Chooses the resource group for new blocks.
 //!
-//! Every node begins in a part of the volume of its own, so that nodes that write at the same time do not want the same
-//! group; a file's blocks stay near each other all the same, since each has a goal.
+//! Each node starts in its own part of the volume, so that nodes that write at the same time do not compete for a
+//! group. A file's blocks still stay close together, because each file has a goal block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -14,15 +14,15 @@ use crate::filesystem::volume::Volume;
 /// How long the node assumes that a group is still another node's.
 const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 
-/// What the node remembers of the groups.
+/// The node's hints about the resource groups.
 #[derive(Debug)]
 pub(crate) struct Groups {
-    /// The groups that were full when they were last looked at. Others may have changed that.
+    /// The groups that were full at the last check. Other nodes may have freed blocks since.
     full: Mutex<BTreeSet<usize>>,
-    /// When other nodes last had these groups.
+    /// When a try for each group last failed because another node held it.
     refused: Mutex<BTreeMap<usize, Instant>>,
     spares: Mutex<Spares>,
-    /// Where this node begins.
+    /// The group at which this node starts its searches.
     home: usize,
     pub(super) damage: Damage,
 }
@@ -32,12 +32,12 @@ pub(crate) struct Groups {
 pub(super) struct Spares {
     pub(super) blocks: BTreeSet<u64>,
     pub(super) made: u32,
-    /// Whether an inode was made since the node last looked.
+    /// Whether an inode was created since the last `age_spares`.
     pub(super) goes_on: bool,
 }
 
 impl Groups {
-    /// Those of a volume with so many, for the node with journal `journal` of `journals`.
+    /// Creates the hints for a volume with `groups` groups, for the node that owns journal `journal` of `journals`.
     pub(crate) fn new(groups: usize, journal: usize, journals: usize) -> Self {
         Self {
             full: Mutex::default(),
@@ -65,7 +65,7 @@ impl Groups {
         at.is_some_and(|at| at.elapsed() < REFUSAL_LASTS)
     }
 
-    /// A group has so many free blocks now.
+    /// Records whether a group is full, given its free block count.
     pub(super) fn seen(&self, group: usize, free: u32) {
         match free {
             0 => self.full().insert(group),
@@ -77,8 +77,8 @@ impl Groups {
         locked(&self.full)
     }
 
-    /// All groups, the best ones first: the goal's, then from this node's home on; and last, in the same order, those
-    /// that were full.
+    /// Returns all groups, best first: the goal's, then the others starting at `home`. Groups that were full come last,
+    /// in the same order.
     pub(super) fn order(&self, volume: &Volume, goal: u64) -> impl Iterator<Item = usize> + '_ {
         let index = volume.index();
         let (count, near) = (index.groups().len(), index.group_of(goal));
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_begin_apart() {
+    fn nodes_start_in_different_groups() {
         let homes: Vec<usize> = (0..4).map(|node| Groups::new(100, node, 4).home).collect();
         assert_eq!(homes, [0, 25, 50, 75]);
     }

@@ -19,7 +19,7 @@ use crate::filesystem::volume::now;
 /// An access time older than this is always updated: a day, as with the kernel's `relatime`.
 const ACCESSED_SECONDS_MAX: i64 = 24 * 60 * 60;
 
-/// How long a task waits for glocks that it asks for ahead. A busy or dead node may have one of them.
+/// How long a task waits for glocks that it prefetches. A busy or dead node may have one of them.
 const FETCH_MAX: Duration = Duration::from_millis(20);
 
 /// Returns the glock that nodes hold while they have the inode open.
@@ -67,7 +67,7 @@ impl Filesystem {
         state: State,
         opens: bool,
     ) {
-        // A damaged entry must not ask for a glock that its node never gives up.
+        // A damaged entry may name a system file, whose glock another node never releases.
         numbers.retain(|&number| self.volume.contains(number) && !self.is_system_file(number));
         numbers.sort_unstable();
         let requests = |glock: fn(u64) -> GlockName, state, flags, owner| {
@@ -97,8 +97,8 @@ impl Filesystem {
         ));
     }
 
-    /// Returns the try that a read has to make, if the access time is no later than the last change or is a day old.
-    /// It fails if another node has the glock, because taking it would cost that node its cache.
+    /// Returns the trylock request for an access time update, if the time is no later than the last change or is a day
+    /// old. The try fails if another node has the glock, because taking it would invalidate that node's cache.
     pub(crate) fn try_for_access(&self, owner: Owner, dinode: &Dinode) -> Option<HolderRequest> {
         let is_stale = dinode.accessed <= dinode.modified
             || dinode.accessed <= dinode.changed
@@ -146,8 +146,8 @@ impl Filesystem {
         if self.is_system_file(number) {
             return Err(Error::NotFound.into());
         }
-        // Only the bitmap can tell an inode from a file's data that look like one. Without the inode's glock its answer
-        // can go stale, but it spares the cluster a glock for each wrong number.
+        // Only the bitmap can tell an inode from file data that looks like one. Without the inode's glock the answer
+        // can go stale, but it avoids a glock request for each wrong number.
         self.check_linked(owner, number)?;
         let holder = self.hold(owner, number, State::Sh)?;
         self.check_linked(owner, number)?;

@@ -34,7 +34,7 @@ pub(crate) struct Moved {
     pub(crate) gone: Option<Inum>,
 }
 
-/// A directory lingers for this fraction of its turn after each change.
+/// After each change, the node keeps a directory's glock for `1 / PAUSES_PER_TURN` of its turn.
 const PAUSES_PER_TURN: u32 = 5;
 
 /// Holds a directory for a change. Moving it to another node costs a commit and a write-back, so it stays while further

@@ -94,7 +94,7 @@ impl Objects for Hooks {
         if let Some((number, kernel)) = inode_of(name).zip(self.retirement.kernel()) {
             kernel.invalidate(number);
         }
-        // Direct I/O's state keeps the metadata.
+        // Metadata stays cached in DF, the state for direct I/O.
         if to == State::Un {
             self.volume.forget(name);
         }
@@ -139,7 +139,7 @@ fn inode_of(name: GlockName) -> Option<u64> {
 }
 
 /// A callback for when dirty pages cannot be written back. gfs2 withdraws then (`gfs2_withdraw`), because other nodes
-/// would read stale data if the glock were released.
+/// would read stale data if the glock were released. Without a callback, the error is logged and the pages are lost.
 #[derive(Clone, Default)]
 pub struct OnWithdraw(Option<Arc<End>>);
 
@@ -159,7 +159,6 @@ impl OnWithdraw {
     }
 }
 
-/// Without one the error is logged, and the pages are lost.
 impl fmt::Debug for OnWithdraw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("OnWithdraw")

@@ -71,7 +71,7 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
             continue;
         }
         if filesystem.cache.is_idle(number) {
-            // It then goes in one message, without a stop in UN.
+            // The glock is then unlocked with one message, without a conversion to UN first.
             filesystem.glocks.free(iopen(number));
         }
         if filesystem.evict_idle(number) {

@@ -1,7 +1,7 @@
-//! What lies behind the end of a file: the rest of its last block, and blocks that were allocated ahead.
+//! Zeroes the space past the end of a file: the rest of its last block, and preallocated blocks.
 //!
-//! An append writes there before its size is committed, so after a crash those bytes can be anything. Whatever moves
-//! the end over bytes that it does not write has to zero them first.
+//! An append writes there before its size is committed, so after a crash those bytes can be anything. An operation that
+//! extends the file over bytes that it does not write must zero them first.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ impl Filesystem {
         dinode: &Dinode,
         until: u64,
     ) -> Result<(), IoError> {
-        // Data that are stuffed get their zeros in the transaction that extends them.
+        // Stuffed data is zeroed by the transaction that extends it.
         if until <= dinode.size || dinode.is_stuffed() {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Zeroes consecutive blocks of the volume, but for the first `kept` bytes, which are less than a block.
+    /// Zeroes consecutive blocks of the volume, except for the first `kept` bytes (less than a block).
     fn zero_blocks(
         &self,
         owner: Owner,
@@ -82,7 +82,7 @@ impl Filesystem {
             ((run.end - run.start) << shift) as usize,
         );
         let bytes = &mut Buffer::at_least(len)[..len];
-        // They are zeros unless there was a crash, and a read wears no disk.
+        // Read first: the bytes are already zero unless there was a crash, and a read does not wear the disk.
         self.volume.read_at(at, bytes)?;
         if is_zero(&bytes[kept..]) {
             return Ok(());

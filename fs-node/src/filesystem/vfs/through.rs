@@ -45,7 +45,7 @@ impl Filesystem {
     /// Writes to the device under DF, which any number of tasks and nodes can hold. Returns false, and does nothing, if
     /// the write would have to change the inode.
     ///
-    /// No node can set a time under DF, so the modification time counts as current for a second.
+    /// No node can set a time under DF, so a modification time up to a second old counts as current.
     pub(crate) fn overwrite(
         &self,
         owner: Owner,
@@ -144,7 +144,7 @@ impl Filesystem {
         cached.clear(pages(&range))?;
         let mut dinode = self.inode(number)?;
         if dinode.is_stuffed() && dinode.size > 0 {
-            // In a common transaction, the old first block would be written after the new one.
+            // Unstuff in a separate transaction. Otherwise the old first block would be written after the new one.
             dinode = self.grow(owner, dinode.goal_data, |transaction| {
                 let mut dinode = inode(transaction, number)?;
                 file::unstuff(transaction, &mut dinode)?;

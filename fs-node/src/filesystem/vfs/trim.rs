@@ -41,7 +41,7 @@ impl Filesystem {
                 continue;
             }
             let _group = self.hold_group(owner, at)?;
-            // A crash would give blocks back to their files unless their freeing is committed.
+            // Commit the frees first. Otherwise a crash would give discarded blocks back to their files.
             self.commit()?;
             let runs = self.free_runs(at).map_err(|error| self.broken(error))?;
             for run in runs

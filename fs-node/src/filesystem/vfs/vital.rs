@@ -1,12 +1,12 @@
-//! Threads that a node cannot do without.
+//! Threads whose panic withdraws the node.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 
 use super::Filesystem;
 
-/// Kept by such a thread: if that panics, the node withdraws. Otherwise it would go on, and leave undone what the others
-/// count on.
+/// A guard that withdraws the node if its thread panics. Otherwise the node would keep running without doing work that
+/// other nodes depend on.
 pub(crate) struct Vital {
     filesystem: Weak<Filesystem>,
 }
@@ -29,13 +29,13 @@ impl Drop for Vital {
     }
 }
 
-/// Such a thread, with the end of the channel that it is told by. It ends when that is gone.
+/// A thread with a `Vital` guard, and the sender of its channel. The thread ends when the sender is dropped.
 pub(crate) struct VitalThread<Teller> {
     running: Mutex<Option<(Teller, JoinHandle<()>)>>,
 }
 
 impl<Teller> VitalThread<Teller> {
-    /// Begins. `run` has the channel's other end.
+    /// Starts the thread. `run` owns the channel's receiver.
     pub(crate) fn start(
         name: &str,
         filesystem: &Arc<Filesystem>,
@@ -53,14 +53,14 @@ impl<Teller> VitalThread<Teller> {
         })
     }
 
-    /// Tells it something, unless it was ended.
+    /// Calls `tell` with the sender, unless the thread was stopped.
     pub(crate) fn tell(&self, tell: impl FnOnce(&Teller)) {
         if let Some((teller, _)) = &*self.running() {
             tell(teller);
         }
     }
 
-    /// Ends it, and returns when it has.
+    /// Drops the sender and joins the thread.
     pub(crate) fn stop(&self) {
         let running = self.running().take();
         if let Some((teller, thread)) = running {

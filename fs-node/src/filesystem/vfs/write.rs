@@ -90,7 +90,7 @@ impl Filesystem {
             ),
             _ => (place.check(&dinode, data.len())?, data.len()),
         };
-        // A store into a mapping keeps them on local filesystems too.
+        // A store into a mapping keeps the file's capabilities on local filesystems too.
         if how != WriteKind::WriteBack && wanted > 0 {
             self.drop_capabilities(owner, &dinode)?;
         }
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_stays_of_a_page_is_read() {
+    fn only_partly_overwritten_pages_are_read() {
         assert_eq!(overwritten(0..4096, 10_000), 0..1);
         assert_eq!(overwritten(1..4096, 10_000), 1..1);
         assert_eq!(overwritten(0..4097, 10_000), 0..1);

@@ -4,8 +4,8 @@
 //! and a flush for all earlier ones. So the journal's flush before each header also puts the data of new blocks before
 //! their commit, and the last write to a freed block before its reuse.
 //!
-//! Threads write long runs at once. Short ones stay, so that their neighbours can join them. A thread that waits for a
-//! run writes it itself, so an `fsync` wakes no other thread.
+//! Background threads write long runs at once. Short runs stay queued, so that adjacent writes can be merged into them.
+//! A thread that waits for a run writes it itself, so an `fsync` wakes no other thread.
 
 use std::io;
 use std::ops::Range;
@@ -262,7 +262,7 @@ impl WriteBehind {
         }
     }
 
-    /// Runs `first`, and flushes unless a whole flush has happened meanwhile.
+    /// Runs `first`, then flushes, unless another flush has both started and finished meanwhile.
     pub(super) fn flush_with(&self, first: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let begun = self.flushes.load(Ordering::SeqCst);
         first()?;
@@ -292,7 +292,7 @@ impl WriteBehind {
         self.lock().runs.iter().any(|run| run.under == under)
     }
 
-    /// Keeps all queued runs from the device for good.
+    /// Prevents all further writes of queued runs.
     pub(super) fn stop(&self, why: &str) {
         self.lock().failure.get_or_insert_with(|| why.into());
         self.written.notify_all();

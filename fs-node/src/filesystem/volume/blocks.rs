@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_glock_takes_its_own_blocks_along_and_no_others() {
+    fn forgetting_a_glock_drops_only_its_blocks() {
         let cache = BlockCache::default();
         let block = Block::from(vec![0; 512]);
         for inode in [1, 2, 3] {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn cache_size_is_bounded() {
         let cache = BlockCache::default();
         let block = Block::from(vec![0; 512]);
         for number in 0..3 * BLOCKS_MAX as u64 {

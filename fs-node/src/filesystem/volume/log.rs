@@ -337,14 +337,14 @@ impl Log {
         self.state().created.insert(number);
     }
 
-    /// Ensures that the block of an unlinked inode will never show a link again. The journal does not write a freed
-    /// block, and a kernel that still knows the number would find a living file there.
+    /// Writes an unlinked inode in place, so that its block never shows a link again. The journal does not write a
+    /// freed block, so a kernel that still knows the number would otherwise find a linked file there.
     pub(crate) fn place_unlinked(&self, volume: &Volume, number: u64) -> io::Result<()> {
         let is_new = self.state().created.contains(&number);
         if is_new || self.latest(number).is_none() {
             return Ok(());
         }
-        // This also serves the inodes that wait behind this one.
+        // Writing all blocks also covers the inodes that are queued after this one.
         self.place_all(volume)
     }
 

@@ -151,7 +151,7 @@ impl Volume {
     /// Caches the blocks of these inodes, with one read for those that lie close together. The caller holds their
     /// glocks, and the numbers are sorted. Any error is left to the read of a single block.
     pub(crate) fn read_inodes(&self, mut numbers: Vec<u64>) {
-        /// A longer gap takes a device longer than another request.
+        /// Reading a longer gap costs more than a separate request.
         const GAP_BYTES_MAX: u64 = 64 << 10;
         let is_journaled = |number| {
             self.log
@@ -269,7 +269,7 @@ impl Volume {
     /// Drops the cached blocks that a glock covers.
     pub(crate) fn forget(&self, name: GlockName) {
         if self.store.has(name) {
-            // Only a lost glock goes without a sync, and its blocks may belong to another node by now.
+            // Only a lost glock is dropped without a sync, and its blocks may belong to another node by now.
             self.store
                 .stop("a glock was lost before its data were written");
         }
@@ -290,7 +290,7 @@ impl Volume {
         self.withdrawn.get().map(String::as_str)
     }
 
-    /// Fails if the volume was withdrawn. This spares work in vain; it is the [`Door`] that stops writes.
+    /// Fails if the volume was withdrawn. This only avoids useless work; the [`Door`] stops the writes.
     fn alive(&self) -> io::Result<()> {
         match self.withdrawn() {
             None => Ok(()),
@@ -304,8 +304,8 @@ thread_local! {
     static HAS_MISSED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
-/// Runs `work` on a thread that must not wait for the device, which may hang or be paused. A block that is not cached
-/// fails to be read. Returns the result, and whether that has happened.
+/// Runs `work` on a thread that must not wait for the device, which may hang or be paused. Reading an uncached block
+/// fails. Returns the result, and whether there was such a cache miss.
 pub(crate) fn from_cache<T>(work: impl FnOnce() -> T) -> (T, bool) {
     HAS_MISSED.set(Some(false));
     let result = work();

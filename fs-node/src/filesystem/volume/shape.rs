@@ -122,8 +122,8 @@ impl Volume {
             self.set_index(known);
             return Ok(());
         }
-        // This reads the master directory, too, whose glock the caller lacks. The node that wrote the index last has
-        // written it in place, because this node knows the groups that it has added itself.
+        // This also reads the master directory, whose glock the caller lacks. That is safe: the new groups come from
+        // another node, since this one knows its own, and that node has written its changes in place.
         let index = self.read_index(&Uncached::new(self))?;
         if !index.groups().starts_with(known.groups()) {
             return Err(IndexError::Entry(known.groups().len()).into());
@@ -152,7 +152,7 @@ impl Volume {
         Ok(Arc::clone(system))
     }
 
-    /// Stands in for system files that cannot be found, so that a rescue can still read the users' files.
+    /// Sets placeholders for system files that cannot be found, so that a rescue can still read the users' files.
     pub(crate) fn do_without_system(&self) {
         self.shape.change().system = Some(Arc::new(System {
             journal_index: 0,

@@ -1,5 +1,5 @@
-//! A record of what the writes since the device's last flush have replaced. A test that has killed all nodes puts some
-//! of it back, and so gets what a power cut leaves on a disk with a volatile cache.
+//! An undo log of the writes since the device's last flush. A test kills all nodes and undoes some of the writes, to
+//! simulate a power cut on a disk with a volatile cache.
 //!
 //! The nodes of a volume share a directory. Its file `flushes` grows by a byte with each flush, because a flush by any
 //! node empties the disk's whole cache. Each node has a file `writes.*` with an entry for each write: four
@@ -45,7 +45,7 @@ impl Unflushed {
     /// Records the bytes that a write is about to replace.
     pub(super) fn before_write(&self, store: &dyn Store, at: u64, len: usize) -> io::Result<()> {
         let mut recorded = locked(&self.flushes);
-        // The count comes first, so that no entry has bytes from before the flush that it names.
+        // Read the flush count first, so that no entry has bytes from before the flush that it names.
         let flushes = self.open("flushes")?.metadata()?.len();
         let old = read_block(store, at, len)?;
         let mut file = self.open(&self.name)?;

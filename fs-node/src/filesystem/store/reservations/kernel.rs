@@ -1,4 +1,4 @@
-//! Sends a command to a SCSI or NVMe disk as it is.
+//! Passes raw commands through to a SCSI or NVMe disk.
 //!
 //! The calls of `linux/pr.h` are not enough: they cannot read keys, their results differ between kernels, and device
 //! mapper turns "preempt and abort" into a plain preemption.
@@ -130,8 +130,8 @@ pub(super) fn nvme(
     u32::try_from(status).map_err(|_| undelivered(io::Error::last_os_error()))
 }
 
-/// Marks the kernel's error for a command or an `open` as temporary, if a device that is offline, being reset or without
-/// a path gives it. EIO is one, because a disk's own verdict on a command comes as a status.
+/// Marks an error from a command or `open` as temporary if it can mean that the device is offline, being reset or
+/// without a path. That includes EIO, because the disk reports its own failures as a status instead.
 pub(super) fn undelivered(error: io::Error) -> io::Error {
     let errno = error.raw_os_error();
     match is_path_error(&error) || matches!(errno, Some(libc::EIO | libc::EINTR | libc::ENXIO)) {

@@ -1,4 +1,4 @@
-//! The device's and the locks' side of [`fs_core::reservations`], which has the decisions.
+//! The device I/O and locking for [`fs_core::reservations`], which makes the decisions.
 
 mod kernel;
 mod nvme;

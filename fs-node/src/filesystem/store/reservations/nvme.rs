@@ -20,7 +20,7 @@ const PERSIST: u32 = 3 << 30;
 const CODE: u32 = 0x7ff;
 const TYPE: u32 = 0x700;
 const DNR: u32 = 0x4000;
-/// The type that blames a path, as in an ANA transition.
+/// The status type for path errors, such as an ANA transition.
 const PATH_RELATED: u32 = 0x300;
 
 const INVALID_OPCODE: u32 = 1;

@@ -1,4 +1,5 @@
-//! Finds this machine's paths to a device. Each is called by itself: a multipath map fails a call if one path is down.
+//! Finds this machine's paths to a device. Commands go to each path directly, because a multipath map fails a call if
+//! one path is down.
 
 use std::fs::{self, File};
 use std::io;

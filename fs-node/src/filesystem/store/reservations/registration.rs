@@ -1,4 +1,4 @@
-//! A node's key, and its fences of other nodes.
+//! A node's reservation key, and the fencing of other nodes by removing theirs.
 //!
 //! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace.
 //! So a key whose lock is free belongs to no live node of the cluster, and never will again.
@@ -16,13 +16,14 @@ use super::{Paths, SharedDisk, kernel, to_error};
 use crate::filesystem::store::silence::hears_beat;
 use crate::filesystem::store::temporary::{is_temporary, outwait, temporary};
 
-/// The lock of the node that removes keys. A key vanishes before its writes have ended, so nobody may look meanwhile.
+/// The lock that a node holds while it removes keys. A key disappears before its owner's writes have ended, so no other
+/// node may rely on the list of keys meanwhile.
 const REMOVING: &str = "removing keys";
 
 /// How long a node waits for its machine's former session to end, before its caller decides whether to go on.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 
-/// How long a disk may go on with a command whose answer is lost.
+/// How long a disk may keep executing a command whose reply was lost.
 const COMMAND_MAX: Duration = Duration::from_millis(kernel::TIMEOUT_MS as u64);
 
 /// How often a node whose fence keeps failing asks the nodes for a beat, and how long it waits for one.
@@ -41,9 +42,10 @@ pub(crate) struct Registration {
     key: Key,
     nodes: Lockspace,
     _held: Guard,
-    /// Each write shares this, and a mend has it alone. It keeps one that is unfinished, and no write begins then.
+    /// Writes lock this shared, and `mend` exclusively. Holds the state of an unfinished `mend`; no write begins while
+    /// there is one.
     writing: RwLock<Option<Mending>>,
-    /// Set once the disk protects the node, with the origin of its times.
+    /// Set once the reservation protects the node. The instant is the origin of the watch's clock.
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
@@ -66,7 +68,8 @@ impl Registration {
         })
     }
 
-    /// Registers in place of this machine's former keys, and fences nobody. The volume must have no live node.
+    /// Replaces this machine's former keys with the node's, without fencing any node. The volume must have no live
+    /// node.
     pub(crate) async fn enter(&self) -> io::Result<()> {
         self.register(async |_| Ok(())).await
     }
@@ -79,7 +82,8 @@ impl Registration {
         Ok(())
     }
 
-    /// Registers beside the tenure's other nodes. Its error is temporary if the machine's former node has yet to end.
+    /// Registers alongside the tenure's other nodes. The error is temporary if this machine's previous node has not
+    /// ended yet.
     pub(crate) async fn join(&self) -> io::Result<()> {
         self.register(async |key| self.await_end(key).await).await?;
         self.fence(None).await?;
@@ -90,7 +94,7 @@ impl Registration {
     /// Registers in place of this machine's keys, each of which has to pass `may_replace`.
     async fn register(&self, may_replace: impl AsyncFn(Key) -> io::Result<()>) -> io::Result<()> {
         let (mut former, mut is_refused) = (Vec::new(), false);
-        // A path that was failing during the search shows its key only in the next.
+        // A path that was down during one search shows its key only in the next.
         loop {
             let mut found = self.ask(reservations::keys_here).await?;
             found.retain(|key| *key != self.key && !former.contains(key));
@@ -112,8 +116,8 @@ impl Registration {
         }
     }
 
-    /// Waits for the end of the session that has `key`. One that stays is not fenced, or is that of another machine with
-    /// the same identity.
+    /// Waits until the session that owns `key` ends. If it does not, it is not fenced yet, or belongs to another
+    /// machine with the same identity.
     async fn await_end(&self, key: Key) -> io::Result<()> {
         match timeout(PREDECESSOR_MAX, self.nodes.lock(lock_of(key), Mode::Pr)).await {
             Ok(ended) => ended.map(drop).map_err(io::Error::other),
@@ -154,7 +158,8 @@ impl Registration {
             .get_or_init(|| (Instant::now(), Mutex::default()));
     }
 
-    /// Looks whether the reservation is still there, if that is due. The tenure's beats make an idle node look too.
+    /// Checks that the reservation still exists, if a check is due. The tenure's beats trigger this on an idle node
+    /// too.
     fn watch(&self) {
         let Some((origin, watch)) = self.watch.get() else {
             return;
@@ -198,8 +203,8 @@ impl Registration {
             .await
     }
 
-    /// Ends once nodes have beaten on the disk at two looks in a row. It is then not the array that is away, and another
-    /// node had better fence. One look may fall just after a failover.
+    /// Returns once nodes have completed beats at two consecutive checks. The array is then working, so another node
+    /// should do the fence. A single check could fall just after a failover.
     async fn until_others_write(&self) {
         let (name, servers) = (self.nodes.name(), self.nodes.client().servers());
         let volume = name.strip_suffix(&nodes_lockspace("")).unwrap_or(name);
@@ -211,8 +216,8 @@ impl Registration {
         }
     }
 
-    /// Runs `write`. If the disk refuses it only because it took a new path, registers that and runs it again.
-    /// After a temporary error, the caller should call this again.
+    /// Runs `write`. If the disk refuses it only because it took a new path, registers the key on that path and
+    /// retries. After a temporary error, the caller should call this again.
     pub(crate) fn write<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         self.watch();
         for _ in 0..REPEATS_MAX {
@@ -234,7 +239,7 @@ impl Registration {
         Err(self.lost().map_or_else(refused, io::Error::other))
     }
 
-    /// Fails only with a temporary error. Any other ends the right to write.
+    /// Registers the key on paths that lack it. Returns only temporary errors; any other error ends the right to write.
     fn mend(&self) -> io::Result<()> {
         let mut mending = self.writing.write().unwrap_or_else(PoisonError::into_inner);
         if self.lost().is_none() {

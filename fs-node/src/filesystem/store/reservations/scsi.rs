@@ -1,4 +1,4 @@
-//! PERSISTENT RESERVE IN and OUT, as the standard SPC-4 has them. Numbers are big-endian.
+//! PERSISTENT RESERVE IN and OUT, as specified in SPC-4. Numbers are big-endian.
 
 use std::fs::File;
 use std::io;
@@ -40,7 +40,7 @@ const HOST_FAILURES: RangeInclusive<u16> = 0x10..=0x13;
 /// Room for 2,047 keys.
 const REPORT_BYTES: u16 = 16 << 10;
 
-/// A disk reports each piece of news, such as a removed key, by refusing one command.
+/// A disk reports each unit attention, such as for a removed key, by rejecting one command.
 const ATTEMPTS: usize = 16;
 
 pub(super) fn read(disk: &File) -> io::Result<State> {
@@ -119,7 +119,7 @@ const fn sense_of(ScsiResult { sense, .. }: &ScsiResult) -> (u8, [u8; 2]) {
 
 fn judge(result: &ScsiResult) -> io::Result<bool> {
     let (status, host, (key, code)) = (result.status, result.host_status, sense_of(result));
-    // It concerns an earlier command, and this one has not run.
+    // A deferred error concerns an earlier command, and this one has not run.
     let is_deferred = matches!(result.sense[0] & 0x7f, 0x71 | 0x73);
     let may_pass = match (status, key, code) {
         (CONFLICT, ..) => return Ok(false),

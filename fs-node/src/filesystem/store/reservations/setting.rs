@@ -11,7 +11,7 @@ use glockwork_volume::{Access, Device, Usage, Use, VolumeError};
 use super::paths::SharedDisk;
 use crate::filesystem::store::{DeviceFile, Store, tenure, write_blocks};
 
-/// What a device says about reservations.
+/// A volume's reservation setting, as read from its device.
 pub(super) struct Setting {
     pub(super) is_on: bool,
     is_volume: bool,
@@ -21,10 +21,10 @@ pub(super) struct Setting {
 }
 
 impl Setting {
-    /// Reads it. `device` is the one at `path`.
+    /// Reads the setting from `device`, which is open on `path`.
     pub(super) fn read(path: &Path, device: &dyn Store) -> io::Result<Self> {
         let has = |offset, text: &[u8]| tenure::read(device, offset).map(|it| it.starts_with(text));
-        // Another machine may be repairing them, and writes the seal after the setting.
+        // Another machine may be repairing the marks, and writes the seal after the setting.
         let (seal, setting) = (has(SEAL_OFFSET, SEAL)?, has(SETTING_OFFSET, SETTING_ON)?);
         let volume = match Device::find(path, Access::Read) {
             Err(VolumeError::Io { source, .. }) => return Err(source),
@@ -59,7 +59,7 @@ impl Setting {
         self.is_volume && !self.marks.are_complete(self.is_on)
     }
 
-    /// Writes the marks that differ. After a crash in between, they say either `on` or what they did before.
+    /// Writes the marks that differ. After a crash partway, they read as either `on` or the previous setting.
     fn write(&self, device: &dyn Store, on: bool) -> io::Result<()> {
         let put = |offset, text: &[u8]| {
             tenure::write(device, offset, |sector| {
@@ -99,7 +99,7 @@ pub fn is_set(path: &Path) -> io::Result<bool> {
 /// Changes the setting. The volume must not be mounted.
 ///
 /// # Errors
-/// The device's.
+/// If the device fails.
 pub fn set(path: &Path, on: bool) -> io::Result<()> {
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     Setting::read(path, &device)?.write(&device, on)
@@ -108,7 +108,7 @@ pub fn set(path: &Path, on: bool) -> io::Result<()> {
 /// Adds the marks that an earlier version did not write, or that `fsck.gfs2` has erased. The volume may be mounted.
 ///
 /// # Errors
-/// The device's.
+/// If the device fails.
 pub fn repair(path: &Path, device: &dyn Store) -> io::Result<()> {
     let setting = Setting::read(path, device)?;
     match setting.needs_repair() {

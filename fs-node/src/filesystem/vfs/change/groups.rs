@@ -65,7 +65,8 @@ impl Change<'_> {
         }
     }
 
-    /// Tries a group. If `is_polite`, it asks no node to give the group up, and does not repeat a recent question.
+    /// Tries a group. If `is_polite`, it asks no node to release the group, and does not ask the lock server again
+    /// after a recent refusal.
     fn try_group(&self, group: usize, is_polite: bool) -> Result<Option<Holder>, IoError> {
         let groups = &self.filesystem.groups;
         let flags = match is_polite {
@@ -104,7 +105,7 @@ impl Change<'_> {
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);
         flushed.map_err(|error| self.filesystem.failed(&error))?;
         self.full.clear();
-        // Their glocks were asked for, and another node may only have taken them ahead.
+        // Retry the avoided blocks: their glocks have been requested, and another node may only have prefetched them.
         self.avoided.clear();
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Free blocks that a node sets aside for new inodes, so that it can ask for their glocks ahead.
+//! Free blocks that a node sets aside for new inodes, so that it can prefetch their glocks.
 //!
 //! Nothing depends on this: the blocks stay free on the volume, and any node may take them and their glocks.
 
@@ -35,14 +35,14 @@ impl Filesystem {
         change.run(None, operation, |_| {})
     }
 
-    /// Gives the blocks up if no inode was made since the last call.
+    /// Releases the spare blocks if no inode was created since the last call.
     pub(crate) fn age_spares(&self) {
         if !take(&mut self.groups.spares().goes_on) {
             self.end_spares();
         }
     }
 
-    /// Gives the blocks up, and returns whether there were any.
+    /// Releases the spare blocks, and returns whether there were any.
     pub(super) fn end_spares(&self) -> bool {
         let blocks = take(&mut *self.groups.spares()).blocks;
         blocks.iter().for_each(|&number| self.free_glocks(number));
@@ -69,7 +69,8 @@ impl Change<'_> {
         spare.filter(|spare| filesystem.groups.spares().blocks.remove(spare))
     }
 
-    /// Searches from the directory on, and not from the last block, so that freed blocks are used again.
+    /// Sets aside a batch of free blocks and prefetches their glocks. Searches from the directory, not from the last
+    /// block, so that freed blocks are reused.
     fn set_aside(&self) {
         // The attempt is never committed.
         let Ok(found) = self.attempt(&|transaction| transaction.allocate(self.goal, BATCH)) else {

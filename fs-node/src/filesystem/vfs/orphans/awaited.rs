@@ -26,7 +26,7 @@ const FREEING: GlockName = GlockName {
     number: 64,
 };
 
-/// An allocation's wait for what other nodes are freeing.
+/// An allocation's wait for the blocks that other nodes are freeing.
 #[derive(Debug)]
 pub(crate) enum Asking {
     NotYet,

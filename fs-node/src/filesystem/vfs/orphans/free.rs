@@ -49,7 +49,7 @@ impl Filesystem {
         });
         let attempt = match alone {
             Ok(_alone) => {
-                // It then goes in one message, without a stop in UN.
+                // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
                 self.free(owner, number, formal)
             }
@@ -134,7 +134,7 @@ impl Filesystem {
         }
         let inode = inode(&*self.volume, number).map_err(|error| self.broken(error))?;
         if inode.links > 0 {
-            // One flipped bit makes the bitmap say this of a file that has a name.
+            // A single flipped bit in the bitmap can mark a linked file as unlinked.
             let (block, flaw) = (number, Flaw::Bitmap);
             return Err(self.broken(Corrupt { block, flaw }.into()));
         }

@@ -45,7 +45,8 @@ pub(crate) struct Orphans {
     /// Unlinked inodes that may leak, because each node that has them leaves them to another. This node tries them
     /// again when it unmounts.
     doubtful: Mutex<BTreeSet<u64>>,
-    /// Whether there may be unlinked inodes that only a search finds. If this node leaves so, the next mount searches.
+    /// Whether there may be unlinked inodes that only a search finds. If this is set when the node leaves, the next
+    /// mount searches.
     owes_search: AtomicBool,
     pub(crate) awaited: Awaited,
     /// The open files that never had a name, and may still get one.
@@ -94,7 +95,7 @@ impl<T: Send + 'static> Worker<T> {
 pub(super) enum Work {
     /// This inode may have lost its last name.
     Free(Inum),
-    /// Others wanted to free this one, and it was in use here.
+    /// Another node wanted to free this inode while it was in use here.
     Left(u64),
     /// Take over a dead node's unpublished statfs changes and unlinked inodes.
     Inherit,
@@ -147,7 +148,7 @@ impl Orphans {
         }
     }
 
-    /// Notes that an inode has been freed. A full set stays full, because it may have refused others.
+    /// Notes that an inode has been freed. A full set stays full, because that records that it may have overflowed.
     pub(super) fn end_doubt(&self, number: u64) {
         let mut doubtful = locked(&self.doubtful);
         if doubtful.len() < DOUBTFUL_MAX {

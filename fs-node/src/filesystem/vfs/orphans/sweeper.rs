@@ -25,8 +25,8 @@ const PAUSES_SHORT: usize = 4;
 /// be waiting.
 const RETRIES_IN_A_ROW: usize = 2 * BACKLOG_MAX;
 
-/// Releasing a freed inode's glock flushes the journal. So these glocks go together: when there are this many, or the
-/// first has waited this long.
+/// Releasing a freed inode's glock flushes the journal. So these glocks are released in batches: when there are this
+/// many, or the first has waited this long.
 const FREED_MAX: usize = 1024;
 const FREED_WAIT: Duration = Duration::from_millis(200);
 
@@ -104,7 +104,7 @@ impl Sweeper {
                         tracing::debug!(inode = number, %error, "cannot finish a truncation");
                     }
                 }),
-                // The search only fills gaps, because unlinks wait for this thread.
+                // The search runs only when the queue is empty, because unlinks wait for this thread.
                 Work::Look => on_duty(&filesystem, || self.search(&filesystem)),
                 Work::End => return on_duty(&filesystem, || self.leave(&filesystem)),
             }
@@ -293,7 +293,7 @@ impl Sweeper {
             sleep(pause);
             self.retry(filesystem);
         }
-        // Their last user may be a task of this node, or a node that leaves them to this one.
+        // The last user of these inodes may be a task of this node, or a node that leaves them to this one.
         if !filesystem.orphans.take_doubtful().is_empty() {
             filesystem.orphans.owe_search(true);
         }

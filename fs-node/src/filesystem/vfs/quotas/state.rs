@@ -12,23 +12,23 @@ use fs_core::gfs2::quota::{Pending, QuotaId};
 
 use crate::filesystem::volume::Volume;
 
-/// What is done with quotas: gfs2's mount option of that name.
+/// The quota mode, like gfs2's mount option `quota`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QuotaMode {
-    /// Nothing, as on gfs2 where nothing else is asked for.
+    /// Blocks are not counted. This is the default, as on gfs2.
     #[default]
     Off,
-    /// Blocks are counted, and nobody is refused any.
+    /// Blocks are counted, but limits are not enforced.
     Account,
-    /// Blocks are counted and limits kept.
+    /// Blocks are counted, and limits are enforced.
     On,
 }
 
 impl QuotaMode {
-    /// All of them.
+    /// All modes.
     pub const ALL: [Self; 3] = [Self::Off, Self::Account, Self::On];
 
-    /// As the mount option has it.
+    /// Returns the mode's name in the mount option.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
