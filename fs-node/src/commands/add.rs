@@ -42,18 +42,19 @@ Wants=remote-fs.target
 ExecStartPre=/bin/sh -c 'until [ -e \"$$VOLUME\" ]; do sleep 1; done'
 ";
 
-/// The seal for a filesystem without immutable directories. It is second best, because it looks like a mount.
+/// Protects the mount point if its filesystem has no immutable directories. It is only a fallback, because it looks
+/// like a mount.
 const COVER: &str = "\
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
 ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs -o ro,mode=755 cover \"$$DIRECTORY\"'
 ";
 
-/// Outlasts a switch's failover, and leaves time for a replay before guests give their disks up, after 30 s.
+/// Longer than a switch's failover, and leaves time for a replay before guests time out on their disks after 30 s.
 const LEASE_SECONDS: u32 = 10;
 /// No write begins in the last eighth of a lease. Without a fence, only that margin protects the volume.
 const UNFENCED_LEASE_SECONDS: u32 = 20;
 
-/// How often a start that takes long is explained.
+/// How often a slow start reports what it waits for.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(5);
 
 /// The unit and the files of a mount point.
@@ -176,7 +177,7 @@ fn add_in_turn(
         .and_then(|()| fs::create_dir_all(order.with_file_name("")));
     made.with_context(|| format!("cannot make {}", unit.directory.display()))?;
     put(&settings, &text, Readers::All)?;
-    // Only a directory without a mount can be sealed, and a repetition finds one there.
+    // Only a directory without a mount can be sealed, and a repeated `add` finds the volume mounted.
     if !order.exists() {
         let mut text = ORDER.to_owned();
         if is_mounted || seal(&unit.directory, true).is_err() {
@@ -214,7 +215,7 @@ fn add_in_turn(
     Ok(tell(&report))
 }
 
-/// Prints what has been done. That stays done if nobody reads it.
+/// Prints the report. A write error is ignored, because the work is done.
 fn tell(report: &str) -> ExitCode {
     let _ = io::stdout().write_all(report.as_bytes());
     ExitCode::SUCCESS
@@ -249,7 +250,7 @@ fn check_machine() -> Result<()> {
     )?)
 }
 
-/// Returns the cluster that the unit will find, which has none of this command's variables.
+/// Returns the cluster that the unit will find. The unit does not inherit this command's environment variables.
 fn find_cluster() -> Result<(ClusterArgs, Servers)> {
     let settings = machine::own_settings()?;
     let endpoints = settings.get("GLOCKWORK_ENDPOINTS").context(
@@ -372,7 +373,7 @@ fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Returns a name of the device that the next boot does not give to another disk, if it has one.
+/// Returns a name for the device that is stable across reboots, if it has one.
 fn lasting_name(given: &Path) -> Result<PathBuf> {
     let shown = given.display();
     let real = fs::canonicalize(given)
@@ -449,7 +450,7 @@ fn seal(path: &Path, is_sealed: bool) -> io::Result<()> {
     directory.sync_all()
 }
 
-/// Starts the unit, and passes on what it waits for, such as a free journal.
+/// Starts the unit, and prints what it waits for, such as a free journal.
 fn start(unit: &Unit) -> io::Result<()> {
     let (name, (started, result)) = (unit.name(), mpsc::channel());
     let mut said = unit.last_words();
@@ -513,10 +514,10 @@ fn added() -> Vec<Unit> {
 fn take_down(unit: &Unit) -> Result<()> {
     systemctl(&["disable", "--now", &unit.name()])?;
     if fs::read_to_string(unit.order()).is_ok_and(|text| text.contains(COVER)) {
-        // It is missing if the unit has not started in this boot.
+        // The covering tmpfs is missing if the unit has not started in this boot.
         let _ = rustix::mount::unmount(&unit.directory, UnmountFlags::DETACH);
     }
-    // Neither of these is there in every case, and neither would do harm.
+    // Ignore errors: there may be no seal and no failed state, and a leftover one is harmless.
     let _ = seal(&unit.directory, false);
     let _ = systemctl(&["reset-failed", &unit.name()]);
     machine::delete(&unit.order())?;

@@ -596,7 +596,7 @@ pub(crate) struct NodeArgs {
     /// Allow injecting storage faults, for tests and scenarios
     #[arg(long, env = "GLOCKWORK_ALLOW_FAULTS")]
     pub(crate) allow_faults: bool,
-    /// How the servers, and whoever gives orders, are spoken to.
+    /// TLS for connections to the lock servers and for commands to this node.
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// Use this lockspace for the volume [default: the filesystem's name in the superblock]
@@ -626,7 +626,7 @@ pub(crate) struct LoadArgs {
     /// Connect to these lock servers, separated by commas; the others are discovered
     #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
-    /// How they and the nodes are spoken to.
+    /// TLS for connections to the lock servers and the nodes.
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// The workload.
@@ -634,7 +634,7 @@ pub(crate) struct LoadArgs {
     pub(crate) load: glockwork_workload::WorkloadArguments,
 }
 
-/// Flags of whoever speaks TLS.
+/// TLS flags that several commands share.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TlsArgs {
     /// Use TLS with the lock servers and for commands to nodes, and trust certificates from this CA (PEM)
@@ -724,12 +724,12 @@ mod tests {
     use clap::error::ErrorKind;
 
     #[test]
-    fn the_declaration_is_sound() {
+    fn clap_declaration_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn near_misses_are_noticed() {
+    fn misspelt_variables_are_detected() {
         let set = [
             "GLOCKWORK_QUOTAS",
             "GLOCKWORK_LOCK",
@@ -745,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_unknown_is_a_usage_error() {
+    fn missing_or_unknown_arguments_are_usage_errors() {
         for (line, kind) in [
             (&["fs-node", "mkfs"][..], ErrorKind::MissingRequiredArgument),
             (&["fs-node", "run"], ErrorKind::MissingRequiredArgument),

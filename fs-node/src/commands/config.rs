@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_a_list_and_run_in_their_own_order() {
+    fn policies_run_in_a_fixed_order() {
         let config = demo(&["--policy", "ordered,block", "--policy", "nofault"]).unwrap();
         assert_eq!(
             config.policies,
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_flags_say_what_is_right() {
+    fn errors_for_bad_flags_name_the_valid_values() {
         for (flags, says) in [
             (&["--nodes", "1"][..], "2..=16"),
             (&["--nodes", "17"], "2..=16"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_others_reach_says_how_and_where() {
+    fn wildcard_listen_address_needs_insecure_and_advertise() {
         let service = |flags: &[&str]| {
             let words = ["fs-node", "run", "--volume", "v"].iter().chain(flags);
             let Command::Run(args) = Cli::try_parse_from(words).unwrap().command else {

@@ -61,7 +61,7 @@ pub(crate) fn mount(
         }
         // With reservations, a machine has one node at a time.
         _ if reservations::is_set(volume).unwrap_or(false) => daemons::await_unmounted(volume),
-        // Another node of the cluster is not in the way, even if it is leaving.
+        // Another node of the cluster does not block this mount, even if it is leaving.
         _ if matches!(Usage::find(volume), Ok(None | Some(Use::Mount))) => {}
         _ => daemons::await_unmounted(volume),
     }

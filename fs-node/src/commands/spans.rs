@@ -1,5 +1,5 @@
-//! Where the program's spans go: a page fault's and what follows from it, exported by OTLP where that is asked for.
-//! How many are recorded is said by OpenTelemetry's own variables (`OTEL_TRACES_SAMPLER`).
+//! Exports spans by OTLP on request: those of page faults and of the work that they cause. OpenTelemetry's own
+//! variables (`OTEL_TRACES_SAMPLER`) control the sampling.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use tokio::runtime::Runtime;
 
-/// How long a collector may take for a batch, and for what is left at the end.
+/// The timeout for exporting a batch, and for the final flush.
 const EXPORT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// What exports them. What is left goes out when it is dropped.
+/// The span exporter. Dropping it flushes the remaining spans.
 pub(crate) struct Export {
     provider: SdkTracerProvider,
-    /// The connection lives here.
+    /// Runs the connection to the collector.
     _runtime: Runtime,
 }
 
 impl Export {
-    /// To this collector, which need not be there yet, as the node of this name.
+    /// Creates an exporter for the node named `node`. The collector at `endpoint` need not be running yet.
     pub(crate) fn new(endpoint: &str, node: &str) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -56,7 +56,7 @@ impl Export {
         })
     }
 
-    /// What makes spans that it exports.
+    /// Returns a tracer whose spans are exported.
     pub(crate) fn tracer(&self) -> SdkTracer {
         self.provider.tracer("glockwork")
     }

@@ -1,4 +1,4 @@
-//! Reads from the journals whether a volume is frozen, and whether it has been all the time.
+//! Reads from the journals whether a volume is frozen, and whether it has stayed frozen throughout.
 
 use std::path::{Path, PathBuf};
 
@@ -32,8 +32,8 @@ impl Marks {
         Self { path, all }.follow()
     }
 
-    /// Reads what the journals have gained since, which keeps the freeze short. The runtime's only thread stays free to
-    /// renew the freezer's lease.
+    /// Reads only the headers written since these marks, which keeps the freeze short. The runtime's only thread stays
+    /// free to renew the freezer's lease.
     pub(super) async fn again(&self) -> anyhow::Result<Self> {
         let known = self.clone();
         spawn_blocking(move || known.follow()).await?

@@ -58,7 +58,7 @@ struct Bounds {
     signals: [unix::Signal; 3],
 }
 
-/// Freezes the volume, and runs the user's command, or lets the `caller` go and waits for `thaw`.
+/// Freezes the volume, and runs the user's command, or lets the `caller` exit and waits for `thaw`.
 pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode> {
     let lockspace = lockspace_of(&args.frozen)?;
     // The background process leaves the caller's directory.
@@ -107,7 +107,7 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
         }
     };
     if let Some(mut child) = child {
-        // A tool that is ended halfway through a snapshot may leave the device suspended.
+        // Killing a tool halfway through a snapshot may leave the device suspended.
         let mut bounds = Bounds::new(0)?;
         tokio::select! {
             _ = child.wait() => {}
@@ -164,7 +164,7 @@ async fn hold(
         frozen.again().await? == frozen,
         "a node has written to it during the freeze; {DISTRUST}"
     );
-    // The nodes come first, so that the next freeze finds them thawed.
+    // Release the nodes first, so that the next freeze finds them thawed.
     drop(guards);
     if matches!(end, End::Thaw) {
         let _ = timeout(ASKING_MAX, freezer.unlock_storing(HELD)).await;
@@ -223,7 +223,7 @@ impl Session {
         }
         let client = Client::connect(ConnectOptions {
             servers: servers.clone(),
-            // As for `dlm lock`, which a fence command may leave running.
+            // Use the same name as `dlm lock`, which a fence command may leave running.
             name: process_name(),
         });
         let client = client.await?;

@@ -1,4 +1,4 @@
-//! Leaves the caller once the mount is usable, or the volume frozen.
+//! Detaches from the calling process once the mount is usable or the volume is frozen.
 //!
 //! Until then the daemon shares the caller's terminal and process group, so its errors and Ctrl-C need no forwarding.
 
@@ -16,7 +16,7 @@ use rustix::process::{
 
 use super::kernel;
 
-/// A line is dropped if syslog does not take it within this time. Its files may be on this mount.
+/// A line is dropped if syslog does not take it within this time. Syslog's own files may be on this mount.
 const SYSLOG_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The process that the user waits for.
@@ -45,7 +45,8 @@ impl Caller {
         }
     }
 
-    /// Lets the caller succeed, and keeps nothing of it. Call it on the main thread, which has the death signal.
+    /// Lets the caller exit successfully, and detaches from it. Call it on the main thread, which has the parent-death
+    /// signal.
     pub(crate) fn release(mut self) -> io::Result<()> {
         setsid()?;
         env::set_current_dir("/")?;

@@ -1,8 +1,8 @@
 //! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
 //!
-//! A daemon keeps a *record* in a memory file ([`here`]), and locks that for life. It appends four fields, each followed
-//! by a zero byte: the volume, the directory, the mount's identity, and its error or nothing. Readers count the zero
-//! bytes, so the state, which changes, has a file of its own.
+//! A daemon keeps a *record* in a memory file ([`here`]), and keeps that locked until it exits. It appends four fields,
+//! each followed by a zero byte: the volume, the directory, the mount's identity, and its error or nothing. Readers
+//! count the zero bytes, so the state, which changes, has a file of its own.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -79,7 +79,7 @@ impl Record {
     }
 
     fn append(mut self, field: &str) {
-        // A reader takes a record that is cut short for a crash.
+        // If this write fails, readers interpret the truncated record as a crash.
         let _ = self.fields.write_all(format!("{field}\0").as_bytes());
     }
 }

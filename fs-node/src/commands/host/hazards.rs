@@ -1,4 +1,5 @@
-//! What this machine may do to a mount's daemon: kill it for memory, abort its connection, or stop it with a unit.
+//! Guards a mount's daemon against the host: the OOM killer, FUSE request timeouts, and being stopped with a systemd
+//! unit.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use std::fs;
 const OOM_SCORE_ADJUST: i32 = -500;
 const OOM_FILE: &str = "/proc/self/oom_score_adj";
 
-/// Makes other programs the OOM killer's prey first. Returns a warning for each hazard that remains.
+/// Makes the OOM killer prefer other programs. Returns a warning for each hazard that remains.
 pub(crate) fn guard(is_background: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_exposed = number(OOM_FILE).is_some_and(|adjust| adjust >= 0);
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_told_from_a_mount_unit_and_a_login() {
+    fn service_is_distinguished_from_mount_unit_and_login() {
         for (group, found) in [
             ("0::/system.slice/backup.service", Some("backup.service")),
             (

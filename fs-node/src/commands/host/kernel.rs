@@ -41,7 +41,7 @@ pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
             libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
             setsid()?;
             set_parent_process_death_signal(Some(Signal::USR1))?;
-            // A parent that was killed before this sends no signal any more.
+            // If the parent died before this point, no signal will arrive.
             if getppid() != Some(parent) {
                 kill_process(getpid(), Signal::USR1)?;
             }

@@ -48,7 +48,7 @@ pub(super) fn abort_file(identity: &str) -> io::Result<File> {
     if let Ok(file) = open(path, flags, Mode::empty()) {
         return Ok(file.into());
     }
-    // Containers do not have that directory, so mount FUSE's control filesystem nowhere.
+    // Containers do not have that directory, so use a detached mount of FUSE's control filesystem.
     let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&context)?;
     let root = fsmount(

@@ -88,7 +88,7 @@ pub(crate) fn keep_for_demo(
     Ok((usage, reserve_in_cluster(path, cluster, false)?))
 }
 
-/// Checks that the volume is unused before `mount --alone`, and says what no check can rule out.
+/// Checks that the volume is unused before `mount --alone`, and warns of the risk that no check can rule out.
 pub(crate) fn keep_for_alone(
     path: &Path,
     cluster: &ClusterArgs,

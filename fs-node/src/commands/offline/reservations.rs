@@ -17,7 +17,7 @@ use super::cluster::{about, warn};
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     let setting = if is_set(path)? { "on" } else { "off" };
     writeln!(out, "setting      {setting}")?;
-    // Whoever looks here may be about to run `fsck.gfs2`, or an earlier version after it.
+    // The user may be about to run `fsck.gfs2`, and then an earlier version of fs-node.
     if let Err(error) = repair_in_passing(path) {
         let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because it cannot be \
                    stored again";

@@ -1,4 +1,4 @@
-//! Says that the node's disk hangs, to those who ask the node and to the whole cluster.
+//! Reports that the node's disk hangs, in the node's status and to the whole cluster.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use dlm_admin::nodes::announce_stall;
 use fs_node::Node;
 use tokio::time::sleep;
 
-/// A disk hangs if a request is this old. It is less than `dlm node` waits for an answer, so that it can then name the
+/// A disk counts as hung if a request is this old. This is below the timeout of `dlm node`, so that it can name the
 /// disk.
 const HANGS_AFTER: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
-//! A dedicated mount after its node has ended. It stays, so that programs get errors and do not write into the directory
-//! beneath. If the cluster has only let the session expire, it may join again.
+//! A dedicated mount after its node has ended. It stays mounted, so that programs get errors and do not write into the
+//! directory beneath. If the cluster has only let the session expire, it may join again.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -24,10 +24,10 @@ use super::mounted::{Mounted, show_state};
 /// How often a failed mount tries to tell the cluster, and to join it.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// How often it looks whether programs have released their lost locks.
+/// How often a failed mount checks whether programs have released their lost locks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// As good as for ever.
+/// Practically forever.
 const PATIENCE: Duration = Duration::from_secs(u32::MAX as u64);
 
 struct Failed<'a> {
@@ -37,7 +37,7 @@ struct Failed<'a> {
     why: &'a str,
 }
 
-/// Waits for `ending`, or returns the mount's new node. Takes the `old` one if it has stopped that.
+/// Keeps the failed mount until `ending`, or rejoins and returns the new node. Takes the `old` node out if it stops it.
 pub(super) async fn stay(
     config: &ServiceConfig,
     address: Option<&str>,
@@ -67,7 +67,7 @@ pub(super) async fn stay(
     let stopping = old.take_if(|_| may_rejoin)?.leave();
     tokio::select! {
         _ = &mut ending => return None,
-        // The log has said what is lost.
+        // Ignore the result: the lost changes have already been logged.
         _ = stopping => {}
     }
     failed.rejoin(address, ending).await
@@ -92,7 +92,8 @@ impl Failed<'_> {
         let mut shown = None;
         if self.mounted.mount.may_rejoin() {
             self.show(shown.insert("it has joined again".to_owned()));
-            // An eviction can reach a node that is cut off as a plain expiry. Servers that cannot tell keep it out.
+            // A node that is cut off may see an eviction as a plain expiry. If the servers cannot tell which it was, do
+            // not rejoin.
             if was_evicted(self.node.client()).await != Some(false) {
                 return self.stay_out().await;
             }
@@ -171,7 +172,7 @@ impl Failed<'_> {
             show_state(self.config.mount.as_ref(), None);
             return Ok(Some(new));
         }
-        // The handing may be waiting for a lock, and must not succeed any more.
+        // The handover may be waiting for a lock, and must not succeed any more.
         if handed.is_none() {
             self.mounted.detach().await;
             new.node.interrupt(true);

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::mounted::{MountConfig, show_state};
 
-/// How often a node that has yet to join looks what it waits for.
+/// How often a node that has yet to join checks what it is waiting for.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
 /// How long a node waits for its name before it logs the wait.
@@ -186,7 +186,7 @@ async fn start(
                 show(format!("waiting for the disk: {source}"));
                 sleep(RETRY).await;
             }
-            // It has waited for a minute, and said so.
+            // The node has already waited for a minute and logged that, so retry at once.
             Err(NodeError::Volume(VolumeError::Journals { .. })) if is_patient() => {}
             started => return Ok(started?),
         }
@@ -229,7 +229,7 @@ async fn join(
         };
         match announced {
             Ok(presence) => return Ok(member(node, Some(presence))),
-            // Another name would not help against a dead predecessor, whose locks stay in the way.
+            // Another name would not help against a dead predecessor, whose locks still block the node.
             Err(taken @ NodeError::Claimed(_)) => {
                 match awaited_fence(&config.node, |one| one.name == *name).await {
                     Some(_) if is_patient() => {}

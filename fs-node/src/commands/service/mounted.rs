@@ -28,7 +28,7 @@ pub(crate) struct MountConfig {
     pub(crate) directory: PathBuf,
     pub(crate) options: MountOptions,
     pub(crate) sharing: Sharing,
-    /// They apply only if it is dedicated.
+    /// Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
     /// Whether the node exists only for the mount. It then runs no workloads, and stays after a failure.
     pub(crate) is_dedicated: bool,
@@ -36,7 +36,7 @@ pub(crate) struct MountConfig {
     pub(crate) patience: Duration,
     /// `None` in the foreground.
     pub(crate) caller: Option<Caller>,
-    /// Keeps the cluster's nodes out until the journal of a lone node does.
+    /// Keeps the cluster's nodes from mounting until a lone node has claimed its journal, which then keeps them out.
     pub(crate) reservation: Option<Box<dyn Send>>,
     pub(crate) record: Record,
 }

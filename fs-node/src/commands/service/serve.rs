@@ -130,7 +130,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-/// What outlasts a node whose mount joins again.
+/// The state that survives when a mount rejoins with a new node.
 struct Service<'a> {
     config: &'a ServiceConfig,
     mounted: Option<&'a Mounted>,
@@ -187,7 +187,7 @@ impl Service<'_> {
         self.config.mount.iter().any(|mount| mount.is_dedicated)
     }
 
-    /// Serves a node's orders. Without a `door`, it listens where the node before it did.
+    /// Serves a node's orders. Without a `door`, it listens on the previous node's address.
     async fn take_orders(&self, door: Option<Door>, node: &Node, runs: Runs) -> anyhow::Result<()> {
         let (config, listen) = (&self.config.node, or_never(self.listen).await);
         let door = match door {
@@ -227,7 +227,7 @@ impl Service<'_> {
             ));
         };
         if let Some(member) = member {
-            // This notes that the node writes no more, which spares its machine the fence after a restart.
+            // This records that the node has stopped writing, so that its machine needs no fence after a restart.
             let _ = timeout(STOPPING_MAX, member.leave()).await;
         }
         if mounted.mount.has_left_whole() {

@@ -1,4 +1,4 @@
-//! How full the volume is, for a status that has to come even while the volume or another node hangs.
+//! Caches how full the volume is, so that a status request is answered even while the volume or another node hangs.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -8,7 +8,7 @@ use fs_node::{Node, Space};
 
 /// How long a status waits for new numbers if it has older ones.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// How long it waits for the first. Its caller waits 5 s.
+/// How long a status waits for the first numbers. Its caller times out after 5 s.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The numbers that were read last. At most one thread reads new ones.
