@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stands_left_and_numbers_right() {
+    fn text_is_aligned_left_and_numbers_right() {
         let rows = [["A", "B", "C"], ["long", "b", "1"], ["a", "b", "100"]];
         let lines = align(&rows.map(|row| row.map(str::to_owned)), 2);
         assert_eq!(lines, ["A     B    C", "long  b    1", "a     b  100"]);

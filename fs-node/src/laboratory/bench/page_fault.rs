@@ -90,9 +90,9 @@ impl Touch {
     }
 }
 
-/// Keeps all threads on one processor until it is dropped, also those that begin meanwhile.
+/// Pins all threads to one processor until it is dropped, including threads that start meanwhile.
 struct OneProcessor {
-    /// Where they could be before.
+    /// The previous affinity mask.
     all: CpuSet,
 }
 
@@ -100,7 +100,7 @@ impl OneProcessor {
     fn keep() -> Result<Self, BenchError> {
         let refused = BenchError::system("pinning to one processor");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
-        // The system's own work tends to be on the first.
+        // Use the last processor, because the system's own work tends to run on the first.
         let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
         let mut one = CpuSet::new();
         one.set(last.unwrap_or(0));
@@ -111,7 +111,7 @@ impl OneProcessor {
 
 impl Drop for OneProcessor {
     fn drop(&mut self) {
-        // They were there before.
+        // The previous mask was valid, so this should not fail.
         let _ = move_to(&self.all);
     }
 }
@@ -121,7 +121,7 @@ fn move_to(processors: &CpuSet) -> io::Result<()> {
         let name = thread?.file_name();
         let number = name.to_str().and_then(|name| name.parse().ok());
         match sched_setaffinity(number.and_then(Pid::from_raw), processors) {
-            // It has ended meanwhile.
+            // ESRCH: the thread has exited meanwhile.
             Ok(()) | Err(Errno::SRCH) => {}
             Err(errno) => return Err(errno.into()),
         }

@@ -1,4 +1,4 @@
-//! What came of it, as tables and as JSON.
+//! The benchmark's results, as tables and as JSON.
 
 use std::fmt;
 use std::num::NonZero;
@@ -24,34 +24,34 @@ struct Row {
     turns: Vec<Turn>,
 }
 
-/// What is said of a row.
+/// The statistics of a row.
 #[derive(Debug, Serialize)]
 struct Summary<'a> {
     scenario: &'a str,
     what: &'a str,
     /// Nodes that worked at once.
     nodes: usize,
-    /// Operations a second, of all nodes together: the least of all turns, their median, the most.
+    /// Operations per second of all nodes together: minimum, median and maximum over the turns.
     per_second: [f64; 3],
-    /// The median, for each node.
+    /// The median rate divided by the number of nodes.
     per_second_and_node: f64,
-    /// Of all operations of all turns, in microseconds.
+    /// The median latency over all operations of all turns, in microseconds.
     p50_us: f64,
     p99_us: f64,
     longest_us: f64,
-    /// The median of the same without a node, or of one alone.
+    /// The median latency of the floor: the same work without a node, or by a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_us: Option<f64>,
-    /// How much longer an operation takes than that: the least of all turns, their median, the most.
+    /// The time per operation as a multiple of the floor's: minimum, median and maximum over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     times_floor: Option<[f64; 3]>,
-    /// What the node that did least did of what the one did that did most, in the worst turn.
+    /// The slowest node's operation count as a fraction of the fastest's, in the worst turn.
     #[serde(skip_serializing_if = "Option::is_none")]
     smallest_share: Option<f64>,
 }
 
 impl Report {
-    /// One with these rows, each a scenario and what of it.
+    /// Creates an empty report. Each row is a scenario's name and a case's label.
     pub(super) fn new(rows: impl Iterator<Item = (String, String)>) -> Self {
         let row = |(scenario, what)| Row {
             scenario,
@@ -64,7 +64,7 @@ impl Report {
         }
     }
 
-    /// One more turn of a row.
+    /// Adds a turn to a row.
     pub(super) fn add(&mut self, row: usize, turn: Turn) {
         self.rows[row].turns.push(turn);
     }
@@ -102,7 +102,7 @@ impl Row {
     }
 }
 
-/// The least, the median and the most.
+/// Returns the minimum, median and maximum.
 fn spread(numbers: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     let mut numbers: Vec<f64> = numbers.collect();
     numbers.sort_by(f64::total_cmp);
@@ -110,7 +110,7 @@ fn spread(numbers: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     Some([least?, median?, most?])
 }
 
-/// The number that stands at this part of a sorted list.
+/// Returns the quantile `part` (0 to 1) of a sorted list.
 fn at<T: Copy>(sorted: &[T], part: f64) -> Option<T> {
     let last = sorted.len().checked_sub(1)?;
     Some(sorted[(last as f64 * part).round() as usize])
@@ -137,7 +137,7 @@ fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N
     align(&rows, 2).join("\n") + "\n"
 }
 
-/// What one node does, and what it is held against.
+/// Formats the table of single-node cases and their floors.
 fn of_one(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
@@ -167,7 +167,7 @@ fn of_one(rows: &[&Summary<'_>]) -> String {
     table(heads, rows.iter().map(line))
 }
 
-/// What several do at once.
+/// Formats the table of cases with several nodes.
 fn of_several(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",

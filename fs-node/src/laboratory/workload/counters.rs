@@ -1,8 +1,8 @@
-//! The counters group: words in pages that all tasks of all nodes map and change, each task its own word.
+//! The counters group: all tasks of all nodes map the same pages, and each task changes its own word in them.
 //!
-//! The first pages of every file are used, as many as one I/O has elsewhere. In each page every task has one word, so
-//! that neighbours in memory belong to different nodes: a page that travels between them has to arrive whole each
-//! time. A word is a stamp, so a lost or misplaced store shows at once.
+//! The counters are in the first `io_pages` pages of every file. Each task has one word in each page, so a page that
+//! moves between nodes must arrive intact every time. Each word is a stamp, so a lost or misplaced store is detected at
+//! once.
 
 use rand::Rng;
 
@@ -13,7 +13,7 @@ use super::transfer::Ended;
 use super::worker::{Worker, load_page};
 
 impl Worker {
-    /// Sets this task's word in all pages of counters; others' words stay as they are.
+    /// Initializes this task's word in all counter pages, and leaves the other words unchanged.
     pub(super) fn prepare_counters(&mut self) -> Result<(), Ended> {
         let layout = self.plan.layout;
         let index = layout.counter(self.me);
@@ -29,7 +29,7 @@ impl Worker {
             .try_for_each(|(file, page)| self.count(file, page, sequence))
     }
 
-    /// One operation: this task's word in some page is read, checked, and counted up; or all others' are looked at.
+    /// Runs one operation on a random page: checks and advances this task's word, or checks all tasks' words.
     pub(super) fn counters(&mut self) -> Result<(), Ended> {
         let layout = self.plan.layout;
         let file = self.rng.random_range(0..layout.files);
@@ -69,7 +69,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Everybody's words in a page: nobody's runs backwards.
+    /// Checks that no task's word in a page has gone backwards.
     fn look(&mut self, file: usize, page: usize) -> Result<(), Ended> {
         let words = load_page(self.mapping(file), page * PAGE_BYTES)?;
         for writer in self.plan.layout.writers() {
@@ -82,19 +82,19 @@ impl Worker {
     }
 }
 
-/// Where a word is in a file's mapping.
+/// Returns a word's byte offset in a file's mapping.
 pub(super) const fn word_at(page: usize, index: usize) -> usize {
     assert!(index < WORDS, "there is a word for every task");
     page * PAGE_BYTES + index * 8
 }
 
 impl super::layout::Layout {
-    /// Which word of a page of counters is this task's.
+    /// Returns the index of `writer`'s word in a counter page.
     pub(crate) const fn counter(&self, writer: Writer) -> usize {
         writer.node as usize * self.tasks + writer.task as usize
     }
 
-    /// All pages of counters: by file, and page in it.
+    /// Returns all counter pages, as pairs of file and page.
     pub(crate) fn counter_pages(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
         let pages = self.io_pages;
         (0..self.files).flat_map(move |file| (0..pages).map(move |page| (file, page)))

@@ -96,7 +96,7 @@ impl ExpectedContents {
         }
     }
 
-    /// Checks one page of `file`; the first word that may not be there is described.
+    /// Checks one page of `file`, and reports the first invalid word.
     pub(crate) fn check(
         &self,
         layout: &Layout,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_page_may_be_torn_between_what_was_and_what_was_tried() {
+    fn interrupted_page_may_mix_old_and_attempted_stamps() {
         let mut ledger = ExpectedContents::new(&LAYOUT, ME);
         let span = Span { page: 0, pages: 2 };
         ledger.begin(1, span, 3);

@@ -1,23 +1,24 @@
-//! The files of a workload, on the volume and mapped.
+//! A workload's files and their mappings.
 //!
-//! They lie in a directory of their own and stay there. Every node finds or makes them: whoever comes first does.
+//! The files have their own directory, and stay there after the run. The first node creates them, and the others find
+//! them.
 
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Mapping, Node, NodeError, Protection, Share, Task};
 
 use super::layout::{Layout, PAGE_BYTES};
 
-/// Where they are.
+/// The directory's name, in the root.
 pub(crate) const DIRECTORY: &str = "workload";
-/// Beside them: the page in which holders of a lock write down their tokens.
+/// The file in that directory to which lock holders write their tokens.
 const WITNESS: &str = "witness";
 
-/// What a file is called there.
+/// Returns a file's name in the directory.
 pub(crate) fn name_of(file: usize) -> String {
     format!("file{file}")
 }
 
-/// The files, and the node's shared mappings, one of each as a whole.
+/// The files, and the node's shared mapping of each whole file.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     inodes: Vec<u64>,
@@ -25,7 +26,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Finds or makes every file of the layout.
+    /// Finds or creates every file of the layout.
     pub(crate) fn open(node: &Node, layout: &Layout) -> Result<Self, NodeError> {
         let task = node.task("files");
         let directory = directory(&task)?;
@@ -37,7 +38,7 @@ impl Files {
         })
     }
 
-    /// As [`Self::open`], and maps them.
+    /// Works like [`Self::open`], and also maps the files.
     pub(crate) fn map(node: &Node, layout: &Layout) -> Result<Self, NodeError> {
         let files = Self::open(node, layout)?;
         let bytes = layout.inode_bytes() as usize;
@@ -55,14 +56,14 @@ impl Files {
     }
 }
 
-/// The file in which nodes take turns: one page.
+/// Finds or creates the one-page file for the mutual exclusion check.
 pub(super) fn witness(node: &Node) -> Result<u64, NodeError> {
     let task = node.task("files");
     let directory = directory(&task)?;
     Ok(file_of(&task, directory, WITNESS, PAGE_BYTES as u64)?)
 }
 
-/// The directory of all of them.
+/// Finds or creates the workload's directory.
 pub(super) fn directory(task: &Task) -> Result<u64, IoError> {
     directory_in(task, task.root(), DIRECTORY)
 }
@@ -77,7 +78,7 @@ pub(super) fn directory_in(task: &Task, parent: u64, name: &str) -> Result<u64, 
     made.or_else(|error| found(task, parent, name, error))
 }
 
-/// A file with at least so many bytes, all of which have their places: no write of a workload has to ask for some.
+/// Finds or creates a file and allocates its first `bytes`, so that no write of the workload has to allocate blocks.
 fn file_of(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, IoError> {
     let made = task.create_file(directory, name);
     let inode = made.or_else(|error| found(task, directory, name, error))?;
@@ -85,7 +86,7 @@ fn file_of(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, I
     Ok(inode)
 }
 
-/// What was there already.
+/// Looks up `name` if its creation failed with `Exists`. Returns any other error.
 fn found(task: &Task, directory: u64, name: &str, error: IoError) -> Result<u64, IoError> {
     match error {
         IoError::Filesystem(Error::Exists) => task.look_up(directory, name),

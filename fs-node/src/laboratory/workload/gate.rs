@@ -1,4 +1,4 @@
-//! Where prepared tasks wait for their start, or for the news that there is none.
+//! The gate at which prepared tasks wait until the run starts or is cancelled.
 
 use std::sync::OnceLock;
 
@@ -7,12 +7,12 @@ use std::sync::OnceLock;
 pub(crate) struct Gate(OnceLock<bool>);
 
 impl Gate {
-    /// Lets everybody through.
+    /// Lets all tasks start.
     pub(crate) fn open(&self) {
         let _ = self.0.set(true);
     }
 
-    /// Sends everybody home, unless it was opened before.
+    /// Cancels the start, unless the gate is already open.
     pub(crate) fn give_up(&self) {
         let _ = self.0.set(false);
     }
@@ -29,7 +29,7 @@ mod tests {
     use std::thread;
 
     #[test]
-    fn the_first_word_counts() {
+    fn only_the_first_open_or_give_up_counts() {
         for (opened, first) in [(true, Gate::open as fn(&Gate)), (false, Gate::give_up)] {
             let gate = Gate::default();
             thread::scope(|scope| {

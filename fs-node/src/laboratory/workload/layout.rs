@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn regions_tile_the_file_and_never_meet() {
+    fn regions_tile_the_file_without_overlap() {
         let layout = Layout::of_two_parts(3, 2, 6, 4);
         let mut pages = Vec::new();
         for writer in layout.writers() {

@@ -1,5 +1,5 @@
-//! The mixed group: the same pages by every way there is, one after the other: buffered I/O, direct I/O, and loads and
-//! stores, with plain memory and with mappings of other files as the buffer.
+//! The mixed group: accesses the same pages in turn by buffered I/O, direct I/O, loads and stores. The buffers are
+//! plain memory or mappings of other files.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use super::transfer::{Call, Ended};
 use super::worker::Worker;
 
 impl Worker {
-    /// One operation of the group, or one check of what others write.
+    /// Runs one operation of the group, or one check of another task's data.
     pub(super) fn mixed(&mut self) -> Result<(), Ended> {
         if self.rng.random_ratio(1, 8) {
             return self.check_others();
@@ -21,7 +21,7 @@ impl Worker {
                 self.write_from_mapping()
             };
         }
-        // Any file: a page that a node has cached for one way is to be used by the next.
+        // Pick any file, so that a page that was cached by one kind of access is then used by another.
         let file = self.rng.random_range(0..self.plan.layout.files);
         let span = self.any_span();
         match (reads, way) {

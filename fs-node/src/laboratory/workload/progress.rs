@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_is_told_when_it_is_over_and_the_last_one_at_the_end() {
+    fn interval_is_reported_once_it_or_the_run_has_ended() {
         let mut pace = Pace::default();
         for at in [10, 20, 150, 420] {
             pace.count(ms(at));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_pause_is_known_with_its_beginning() {
+    fn longest_stall_is_recorded_with_its_start() {
         let mut pace = Pace::default();
         for at in [10, 20, 150, 160] {
             pace.count(ms(at));

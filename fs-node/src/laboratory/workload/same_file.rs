@@ -1,8 +1,8 @@
-//! The same-file group: the buffer lies in a mapping of the very file that is read or written, of the
-//! same range or of another one; private mappings; lists of all kinds; buffered I/O in between.
+//! The same-file group: the buffer is a mapping of the file that is being read or written, at the same range or
+//! another. It also covers private mappings, mixed buffer lists and buffered I/O.
 //!
-//! Each of these has hung, or failed, in some kernel: a direct read into a mapping of the range that is
-//! read never returns from gfs2, and bcachefs refuses the write.
+//! Each of these has hung or failed in some kernel. On gfs2, a direct read into a mapping of the same range never
+//! returns, and bcachefs refuses the corresponding write.
 
 use fs_node::{Mapping, Protection, Share};
 use rand::Rng;

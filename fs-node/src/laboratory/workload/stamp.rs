@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_at_the_wrong_place_has_no_sequence_there() {
+    fn misplaced_word_has_no_sequence_number() {
         let writer = Writer { node: 1, task: 2 };
         let words = Stamp::fill(writer, 5, 9);
         assert_eq!(Stamp::sequence_at(words[7], writer, 5, 7), Some(9));

@@ -1,4 +1,4 @@
-//! One I/O of a worker: made, timed where it counts, and tallied.
+//! Runs a worker's I/O calls, times them, and tallies the results.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use fs_node::{BusError, IoError, Outcome, UserBuf};
 use super::layout::Span;
 use super::worker::Worker;
 
-/// Why a worker cannot go on with what it is doing.
+/// Why a worker's operation ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
     /// The node interrupts all waits.
     Interrupted,
-    /// It failed; the tally has the reason.
+    /// The operation failed; the tally has the reason.
     Failed,
     /// A load or store found no page: the volume failed, or the session is lost.
     NoPage,
@@ -24,7 +24,7 @@ impl From<BusError> for Ended {
     }
 }
 
-/// Which way the bytes go, and whether past the page cache.
+/// The direction of an I/O, and whether it bypasses the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     DirectRead,
@@ -34,8 +34,8 @@ pub(super) enum Call {
 }
 
 impl Worker {
-    /// An I/O that is the workload's purpose: timed and counted. `mappings` is the number of distinct
-    /// mappings in the buffer.
+    /// Runs an I/O that is timed and counted as an operation. `mappings` is the number of distinct mappings in the
+    /// buffer.
     pub(super) fn operation(
         &mut self,
         call: Call,
@@ -98,7 +98,7 @@ impl Worker {
         self.check_mapped(sink, to)
     }
 
-    /// An operation that is loads and stores alone: timed and counted like an I/O.
+    /// Runs an operation that consists only of loads and stores. It is timed and counted like an I/O.
     pub(super) fn accesses<T>(
         &mut self,
         what: impl FnOnce(&mut Self) -> Result<T, Ended>,
@@ -109,14 +109,14 @@ impl Worker {
         Ok(value)
     }
 
-    /// An operation has ended well.
+    /// Records a successful operation.
     fn done(&mut self, took: Duration) {
         self.tally.ops += 1;
         self.tally.latency_us.record(took.as_micros() as u64);
         self.progress.count_operation();
     }
 
-    /// An I/O that prepares or checks: neither timed nor counted.
+    /// Runs an I/O that only prepares or checks data, and is neither timed nor counted.
     pub(super) fn aside(
         &mut self,
         call: Call,
@@ -145,7 +145,7 @@ impl Worker {
         }
     }
 
-    /// Tallies an error, a short count included; hands back the outcome where there was none.
+    /// Returns the outcome of a complete I/O. Tallies an error or a short count as a failure.
     pub(super) fn judge(
         &mut self,
         call: Call,

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_never_gets_older_and_never_changes_hands() {
+    fn word_that_gets_older_or_changes_writer_is_detected() {
         let layout = Layout::of_two_parts(2, 1, 2, 2);
         let writer = Writer { node: 1, task: 0 };
         let mut witness = Witness::default();

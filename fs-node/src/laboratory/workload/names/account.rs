@@ -1,8 +1,8 @@
-//! Which numbers a task's ledger has beside those of its pages.
+//! The counters that a task's ledger has besides the sequence numbers of its pages.
 
 use crate::laboratory::workload::layout::Layout;
 
-/// Where each number stands.
+/// Computes the index of each counter in the ledger.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::laboratory::workload) struct Account {
     pub(super) logs: usize,
@@ -18,32 +18,32 @@ impl Account {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of counters.
     pub(in crate::laboratory::workload) const fn len(self) -> usize {
         self.unlinked() + 1
     }
 
-    /// The last record in a log.
+    /// Returns the index for the task's last record in `log`.
     pub(super) const fn record(self, log: usize) -> usize {
         2 * log
     }
 
-    /// The log's segment in which that is.
+    /// Returns the index for the segment that contains that record.
     pub(super) const fn segment(self, log: usize) -> usize {
         2 * log + 1
     }
 
-    /// The last message to a mailbox.
+    /// Returns the index for the task's last message to `mailbox`.
     pub(super) const fn message(self, mailbox: usize) -> usize {
         2 * self.logs + mailbox
     }
 
-    /// Steps done to the task's tree.
+    /// Returns the index for the number of steps done in the task's tree.
     pub(super) const fn tree(self) -> usize {
         2 * self.logs + self.mailboxes
     }
 
-    /// Names left that were to be gone.
+    /// Returns the index for the number of files that the task has yet to unlink.
     pub(super) const fn unlinked(self) -> usize {
         self.tree() + 1
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_has_its_place() {
+    fn counter_indexes_are_distinct_and_contiguous() {
         let account = Account::new(&Layout::of_two_parts(3, 2, 4, 1));
         let logs = (0..4).flat_map(|log| [account.record(log), account.segment(log)]);
         let mailboxes = (0..6).map(|mailbox| account.message(mailbox));

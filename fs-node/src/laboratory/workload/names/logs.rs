@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_is_missing_torn_or_there_twice_is_found() {
+    fn missing_torn_or_duplicate_record_is_detected() {
         let record = |task, number: u64| {
             let piece = Piece {
                 writer: Writer { node: 0, task },

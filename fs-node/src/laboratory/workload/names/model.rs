@@ -1,5 +1,5 @@
-//! What is in a task's tree: it follows from the seed, the task and the number of steps, so that any node can say what
-//! ought to be there.
+//! The model of a task's tree. It depends only on the seed, the task and the number of steps, so any node can compute
+//! the expected contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,30 +10,30 @@ use crate::laboratory::workload::Group;
 use crate::laboratory::workload::stamp::Writer;
 use crate::laboratory::workload::worker::seed_of;
 
-/// Names in a tree at most: a verifier reads them all.
+/// The most entries in a tree. A verifier reads them all.
 const ENTRIES_MAX: usize = 48;
-/// Below that a tree only grows.
+/// A tree with fewer entries only grows.
 const ENTRIES_MIN: usize = 8;
-/// What the tree's own directory is called in the model.
+/// The number of the tree's top directory.
 pub(super) const ROOT: u64 = 0;
 
-/// A directory or a file: its number is the step that made it.
+/// A directory or a file. Its number is that of the step that created it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) parent: u64,
     pub(super) is_directory: bool,
 }
 
-/// What is done next.
+/// One change to the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Make(Entry),
-    /// To another directory.
+    /// Moves an entry to another directory.
     Move {
         entry: Entry,
         to: u64,
     },
-    /// Of a file, or of an empty directory.
+    /// Removes a file or an empty directory.
     Remove(Entry),
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Model {
     entries: BTreeMap<u64, Entry>,
 }
 
-/// What an entry is called.
+/// Returns an entry's file name.
 pub(super) fn name_of(number: u64, entry: Entry) -> String {
     let kind = if entry.is_directory { 'd' } else { 'f' };
     format!("{kind}{number}")
@@ -60,7 +60,7 @@ impl Model {
         }
     }
 
-    /// The tree of a task after so many steps.
+    /// Returns a task's tree after `steps` steps.
     pub(super) fn after(seed: u64, writer: Writer, steps: u64) -> Self {
         let mut model = Self::new(seed, writer);
         while model.steps < steps {
@@ -73,7 +73,7 @@ impl Model {
         self.steps
     }
 
-    /// The next step, of the entry with the number that comes with it.
+    /// Applies the next step, and returns it with the number of the entry that it affects.
     pub(super) fn step(&mut self) -> (u64, Step) {
         self.steps += 1;
         let way = self.rng.random_range(0..10);
@@ -98,14 +98,14 @@ impl Model {
         let number = self.any_entry(|_| true);
         let entry = self.entries[&number];
         let wanted = self.any_directory();
-        // Nothing goes into itself.
+        // A directory cannot move into itself or a descendant.
         let to = if self.is_below(wanted, number) {
             ROOT
         } else {
             wanted
         };
         if to == entry.parent {
-            // Every step is to change something: a verifier that is one step off has to notice.
+            // Every step must change the tree, so that a verifier notices if it is one step off.
             return self.remove();
         }
         self.entries.get_mut(&number).expect("an entry").parent = to;
@@ -119,14 +119,14 @@ impl Model {
         (number, Step::Remove(entry.expect("it was chosen of them")))
     }
 
-    /// Some entry of those that will do; a tree that has entries has leaves.
+    /// Picks a random entry that satisfies `will_do`. There must be one; a non-empty tree always has a leaf.
     fn any_entry(&mut self, will_do: impl Fn(u64) -> bool) -> u64 {
         let numbers = self.entries.keys().copied();
         let numbers: Vec<u64> = numbers.filter(|&number| will_do(number)).collect();
         numbers[self.rng.random_range(0..numbers.len())]
     }
 
-    /// Some directory, the tree's own included.
+    /// Picks a random directory, possibly the top one.
     pub(super) fn any_directory(&mut self) -> u64 {
         let directories = self.entries.iter().filter(|(_, entry)| entry.is_directory);
         let directories: Vec<u64> = directories.map(|(&number, _)| number).collect();
@@ -144,7 +144,7 @@ impl Model {
         at == above
     }
 
-    /// The names in a directory.
+    /// Returns the names in a directory.
     pub(super) fn names_in(&self, directory: u64) -> BTreeSet<String> {
         let entries = self.entries.iter();
         let inside = entries.filter(|(_, entry)| entry.parent == directory);
@@ -153,7 +153,7 @@ impl Model {
             .collect()
     }
 
-    /// Everything in it, as paths.
+    /// Returns the paths of all entries.
     pub(super) fn paths(&self) -> BTreeSet<String> {
         let path = |(&number, &entry): (&u64, &Entry)| {
             let mut path = name_of(number, entry);
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_stays_one_and_is_the_same_again() {
+    fn model_stays_a_valid_tree_and_is_reproducible() {
         let writer = Writer { node: 1, task: 0 };
         let mut model = Model::new(7, writer);
         let mut seen = [0; 3];

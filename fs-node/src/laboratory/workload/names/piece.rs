@@ -146,7 +146,7 @@ mod tests {
     };
 
     #[test]
-    fn a_piece_is_whole_or_none() {
+    fn only_an_intact_piece_is_parsed() {
         let bytes = PIECE.to_bytes();
         assert_eq!(Piece::read(&bytes), Some(PIECE));
         let longer = [&bytes[..], &[1, 2, 3]].concat();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_there_twice_does_not_follow() {
+    fn missing_or_duplicate_piece_breaks_the_chain() {
         let mut chain = Chain::default();
         let mut piece = || {
             let (number, previous) = chain.next();

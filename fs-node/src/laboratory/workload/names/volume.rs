@@ -1,4 +1,4 @@
-//! The volume by names: what these workloads do with it again and again.
+//! Helpers for the file and directory operations that the namespace workloads share.
 
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Outcome, Task, UserBuf};
@@ -6,18 +6,18 @@ use fs_node::{IoError, Outcome, Task, UserBuf};
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
 
-/// Names of a listing that come at once.
+/// The most names in one batch of a listing.
 const BATCH: usize = 1024;
 
-/// A name, and the inode that it stands for.
+/// A name and its inode number.
 pub(super) type Name = (String, u64);
 
-/// A directory of the workload's, which is made where it is not there.
+/// Finds or creates a subdirectory of the workload's directory.
 pub(super) fn directory(task: &Task, name: &str) -> Result<u64, IoError> {
     files::directory(task).and_then(|parent| files::directory_in(task, parent, name))
 }
 
-/// What there is, where what was asked for can be gone.
+/// Converts `NotFound` to `None`.
 pub(super) fn if_there<T>(result: Result<T, IoError>) -> Result<Option<T>, IoError> {
     match result {
         Ok(found) => Ok(Some(found)),
@@ -26,7 +26,7 @@ pub(super) fn if_there<T>(result: Result<T, IoError>) -> Result<Option<T>, IoErr
     }
 }
 
-/// All names of a directory, without its own and its parent's.
+/// Lists a directory, without `.` and `..`.
 pub(super) fn list(task: &Task, directory: u64) -> Result<Vec<Name>, IoError> {
     let (mut names, mut next) = (Vec::new(), Some(0));
     while let Some(cookie) = next {
@@ -41,7 +41,7 @@ pub(super) fn list(task: &Task, directory: u64) -> Result<Vec<Name>, IoError> {
     Ok(names)
 }
 
-/// All bytes of a file.
+/// Reads a whole file.
 pub(super) fn read(task: &Task, inode: u64) -> Result<Vec<u8>, IoError> {
     let size = task.attributes(inode)?.size;
     let mut data = vec![0; size as usize];
@@ -63,17 +63,17 @@ pub(super) fn whole(written: Outcome, bytes: usize) -> Result<(), IoError> {
     (written.bytes == bytes).then_some(()).ok_or(short)
 }
 
-/// A writer in a name.
+/// Formats a writer for use in a file name.
 pub(super) fn name_of(writer: Writer) -> String {
     format!("{}.{}", writer.node, writer.task)
 }
 
-/// A writer's file with a number.
+/// Returns the name of a writer's file with this number.
 pub(super) fn numbered(writer: Writer, number: u64) -> String {
     format!("{}-{number}", name_of(writer))
 }
 
-/// What [`numbered`] made a name of; `None`: it did not.
+/// Parses a name from [`numbered`]. Returns `None` for any other name.
 pub(super) fn parse(name: &str) -> Option<(Writer, u64)> {
     let (writer, number) = name.split_once('-')?;
     let (node, task) = writer.split_once('.')?;
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_say_whose_they_are() {
+    fn numbered_names_parse_back_to_writer_and_number() {
         let writer = Writer { node: 3, task: 17 };
         assert_eq!(parse(&numbered(writer, 905)), Some((writer, 905)));
         for other in ["3.17", "3.17-", "3.17-05", "3.17-5x", "-5", "3-5", ""] {
