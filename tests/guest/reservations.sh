@@ -26,7 +26,7 @@ refused() {
     grep -qF -- "$1" <<<"$said"
 }
 
-# Checks that the report on the disk $1 has the pattern $2 so often.
+# Checks that the report on the disk $1 has the pattern $2 exactly $3 times.
 shows() { fs-node reservations "$1" | awk -v pattern="$2" -v wanted="$3" '$0 ~ pattern { n++ } END { exit n != wanted }'; }
 
 # Writes the first block, which gfs2 does not use.
@@ -162,7 +162,7 @@ test_commands() {
 
     echo "-- another program's reservation"
     fs-node reservations --off $one
-    # This takes any news of earlier keys, at which sg_persist would fail.
+    # This write consumes any unit attention about earlier keys, which would make sg_persist fail.
     write_raw $two
     sg_persist -n --out --register --param-sark=0xf $two
     sg_persist -n --out --reserve --param-rk=0xf --prout-type=5 $two

@@ -68,7 +68,7 @@ END
     done
     await is_served
 
-    # Their heartbeats would make all further steps ten times slower, so dlm1 begins anew, alone.
+    # Their heartbeats would make all further steps ten times slower, so dlm1 restarts as a cluster of one.
     systemctl stop dlm2 dlm3 dlm-server
     rm -r /var/lib/glockwork
     sed -i '/^peer/d' $settings

@@ -1,5 +1,5 @@
-//! What the commands say to bad input: one line that says what and what to do, exit code 2 for usage and
-//! 1 for failure, and nothing lost.
+//! Tests the commands with bad input. Each prints one line with the cause and the remedy, exits with 2 for wrong usage
+//! or 1 for a failure, and destroys no data.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ fn fs_node(arguments: &[&str]) -> Output {
         .expect("the program starts")
 }
 
-/// The one line that a failure prints.
+/// Runs a command that must exit with `code`, and returns its one-line error.
 fn refusal(arguments: &[&str], code: i32) -> String {
     let output = fs_node(arguments);
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -35,10 +35,10 @@ fn volume(dir: &TempDir) -> String {
     path
 }
 
-/// An address where nobody listens.
+/// An address without a listener.
 const NOBODY: &str = "127.0.0.1:1";
 
-/// Returns the refusal to run a node on `volume`.
+/// Returns the error of running a node on `volume`.
 fn run(volume: &str) -> String {
     let run = ["run", "--name", "a", "--endpoint", NOBODY];
     refusal(&[&run[..], &["--volume", volume]].concat(), 1)
@@ -65,7 +65,7 @@ fn usage_errors_exit_with_2() {
 }
 
 #[test]
-fn a_server_that_is_not_there() {
+fn unreachable_server_is_named_with_a_remedy() {
     let dir = tempfile::tempdir().expect("a directory");
     let volume = volume(&dir);
     let text = run(&volume);
@@ -76,7 +76,7 @@ fn a_server_that_is_not_there() {
 }
 
 #[test]
-fn volumes_that_are_none() {
+fn missing_foreign_or_truncated_volume_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
     let text = run(&path("missing"));
@@ -103,7 +103,7 @@ fn volumes_that_are_none() {
 }
 
 #[test]
-fn nothing_is_overwritten_unasked() {
+fn existing_data_is_not_overwritten_without_a_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("mine").display().to_string();
     fs::write(&path, vec![7; 65536]).expect("written");
@@ -119,7 +119,7 @@ fn nothing_is_overwritten_unasked() {
 }
 
 #[test]
-fn sizes_that_make_no_volume() {
+fn mkfs_with_invalid_size_fails_and_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("volume").display().to_string();
     for size in ["0", "500", "1m", "x"] {

@@ -44,7 +44,7 @@ fn measured<'a>(document: &'a Value, service: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-async fn everything_that_can_be_measured_is() {
+async fn all_scenarios_are_measured() {
     let ran = bench(&[&["--start=3"], &SHORT[..]].concat()).await;
     let document = document(&ran);
     let wanted = [
@@ -78,7 +78,7 @@ async fn everything_that_can_be_measured_is() {
 }
 
 #[tokio::test]
-async fn what_needs_servers_of_its_own_says_so() {
+async fn memory_and_failover_scenarios_require_the_start_flag() {
     for arguments in [&["memory"][..], &["failover"], &["failover", "--start=1"]] {
         let ran = bench(arguments).await;
         let said = String::from_utf8_lossy(&ran.stderr);
@@ -88,13 +88,13 @@ async fn what_needs_servers_of_its_own_says_so() {
 }
 
 #[tokio::test]
-async fn its_servers_end_with_it() {
+async fn started_servers_exit_with_the_benchmark() {
     // Three servers and the echo server.
     all_end(&["--start=3"], 4).await;
 }
 
 #[tokio::test]
-async fn another_service_is_measured_beside_it_and_ends_with_it() {
+async fn redis_is_measured_too_and_exits_with_the_benchmark() {
     if !has_installed("redis-server", "redis-server") {
         return;
     }
@@ -134,7 +134,7 @@ async fn another_service_is_measured_beside_it_and_ends_with_it() {
 }
 
 #[tokio::test]
-async fn services_that_are_not_there_are_left_out() {
+async fn missing_services_are_skipped() {
     let programs = tempfile::tempdir().expect("a directory");
     let fails = programs.path().join("redis-server");
     std::fs::write(&fails, "#!/bin/sh\necho there is no room; exit 1\n").expect("a program");

@@ -1,4 +1,4 @@
-//! The demo as a person runs it: the real program, its processes, its one JSON document, Ctrl-C.
+//! Runs the demo as a user would, and checks its processes, its JSON output and Ctrl-C.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use tests::cluster::has_userfaultfd;
 
 use crate::bench::document;
 
-/// A demo with its temporary files in a directory of the test's own.
+/// Builds a demo command that keeps its temporary files in `dir`.
 fn demo(dir: &TempDir, arguments: &[&str]) -> Command {
     let mut command = Command::new(program("fs-node"));
     command.arg("demo").args(arguments);
@@ -36,7 +36,7 @@ fn run(dir: &TempDir, arguments: &[&str]) -> Output {
     output
 }
 
-/// No temporary file, and no process that was started with this test's directory.
+/// Asserts that no temporary file is left, and no process that was started with this test's directory.
 fn assert_nothing_left(dir: &TempDir) {
     let files: Vec<_> = fs::read_dir(scratch(dir)).expect("readable").collect();
     assert!(files.is_empty(), "left behind: {files:?}");
@@ -75,7 +75,7 @@ fn number(policy: &Value, key: &str) -> u64 {
 }
 
 #[test]
-fn ordered_ends_and_block_deadlocks() {
+fn ordered_completes_and_block_deadlocks() {
     if !has_userfaultfd() {
         return;
     }
@@ -90,7 +90,7 @@ fn ordered_ends_and_block_deadlocks() {
         assert_eq!(names, ["block", "nofault", "try-cycle", "ordered"]);
         for policy in policies {
             assert_eq!(policy["data_errors"], 0, "{policy}");
-            // Lists of the second group lie in other files as well, so there it may or may not.
+            // The same-file group's buffer lists also map other files, so `block` may or may not deadlock there.
             let block = policy["policy"] == "block";
             let may_deadlock = block && group == "same_file";
             let deadlocks = block && group == "policies";

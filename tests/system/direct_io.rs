@@ -1,4 +1,4 @@
-//! Direct I/O on user memory of every kind: what it transfers, and what it says where it cannot.
+//! Tests direct I/O on every kind of user memory: the data that it transfers, and its errors.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tests::cluster::{self, Cluster, Watchdog, file, has_userfaultfd};
 const FILE_BYTES: usize = 64 << 10;
 const PAGES: usize = FILE_BYTES / PAGE_BYTES;
 const LIMIT: Duration = Duration::from_secs(60);
-/// The policies whose I/O ends.
+/// The policies that never deadlock.
 const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
 
 fn map(node: &Node, inode: u64, share: Share) -> Mapping {
@@ -34,7 +34,7 @@ fn under(policies: &[Policy], test: impl Fn(&Node, &Task)) {
     }
 }
 
-/// The first word of every page of `mapping`.
+/// Returns the first word of every page of `mapping`.
 fn words(mapping: &Mapping) -> Vec<u64> {
     (0..PAGES)
         .map(|page| mapping.load_u64(page * PAGE_BYTES))
@@ -106,7 +106,7 @@ fn other_ranges_of_the_same_file() {
 }
 
 #[test]
-fn what_comes_next_in_a_mapping_is_read_before_anybody_asks() {
+fn sequential_access_to_a_mapping_triggers_read_ahead() {
     under(&ENDING, |node, task| {
         let mapping = map(node, file(2), Share::Shared);
         let expected = number_pages(node, &mapping);
@@ -120,7 +120,7 @@ fn what_comes_next_in_a_mapping_is_read_before_anybody_asks() {
             whole(task.direct_write(file(1), at as u64, &from), PAGE_BYTES);
         };
         (0..2).for_each(write);
-        // The watchdog ends a wait that has no end.
+        // The watchdog fails the test if this never ends.
         while node.counters().page_fills < all {
             sleep(Duration::from_millis(1));
         }
@@ -286,7 +286,7 @@ fn the_ends_of_a_file_and_bad_arguments() {
             let end = end + (nth * 2 * PAGE_BYTES) as u64;
             let grown = io(task, file(1), end, &[buf]).expect("files grow");
             assert_eq!(grown.bytes, 2 * PAGE_BYTES);
-            // Direct I/O does not make blocks: as on gfs2, the page cache does.
+            // Direct I/O does not allocate blocks: as on gfs2, such a write falls back to the page cache.
             assert_eq!(grown.buffered, nth == 0);
             let size = task.attributes(file(1)).expect("attributes").size;
             assert_eq!(size, end + 2 * PAGE_BYTES as u64);

@@ -1,4 +1,5 @@
-//! Mappings: real loads and stores, coherent across the nodes, and gone when their glock goes.
+//! Tests mappings with real loads and stores: they are coherent across nodes, and their pages are dropped with the
+//! glock.
 
 use std::panic::Location;
 use std::time::Duration;
@@ -95,8 +96,8 @@ fn direct_io_and_mappings_see_each_other() {
     });
 }
 
-/// Tasks that share a mapping fault on the same pages; a wake-up of one is a wake-up of all, so a thread
-/// may be gone before its own fault was served.
+/// Tasks that share a mapping fault on the same pages. Waking one wakes all, so a thread may exit before its own fault
+/// is served.
 #[test]
 fn tasks_that_fault_on_the_same_pages() {
     on_nodes(2, 2, |nodes| {
@@ -126,7 +127,7 @@ fn tasks_that_fault_on_the_same_pages() {
 }
 
 #[test]
-fn a_private_mapping_keeps_its_copies_and_nobody_sees_them() {
+fn stores_to_a_private_mapping_persist_and_stay_private() {
     on_nodes(2, 1, |nodes| {
         let shared = map(&nodes[1], file(1), Share::Shared);
         let private = map(&nodes[0], file(1), Share::Private);
@@ -177,7 +178,7 @@ fn a_small_cache_loses_nothing() {
         }
     }
     let counters = node.counters();
-    // In the second round and in the third at most as many as it keeps are still there.
+    // In the second and third rounds, at most the cache's capacity of pages is still resident.
     assert!(
         counters.page_fills >= 3 * 64 - 2 * 8,
         "pages came and went: {counters:?}"
@@ -187,7 +188,7 @@ fn a_small_cache_loses_nothing() {
 }
 
 #[test]
-fn a_page_that_cannot_be_had_is_an_error_and_not_zeros() {
+fn unavailable_page_gives_an_error_instead_of_zeros() {
     if !has_userfaultfd() {
         return;
     }
@@ -196,7 +197,7 @@ fn a_page_that_cannot_be_had_is_an_error_and_not_zeros() {
     let mapping = map(&node, file(1), Share::Shared);
     mapping.store_u64(0, 1);
     let other = map(&node, file(2), Share::Shared);
-    // Whether there is such a file was asked under a lock, which is cached since.
+    // Mapping the file took its glock, which is still cached.
     node.forget(file(2));
     cluster.stop_server();
     let error = other.try_load_u64(0).expect_err("no lock can be had");
@@ -210,7 +211,7 @@ fn a_page_that_cannot_be_had_is_an_error_and_not_zeros() {
 }
 
 #[test]
-fn a_mapping_of_nothing_is_refused() {
+fn mapping_of_invalid_range_or_missing_file_is_refused() {
     on_nodes(1, 1, |nodes| {
         let node = &nodes[0];
         let try_map =

@@ -1,5 +1,5 @@
-//! Workloads of names on real nodes: logs, mailboxes, trees and files without a name, on a volume that `fsck.gfs2` judges
-//! when everybody is gone.
+//! Runs the namespace workloads on real nodes: logs, mailboxes, trees and unlinked files. `fsck.gfs2` checks the volume
+//! after all nodes have left.
 
 use std::process::Output;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::workload::{document, finished};
 
 const NODES: usize = 3;
 
-/// Runs a group of workloads for so many seconds.
+/// Runs a group of workloads for `seconds`.
 async fn run_group(servers: &Servers, group: &str, seconds: &str) -> Output {
     let what = ["--group", group, "--seconds", seconds];
     finished(servers, &[&what[..], &["--no-save", "--json"]].concat()).await
@@ -34,7 +34,7 @@ async fn end(nodes: &mut Nodes) {
 }
 
 #[tokio::test]
-async fn what_nodes_write_under_names_is_there_once_and_whole_and_nothing_is_left() {
+async fn namespace_workloads_lose_duplicate_and_leak_nothing() {
     if !has_userfaultfd() || !has_gfs2_utils() {
         return;
     }

@@ -1,4 +1,4 @@
-//! `fs-node bench`, with everything of its own.
+//! Tests `fs-node bench`, which starts its own lock server, volume and nodes.
 
 use std::process::{Output, Stdio};
 
@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use crate::bench::{document, end_with_children, read_until};
 
-/// The command, whose temporary files go where they can be looked for.
+/// Builds the command, with its temporary files in `temporary`, where the test can check for leftovers.
 fn bench(temporary: &TempDir, arguments: &[&str]) -> Command {
     let mut command = Command::new(program("fs-node"));
     command.arg("bench").args(arguments).kill_on_drop(true);
@@ -37,7 +37,7 @@ fn left(temporary: &TempDir) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn everything_has_its_rows_and_nothing_is_left() {
+async fn every_scenario_has_rows_and_no_files_are_left() {
     if !has_userfaultfd() {
         return;
     }
@@ -79,7 +79,7 @@ async fn everything_has_its_rows_and_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn a_scenario_alone_is_a_table() {
+async fn single_scenario_prints_a_table() {
     if !has_userfaultfd() {
         return;
     }
@@ -94,7 +94,7 @@ async fn a_scenario_alone_is_a_table() {
 }
 
 #[tokio::test]
-async fn wrong_arguments_are_told_and_nothing_is_started() {
+async fn wrong_arguments_are_reported_and_nothing_is_started() {
     let temporary = TempDir::new().expect("a directory");
     for (arguments, wrong) in [
         (&["speed"][..], "speed"),

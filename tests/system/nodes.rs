@@ -124,7 +124,7 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
 }
 
 #[tokio::test]
-async fn a_deadlock_is_broken_up_from_outside() {
+async fn interrupt_order_ends_a_deadlock() {
     on_nodes(2, &[], async |servers, nodes| {
         let handles = nodes.handles(2).await;
         let long = Workload {
@@ -217,7 +217,7 @@ async fn quotas_are_set_and_listed_from_outside() {
 }
 
 #[tokio::test]
-async fn storage_fails_as_it_is_told_to() {
+async fn injected_storage_faults_take_effect() {
     on_nodes(2, &["--allow-faults"], async |_, nodes| {
         let handles = nodes.handles(2).await;
         let stall = |for_us| StoreFailure {
@@ -276,7 +276,7 @@ async fn storage_fails_as_it_is_told_to() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_done_is_said() {
+async fn invalid_orders_fail_with_an_explanation() {
     on_nodes(1, &[], async |_, nodes| {
         let handle = nodes.handles(1).await.remove(0);
         let one = workload(3, Group::Cross, Policy::Ordered, 1);
@@ -319,7 +319,7 @@ async fn what_cannot_be_done_is_said() {
 }
 
 #[tokio::test]
-async fn what_a_node_counts_is_documented_and_served() {
+async fn node_metrics_are_documented_and_served() {
     on_nodes(1, &["--http-listen", "127.0.0.1:0"], async |_, nodes| {
         nodes.found(1, &[]).await;
         let said = nodes.process(1).said();

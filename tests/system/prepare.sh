@@ -33,16 +33,16 @@ fetch_old_kernel() (
 )
 
 required=uffd,gfs2-utils,strace
-# A full disk is a small one that is mounted. Where nobody may mount anything, the test says so.
+# Tests simulate a full disk by mounting a small one. If mounting is not allowed, they report that they are skipped.
 small=$(mktemp -d)
 if mount -t tmpfs -o size=1m small "$small" 2>/dev/null; then
     umount "$small"
     required=$required,mount
 fi
 rmdir "$small"
-# gfs2's own tools read what ours write.
+# gfs2's own tools check the volumes that ours write.
 provide glocktop gfs2-utils
-# The lock server's page is looked at with a browser.
+# A browser tests the lock server's page.
 provide chromium chromium
 if command -v chromium >/dev/null; then
     required=$required,chromium
@@ -63,13 +63,13 @@ required=$required,fence-agents
 # Builds the packages.
 provide dh debhelper
 required=$required,debhelper
-# Alerts are seen to fire in a real Prometheus.
+# A real Prometheus checks that alerts fire.
 provide prometheus prometheus
 provide curl curl
 if command -v prometheus >/dev/null && command -v promtool >/dev/null; then
     required=$required,prometheus
 fi
-# Other people's programs run on mounts.
+# Third-party programs run on mounts.
 provide fusermount3 fuse3
 provide fio fio
 provide sqlite3 sqlite3
@@ -130,7 +130,7 @@ required=$required,libdlm-dev,python,go
 if [[ $required = *,loop* && $required = *,mount* ]]; then
     required=$required,lvmlockd,root
 fi
-# A cluster in containers is brought up and broken where there is an engine.
+# If there is a container engine, tests start a cluster in containers and inject faults.
 if docker info >/dev/null 2>&1; then
     required=$required,docker
 fi

@@ -162,7 +162,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
         until("it holds the lock", async || holder.said().contains("held")).await;
-        // It hears nothing of the restarts; its watchdog ends the command with the lease.
+        // The holder does not notice the restarts; its watchdog ends the command when the lease expires.
         holder.stop();
         for waits in 1..=2 {
             servers.kill(1).await;

@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 const CLEANING_MAX: Duration = Duration::from_secs(120);
 
 #[test]
-fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
+fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
     if !has_docker() || !has_userfaultfd() {
         return;
     }

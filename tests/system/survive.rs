@@ -1,9 +1,8 @@
-//! Nodes are killed at any moment while all of them work as a mail spool and a build do, and come back.
+//! Kills and restarts nodes at random moments, while all of them run a workload like a mail spool and a build.
 //!
-//! After each death a survivor replays the journal before anybody gets the dead node's locks, everything is there that
-//! was made durable, and no reader has seen anything old (`tests::spool`). When all nodes have left, `fsck.gfs2` finds
-//! nothing. `GLOCKWORK_SEED` has it all done again in the same way, as far as threads let it; `GLOCKWORK_LONG` makes it
-//! a hundred deaths.
+//! After each death, a survivor must replay the journal before any node gets the dead node's locks. All durable data
+//! must survive, and no reader may see stale data (`tests::spool`). After all nodes have left, `fsck.gfs2` must find no
+//! error. `GLOCKWORK_SEED` repeats a run, as far as thread scheduling allows; `GLOCKWORK_LONG` runs a hundred deaths.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,12 +20,12 @@ use tests::volume;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-/// The volume, in MiB. It is never full.
+/// The volume's size. The workload never fills it.
 const MIB: u64 = 512;
-/// How long anything may take that is waited for: a node comes back when its predecessor's lease has run out.
+/// The timeout for each wait. A restarted node can mount only after its predecessor's lease has expired.
 const PATIENCE: Duration = Duration::from_secs(50);
 
-/// A node's process, and how far it was listened to.
+/// A node's process, and its state according to the output read so far.
 struct Child {
     process: Process,
     heard: usize,
@@ -37,7 +36,7 @@ struct Child {
     has_ended: bool,
 }
 
-/// Everything.
+/// The lock server, the nodes, and the record of what they have reported.
 struct Stage {
     servers: Servers,
     board: Board,
@@ -45,15 +44,15 @@ struct Stage {
     children: Vec<Child>,
     random: Random,
     life: u64,
-    /// Whether all nodes are to leave as soon as they have come.
+    /// Whether each node is told to leave as soon as it is ready.
     leaving: bool,
 }
 
 impl Stage {
     async fn new(seed: u64) -> Self {
-        // The lease is what each death costs.
+        // Use a short lease, because each death takes one.
         let servers = Servers::new(1, &["--session-lease-ms=3000"]).await;
-        // As many journals as nodes: who comes back gets his predecessor's.
+        // One journal per node, so that a restarted node gets its predecessor's.
         let options = format!("-p lock_dlm -t test:spool -J 8 -j {NODES}");
         mkfs(&servers.dir().join("volume"), MIB, &options);
         Self {
@@ -83,7 +82,7 @@ impl Stage {
             .arg(self.volume())
             .arg("--board")
             .arg(self.servers.dir().join("board"));
-        // A log of its own: what its predecessor said is over.
+        // Use a new log, so that the predecessor's output is not read again.
         let log = self.servers.dir().join(format!("spool{}.log", self.life));
         let process = Process::start(&format!("node{node}"), &mut run, &log);
         Child {
@@ -97,7 +96,7 @@ impl Stage {
         }
     }
 
-    /// Hears what all nodes have said.
+    /// Processes the new output of all nodes.
     fn hear(&mut self) {
         for child in &mut self.children {
             let text = child.process.said();
@@ -148,8 +147,8 @@ impl Stage {
         }
     }
 
-    /// A machine with too much else to do may keep a node from renewing its lease: that is a death as any other. And who
-    /// comes while all leave, leaves.
+    /// Restarts nodes that have lost their lease, which can happen on a busy machine and counts as a death. While
+    /// `leaving`, tells each ready node to leave.
     fn tend(&mut self) {
         for node in 0..self.children.len() {
             if self.children[node].is_lost {
@@ -163,7 +162,7 @@ impl Stage {
         }
     }
 
-    /// Has all nodes come.
+    /// Starts all nodes, and waits until they are ready.
     async fn mount(&mut self) {
         for node in 0..NODES {
             let child = self.spawn(node, &[]);
@@ -180,7 +179,7 @@ impl Stage {
         self.children[victim] = self.spawn(victim, &[]);
     }
 
-    /// Kills one of them, and has it come back.
+    /// Kills a random node, and restarts it.
     async fn kill_one(&mut self) {
         sleep(Duration::from_millis(self.random.between(100, 1000))).await;
         let victim = self.random.below(NODES as u64) as usize;
@@ -188,14 +187,14 @@ impl Stage {
         let before = replays_but(&self.children, victim);
         self.restart(victim).await;
         if self.random.below(4) == 0 {
-            // While it waits for its predecessor's journal, or just has it.
+            // Kill it again while it waits for its predecessor's journal, or has just taken it.
             sleep(Duration::from_millis(self.random.between(0, 5000))).await;
             self.hear();
             self.restart(victim).await;
         }
         self.until("the node comes back", |all| all[victim].is_ready)
             .await;
-        // Said before anybody could get its locks, and heard a moment later at most.
+        // The survivor reports the replay before the locks are released, but the test may read that a moment later.
         self.until("a survivor has replayed its journal", |all| {
             replays_but(all, victim) > before
         })
@@ -206,7 +205,7 @@ impl Stage {
         );
     }
 
-    /// Kills all, and has them come back: nobody is there to replay for them but themselves.
+    /// Kills and restarts all nodes. There is no survivor, so they must replay the journals themselves.
     async fn kill_all(&mut self) {
         sleep(Duration::from_millis(self.random.between(500, 3000))).await;
         for node in 0..NODES {
@@ -218,7 +217,7 @@ impl Stage {
         self.mount().await;
     }
 
-    /// Has all nodes leave, and the volume judged.
+    /// Stops all nodes, and checks the volume.
     async fn unmount(&mut self) {
         self.leaving = true;
         self.until("all nodes leave", |all| {
@@ -230,9 +229,9 @@ impl Stage {
         }
         self.leaving = false;
         volume::check(&self.volume());
-        // Every block that anybody got or lost was counted, by nodes that died as by the others.
+        // The quotas must account for every allocated and freed block, including those of the killed nodes.
         volume::check_quotas(&self.volume());
-        // Once more, with nobody at work: what the survivors promised is looked at, too.
+        // Mount once more without a workload, to verify the files that the survivors reported as durable too.
         let child = self.spawn(0, &["--look"]);
         self.children.push(child);
         self.until("all files are looked at", |all| all[0].has_ended)
@@ -248,7 +247,7 @@ fn replays_but(children: &[Child], victim: usize) -> u64 {
 }
 
 #[tokio::test]
-async fn nodes_are_killed_and_nothing_is_lost_that_was_promised() {
+async fn killing_nodes_loses_no_durable_data() {
     if !has_userfaultfd() || !has_gfs2_utils() {
         return;
     }
@@ -282,7 +281,7 @@ async fn all_nodes_die_at_once_and_replay_for_each_other() {
     .await;
 }
 
-/// That of the environment, or any; printed.
+/// Returns the seed from the environment, or else from the clock, and prints it.
 fn seed() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     seeds::one_or(now.expect("a clock").subsec_nanos().into())

@@ -1,4 +1,4 @@
-//! A trace goes from a page fault on a node through its glock to the lock server's grant, over two processes.
+//! Tests that one trace spans two processes: from a node's page fault through its glock to the lock server's grant.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn a_page_fault_is_an_ancestor_of_the_servers_grant() {
         let servers = Servers::new(1, &arguments).await;
         let mut nodes = Nodes::start(&servers, 2, &arguments).await;
         let handles = nodes.handles(2).await;
-        // The nodes begin to want each other's files.
+        // This workload makes the nodes contend for each other's files.
         let long = Workload {
             io_pages: 8,
             length_us: 100_000_000,
@@ -44,7 +44,8 @@ async fn a_page_fault_is_an_ancestor_of_the_servers_grant() {
     .await;
 }
 
-/// The first grant that is so, and all above it up to the page fault. The nodes are ended then.
+/// Waits for a chain of spans between a page fault and a grant that satisfies `so`, then stops the nodes and returns
+/// it.
 async fn until(
     collector: &Collector,
     nodes: &mut Nodes,

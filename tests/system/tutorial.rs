@@ -1,8 +1,7 @@
-//! The tutorial is true: its commands are run one after the other in a shell, and what they say is held against what it
-//! says that they say.
+//! Runs the tutorial's commands in order in one shell, and compares their output with the output that the tutorial
+//! shows.
 //!
-//! Numbers may differ, and with them the widths of columns; `…` stands for lines that are left out. Everything else is
-//! as it is written there, in its order.
+//! Numbers and column widths may differ, and `…` stands for omitted lines. Everything else must match, in order.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -17,9 +16,9 @@ use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use tests::cluster::has_userfaultfd;
 
-/// How long a command may take: an image is made, containers start, a scenario runs.
+/// The timeout for a command, which may build an image, start containers or run a scenario.
 const COMMAND_MAX: Duration = Duration::from_secs(300);
-/// What comes after all that a command says.
+/// The marker that follows each command's output.
 const END: &str = "=== end of the command ===";
 
 #[test]
@@ -41,14 +40,14 @@ fn the_tutorial_is_true() {
     }
 }
 
-/// A command, and what the tutorial says that it says.
+/// A command, and the output that the tutorial shows for it.
 #[derive(Debug, Default, PartialEq)]
 struct Step {
     command: String,
     says: Vec<String>,
 }
 
-/// All commands of its console blocks.
+/// Extracts the commands from the tutorial's console blocks.
 fn steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut inside = false;
@@ -71,8 +70,8 @@ fn steps(text: &str) -> Vec<Step> {
     steps
 }
 
-/// Whether all that is to be said was, in its order: lines in between are only where an ellipsis is. Else what is
-/// missing.
+/// Checks that the output has the wanted lines in order, with other lines only at an ellipsis. The error is the first
+/// mismatch.
 fn contains(said: &[String], wanted: &[String]) -> Result<(), String> {
     let mut rest = said
         .iter()
@@ -101,8 +100,8 @@ fn contains(said: &[String], wanted: &[String]) -> Result<(), String> {
     }
 }
 
-/// A line without what differs from one run to the next: numbers, where
-/// there are none in a table, units of time, and spaces.
+/// Normalizes the parts of a line that differ between runs: numbers, a table's `-` for no number, time units and
+/// spacing.
 fn plain(line: &str) -> String {
     let mut plain = String::new();
     for word in line.split_whitespace() {
@@ -140,7 +139,7 @@ fn push_without_numbers(to: &mut String, word: &str) {
     }
 }
 
-/// A shell in which one command follows another, in a cluster of its own.
+/// A shell that runs the commands in sequence, with its own cluster.
 struct Shell {
     child: Child,
     input: ChildStdin,
@@ -181,7 +180,7 @@ impl Shell {
             output,
             name,
         };
-        // The image that `up` would make, from the programs that are built.
+        // Make the image that `up` would build, from the programs that are already compiled.
         shell.run(&format!(
             "deploy/image --from {} {}",
             programs.display(),
@@ -190,7 +189,7 @@ impl Shell {
         shell
     }
 
-    /// What a command says, on both its outputs.
+    /// Runs a command, and returns its standard output and standard error.
     fn run(&mut self, command: &str) -> Vec<String> {
         eprintln!("$ {command}");
         writeln!(
@@ -212,11 +211,11 @@ impl Shell {
     }
 }
 
-/// Whatever happens, nothing is left.
+/// Removes the cluster, even if the test has failed.
 impl Drop for Shell {
     fn drop(&mut self) {
         let end = format!("deploy/cluster down; docker rmi --force {}", self.name);
-        // A shell that is still busy is ended by the end of its input.
+        // A shell that is still busy exits when its input is closed.
         let _ = writeln!(self.input, "{{ {end}\n}} >/dev/null 2>&1; exit");
         let _ = self.input.flush();
         let _ = self.child.wait();
@@ -224,7 +223,7 @@ impl Drop for Shell {
 }
 
 #[test]
-fn what_differs_is_left_out_and_nothing_else() {
+fn comparison_ignores_only_the_parts_that_vary() {
     assert_eq!(plain("node1  1494   37.5 12-34  -"), "node# # # # #");
     assert_eq!(plain("----------- "), "----");
     assert_eq!(plain("inode 0x1f0a"), "inode #");

@@ -1,5 +1,5 @@
-//! The lock server's page in a real browser: what it shows, that it is kept up to date without being loaded
-//! again, and that nothing of it comes from elsewhere.
+//! Tests the lock server's page in a real browser: its contents, that it updates without a reload, and that it loads
+//! nothing from other origins.
 
 use std::io::{Write, read_to_string};
 use std::net::{SocketAddr, TcpStream};
@@ -97,11 +97,11 @@ impl Drop for Stage {
 }
 
 #[test]
-fn a_deadlock_is_red_and_goes_when_it_is_over() {
+fn deadlock_is_shown_in_red_until_it_ends() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    // A name that would do something if it were not taken as a name.
+    // This name would run a script if the page did not escape it.
     let stage = Stage::new(["<img src=x onerror=alert(1)>", "node2"]);
     let origin = stage.origin();
     browser.show(&origin);
@@ -155,7 +155,7 @@ fn a_deadlock_is_red_and_goes_when_it_is_over() {
 }
 
 #[test]
-fn it_shows_everything_without_a_script_and_says_when_the_server_is_gone() {
+fn page_works_without_scripts_and_reports_a_lost_server() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
@@ -164,7 +164,7 @@ fn it_shows_everything_without_a_script_and_says_when_the_server_is_gone() {
     browser.show(&stage.origin());
     browser.until("document.getElementById('graph')?.textContent.includes('Deadlock of 2 tasks')");
 
-    // What is loaded now does not change any more, so that the deadlock has to be there before.
+    // Without scripts the page never updates, so the deadlock must exist before it loads.
     let off = serde_json::json!({ "value": true });
     browser.call("Emulation.setScriptExecutionDisabled", &off);
     browser.show(&stage.origin());
@@ -185,7 +185,7 @@ fn it_shows_everything_without_a_script_and_says_when_the_server_is_gone() {
 }
 
 #[test]
-fn it_is_not_live_while_its_server_is_frozen() {
+fn page_is_not_live_while_its_server_is_frozen() {
     let Some(mut browser) = Browser::start() else {
         return;
     };

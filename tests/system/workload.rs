@@ -126,8 +126,7 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_off_is_missed_by_nobody()
- {
+async fn workload_survives_a_killed_node_and_a_partitioned_server() {
     on_nodes(3, async |servers, nodes| {
         let control = Control::new(servers.dir());
         let scenario = servers.dir().join("broken.toml");
@@ -197,7 +196,7 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
 }
 
 #[tokio::test]
-async fn whoever_has_enough_of_it_leaves_nothing_broken() {
+async fn interrupted_workload_leaves_no_fault_active() {
     on_nodes(2, async |servers, _| {
         let scenario = servers.dir().join("stalled.toml");
         let text = "[workload]\nseconds = 60\n[[at]]\ntime = \"0s\"\ndo = \"stall-store\"\ntarget = \"node1\"\n\
@@ -227,7 +226,7 @@ async fn whoever_has_enough_of_it_leaves_nothing_broken() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_run_is_said_in_one_line() {
+async fn invalid_workload_fails_with_a_one_line_error() {
     if !has_userfaultfd() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Our libraries beside Debian 12's, whose answers over a real kernel are in `tests/data/libdlm`.
+//! Compares our libraries with Debian 12's, whose results on a real kernel are recorded in `tests/data/libdlm`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -69,7 +69,7 @@ async fn libdlm_answers_as_the_real_one() {
     // The real library sets a negative errno.
     let at = position(&real, "unlock_resource(1)");
     real[at] = real[at].replace("-107", "ENOTCONN");
-    // It crashes in the next call.
+    // The real library crashes in the next call.
     real.push("dlm_ls_unlock_wait(ls,s1.sb_lkid,0,&s1) = 0 errno -".into());
     real.push("dlm_release_lockspace(LS,ls,1) = 0 errno -".into());
     // The callback runs on another thread, before or after its call returns.

@@ -1,4 +1,4 @@
-//! What needs a kernel's watchdog or device mapper runs in an emulated machine, as a shell script.
+//! Tests that need a kernel's watchdog or device mapper. They run as shell scripts in an emulated machine.
 //!
 //! `GLOCKWORK_OLD_KERNEL` names its `vmlinuz`. The folder of that name with `.modules` at its end has `watchdog.ko`,
 //! `softdog.ko` and `dm-mod.ko`.

@@ -64,7 +64,7 @@ impl Worker {
         self.0.said().lines().filter_map(parse).collect()
     }
 
-    /// Waits until it has worked on for this many seconds.
+    /// Waits until the program has held the lock for this many more seconds.
     async fn works_for(&self, seconds: f64) {
         let known = self.checks().len();
         until("it works", async || {
@@ -74,7 +74,7 @@ impl Worker {
         .await;
     }
 
-    /// Waits until `next` has the lock, and checks that this worker had stopped believing in it.
+    /// Waits until `next` has the lock, and checks that this worker had stopped reporting the lock as held before that.
     async fn loses_to(mut self, next: &Self) -> String {
         next.works_for(0.0).await;
         self.0.signal(Signal::CONT);
@@ -93,7 +93,7 @@ async fn is_queued(stage: &Stage) {
     stage.until_dlm_says("locks --waiting", "nightly").await;
 }
 
-/// Passes the lock between two machines while one part after the other fails.
+/// Passes the lock between two machines while a server, the network and the agents fail in turn.
 async fn none_believes_in_anothers_lock(mut stage: Stage, line: &[PathBuf]) {
     let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
     let first = Worker::start(&stage, &one, line, "first");

@@ -79,7 +79,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
 }
 
 #[tokio::test]
-async fn an_agent_that_comes_too_late_raises_the_alarm() {
+async fn agent_restarted_after_its_session_died_reports_lost_locks() {
     let stage = Stage::new(1, SHORT_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();

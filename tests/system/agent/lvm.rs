@@ -263,7 +263,7 @@ async fn a_group_starts_by_itself_once_a_lock_server_answers() {
         host.does(&stage, "lvmlockctl -S -w 1").await;
     }
     stage.servers.kill(1).await;
-    // The agent still believes in its session, so the first vgchange succeeds without joining.
+    // The agent still considers its session live, so the first vgchange succeeds without joining.
     let mut command = two.command(&stage, "env");
     let programs = program("dlm").with_file_name("");
     let path = env::var("PATH").unwrap();

@@ -90,7 +90,7 @@ async fn only_a_later_boot_of_the_same_machine_vouches_for_an_agent() {
     try_lock(&handle, "volume").unwrap();
     first.kill().await;
     stage.until_dead("one").await;
-    // The kernel of the same boot may still write.
+    // Within the same boot, the kernel may still be writing.
     for (hardware, nth, run) in [(1, 1, "same"), (2, 2, "clone")] {
         assert!(boot(hardware, nth, run).await.terminate().await.success());
         stage.until_dlm_says("status", "0 live, 1 dead").await;

@@ -1,4 +1,4 @@
-//! The kernel's recordings, through the agent's socket.
+//! Replays the scenarios recorded on the kernel's DLM through the agent's socket.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Lock servers, agents that stand for machines, and C programs that are linked against our libraries.
+//! Lock servers, agents that each represent a machine, and C programs that are linked against our libraries.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -203,7 +203,7 @@ async fn silent_connections_take_nothing_from_the_agent_or_from_root() {
         })
         .await;
     }
-    // Not even root's connections keep it from asking for the status.
+    // Not even root's own idle connections block its status request.
     let _silent = connections(&directory.join("hold"), SocketType::STREAM, 0, 130);
     stage.crash_server(1).await;
     run(stage.dlm("agent status").env("GLOCKWORK_AGENT", directory)).await;

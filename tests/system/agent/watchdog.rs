@@ -1,4 +1,4 @@
-//! What the agent does to a watchdog, as a file that stands in for one records it. `guest.rs` has a real one.
+//! Tests the agent's use of a watchdog, with a file in place of the device. `guest.rs` uses a real one.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use tests::process::until;
 
 use super::stage::{LONG_LEASE_MS, Stage, run, try_lock};
 
-/// Starts an agent that must fail, and returns its one line.
+/// Starts an agent that must fail, and returns its error line.
 async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
     let mut command = stage.dlm(&format!("agent {flags}"));
     command.env("GLOCKWORK_AGENT", stage.path(name));

@@ -95,7 +95,7 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
 }
 
 #[tokio::test]
-async fn only_the_authority_of_a_certificate_counts() {
+async fn expiry_warning_ignores_unrelated_authorities() {
     let [own, other] = [("own", 5), ("other", 3)].map(|(name, days)| {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,4 @@
-//! What other servers send is cut down to what the caller's certificate may see.
+//! Tests that data from other servers is filtered to what the caller's certificate may see.
 
 use super::site::{Site, authority, free, member, says, tls};
 

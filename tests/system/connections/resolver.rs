@@ -46,7 +46,7 @@ async fn a_failover_needs_no_resolver() {
     // The holder learns the other two names from the cluster, and calls neither.
     let mut holder = site.start(&format!("{} lock held -- sh work", dlm(leader)));
     says(&mut holder, "holds ").await;
-    // To open a pipe without a writer is to wait for ever.
+    // Opening a pipe without a writer blocks forever, so the resolver hangs on this /etc/hosts.
     let silence = format!("{there} mount -n --bind silent /etc/hosts");
     site.run(&silence).await.unwrap();
     drop(servers.remove(leader - 1));

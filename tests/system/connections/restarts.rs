@@ -1,4 +1,4 @@
-//! What a server without `--data` keeps closed after a restart.
+//! Tests which lockspaces a server without `--data` keeps closed after a restart.
 
 use std::fs;
 

@@ -258,7 +258,7 @@ async fn every_method_needs_the_right_that_the_manual_says() {
                     right
                 };
                 let expected = holders(right, is_about_vol1);
-                // That would end the node; the manual's example does it.
+                // This call would stop the node. The test of the manual's example covers it.
                 if name == "Node.Withdraw" && expected.0.contains(kind) {
                     continue;
                 }
@@ -338,7 +338,7 @@ async fn every_command_needs_the_right_that_the_manual_says() {
     assert_eq!(commands(&site).await, table.keys().cloned().collect());
     let programs = programs(&site).await;
     let (at, mut wrong) = (&programs[0].0, Vec::new());
-    // Those of root take no certificate, and would set this machine up.
+    // Commands for root take no certificate, and would set this machine up.
     for (command, right) in table
         .into_iter()
         .filter(|(_, right)| *right != "root on a host")

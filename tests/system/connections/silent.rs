@@ -14,7 +14,7 @@ use tests::process::{PATIENCE, Process};
 
 use super::site::{AGENT, SERVER, Site, says};
 
-/// Each program has fewer files than the crowd has connections.
+/// Each program's limit on open files is below the number of silent connections.
 const LIMITED: &str = "prlimit --nofile=256";
 const CROWD: usize = 300;
 
@@ -60,7 +60,7 @@ fn hears(mut socket: &TcpStream, words: &[u8]) -> bool {
     false
 }
 
-/// Fills a port, sees that the crowd is turned away, and that others get in meanwhile.
+/// Fills a port with connections, and checks that the excess is refused while other clients still get in.
 fn check(program: &Process, at: &str, opening: &'static [u8], (request, answer): Exchange) {
     let ours = IpAddr::from([127, 0, 0, 1]);
     let many = (1..=CROWD).map(|n| IpAddr::from([127, 72, (n / 200) as u8, (n % 200) as u8]));

@@ -36,7 +36,7 @@ pub(crate) fn tls(name: &str) -> String {
     format!("{} {rules}", shows(name))
 }
 
-/// Returns them without a server's rules.
+/// Returns the same options without a server's rules.
 pub(crate) fn shows(name: &str) -> String {
     format!("--tls-ca {name}.ca --tls-cert {name}.pem --tls-key {name}.key")
 }
@@ -111,13 +111,13 @@ impl Site {
         self.write(&format!("{name}.key"), &key.serialize_pem());
     }
 
-    /// Makes a command of words with blanks between them.
+    /// Builds a command from space-separated words.
     pub(crate) fn command(&self, line: &str) -> Command {
         let words = line.split_whitespace().map(|word| match word {
             "dlm" | "dlm-server" | "fs-node" => program(word),
             _ => word.into(),
         });
-        // Under nohup, SIGHUP would prove nothing.
+        // Reset the signal actions: under nohup, SIGHUP would be ignored and prove nothing.
         let mut command = Command::new("env");
         command
             .arg("--default-signal")

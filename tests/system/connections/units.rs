@@ -1,4 +1,4 @@
-//! Holds the filters of the systemd units against the system calls that their programs make.
+//! Checks the filters of the systemd units against the system calls that their programs make.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -71,7 +71,8 @@ fn forbidden(unit: &str, trace: &str) -> BTreeSet<String> {
     forbidden
 }
 
-/// Returns the words that trace a program into a file with its unit's name. Signals still reach the program itself.
+/// Returns a command prefix that traces a program into a file with its unit's name. Signals still reach the program
+/// itself.
 fn traced(unit: &str) -> String {
     format!("strace -D -f --output={unit}")
 }

@@ -17,9 +17,9 @@ use super::{finish, new_cluster};
 /// A volume on which the owner of journal 1 has died with unpublished counts.
 struct Death {
     survivor: Node,
-    /// What the dead node last reported.
+    /// The space that the dead node last reported.
     space: Space,
-    /// The dead node's journal, in the hands of a session that does nothing with it.
+    /// The dead node's journal glock, held by an otherwise idle session.
     journal: Holder,
     stranger: Client,
 }

@@ -145,7 +145,7 @@ fn mappings_and_direct_io_of_a_file_that_grows() {
 }
 
 #[test]
-fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
+fn store_into_a_previously_loaded_hole_allocates_its_blocks() {
     const PAGES: usize = 16;
     const PAGE: usize = 4096;
     on_nodes(2, |nodes| {
@@ -186,7 +186,7 @@ fn a_direct_read_ends_where_a_short_file_does() {
 }
 
 #[test]
-fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
+fn direct_read_during_a_truncation_stops_at_the_end_of_the_file() {
     const BYTES: usize = 64 << 10;
     on_nodes(2, |nodes| {
         let task = nodes[0].task("cuts");
@@ -257,7 +257,7 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
 /// A freed inode's block is soon reused for another inode. A task that still uses the old number, and so holds its
 /// lock, must not confuse the two inodes.
 #[test]
-fn a_number_that_somebody_remembers_is_soon_another_inodes() {
+fn stale_inode_number_does_not_disturb_the_inode_that_reuses_it() {
     const FILES: usize = 1000;
     on_nodes(2, |nodes| {
         let numbers = Mutex::new(VecDeque::new());
@@ -312,7 +312,7 @@ fn a_number_that_somebody_remembers_is_soon_another_inodes() {
 
 /// A committing task writes journaled data back from cached pages, while a writing task bypasses those pages.
 #[test]
-fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
+fn journaled_file_grows_while_others_store_into_it_and_commit() {
     const WORDS: usize = 4096 / 8;
     const PIECE: usize = 500;
     const PIECES: usize = 2000;
@@ -373,7 +373,7 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
 /// A write that bypasses the cache first reads the rest of its block. It must not undo a store to that part that is
 /// written back before the write commits.
 #[test]
-fn a_store_beside_a_write_through_the_journal_stays() {
+fn journaled_write_does_not_undo_a_store_to_the_same_block() {
     const PAGE: usize = 4096;
     const PAGES: usize = 1000;
     let Some(cluster) = cluster_of(200, "-j 2 -o root_inherit_jdata") else {

@@ -13,7 +13,7 @@ const BYTES: usize = 8192;
 /// How long each access to the device takes during the commit. A late truncation only makes the test easier.
 const DELAY: Duration = Duration::from_millis(200);
 
-/// Takes a file's data away while a commit of its new blocks writes another file's, and crashes after that commit.
+/// Truncates or punches a file while a commit of its new blocks writes another file's, and crashes after that commit.
 fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     let Some(cluster) = new_cluster(2) else {
         return;

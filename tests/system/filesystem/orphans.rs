@@ -74,7 +74,7 @@ fn no_node_waits_for_a_file_that_another_has_open() {
 }
 
 #[test]
-fn what_was_written_before_an_unlink_is_read_by_a_node_that_has_the_file_open() {
+fn open_file_keeps_its_data_after_an_unlink_on_another_node() {
     on_nodes(2, |nodes| {
         let (writes, reads) = (nodes[0].task("writes"), nodes[1].task("reads"));
         let root = writes.root();

@@ -121,7 +121,7 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
 }
 
 #[test]
-fn space_that_one_node_frees_is_the_users_on_the_other_at_once() {
+fn quota_freed_on_one_node_is_usable_on_another_at_once() {
     let Some(cluster) = new_cluster(2) else {
         return;
     };
@@ -165,7 +165,7 @@ fn quota_check_detects_a_node_that_ran_with_quotas_off() {
 
 /// Publishing a node's quota changes may need a block. If the volume is full, the next node publishes them.
 #[test]
-fn a_full_volume_is_in_no_quotas_way() {
+fn quota_changes_survive_a_full_volume() {
     let Some(cluster) = new_cluster(1) else {
         return;
     };
@@ -194,7 +194,7 @@ fn a_full_volume_is_in_no_quotas_way() {
 }
 
 #[test]
-fn further_entries_for_one_user_are_reported_and_erased_and_the_first_one_counts() {
+fn duplicate_quota_entries_are_reported_and_erased_except_the_first() {
     let Some(cluster) = new_cluster(1) else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Advisory locks between the tasks of two nodes: on files as a whole, and on ranges of their bytes.
+//! Tests advisory locks between the tasks of two nodes, on whole files and on byte ranges.
 
 use std::ops::Range;
 use std::sync::Barrier;
@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{finish, new_cluster, on_nodes};
 
-/// How long something is watched that is not to happen.
+/// How long a test waits to check that something does not happen.
 const NOT_YET: Duration = Duration::from_millis(100);
 
 fn a_file(node: &Node, name: &str) -> u64 {
@@ -40,7 +40,7 @@ fn files_are_locked_as_a_whole() {
         let across = other.flock(file, Shared, Wait).expect("shared");
         refused(one.flock(file, Exclusive, Fail));
         refused(other.flock(file, Exclusive, Fail));
-        // The old lock is gone whatever becomes of the new one.
+        // A conversion releases the old lock even if it fails.
         refused(same.convert(Exclusive, Fail));
         drop(shared);
         let across = across.convert(Exclusive, Wait).expect("the only one");
@@ -88,7 +88,7 @@ fn ranges_are_locked_split_and_shown() {
             .lock_range(file, 70..71, Shared, Fail)
             .expect("in the hole");
         refused(other.lock_range(file, 70..81, Shared, Fail));
-        // What it had it still has.
+        // A refused request leaves the task's earlier locks unchanged.
         refused(one.lock_range(file, 0..END, Exclusive, Fail));
         let found = one.range_in_the_way(file, 0..END, Exclusive).expect("seen");
         assert_eq!(found.map(|lock| lock.range), Some(70..71));
@@ -105,7 +105,7 @@ fn ranges_are_locked_split_and_shown() {
                 tell.send(()).expect("somebody listens");
             });
             assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
-            // Who waits keeps nobody away.
+            // A waiting request does not block other requests.
             let third = nodes[0].task("third");
             third.lock_range(file, 5..6, Shared, Fail).expect("shared");
             drop((third, one));
@@ -138,7 +138,7 @@ fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
         assert_eq!(deadlocks.count(), 1);
         assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1);
 
-        // A wait can be interrupted; what the task has it keeps.
+        // A wait can be interrupted, and the task keeps its earlier locks.
         let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
         one.lock_range(files[0], 0..10, Shared, Fail).expect("free");
         other
@@ -160,7 +160,7 @@ fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
     });
 }
 
-/// Places where a range may begin or end.
+/// The offsets at which a range may begin or end.
 const PLACES: [u64; 11] = [
     0,
     1,
@@ -175,7 +175,7 @@ const PLACES: [u64; 11] = [
     END,
 ];
 
-/// What each byte between two places is to each task: slow and obvious.
+/// The reference model: each task's lock on each interval between two adjacent `PLACES`.
 type Model = [[Option<LockKind>; PLACES.len() - 1]; 4];
 
 fn step(model: &mut Model, at: usize, places: Range<usize>, kind: Option<LockKind>) -> bool {
@@ -235,7 +235,7 @@ fn random_range_locks_of_four_tasks_match_the_model() {
     });
 }
 
-/// Who has each of these bytes: nobody, so many who share it, or -1, one alone.
+/// The holders of each interval: 0 for none, the count of shared holders, or -1 for an exclusive one.
 type Table = [AtomicI32; PLACES.len() - 1];
 
 fn enter(table: &Table, places: Range<usize>, kind: LockKind) {
@@ -256,9 +256,9 @@ fn leave(table: &Table, places: Range<usize>, kind: LockKind) {
     }
 }
 
-/// Whoever locks the bytes in their order is in no deadlock, and gets what he waits for.
+/// Tasks that lock ranges in ascending order cannot deadlock, so every wait must end with a grant.
 #[test]
-fn all_that_wait_in_order_are_served_and_none_with_another() {
+fn ranges_locked_in_order_are_all_granted_without_conflicts() {
     on_nodes(2, |nodes| {
         let file = a_file(&nodes[0], "file");
         let seed: u64 = rand::random();
@@ -295,7 +295,7 @@ fn all_that_wait_in_order_are_served_and_none_with_another() {
     });
 }
 
-/// It takes as long as a session lives.
+/// This test takes as long as a session's lease.
 #[test]
 fn a_node_that_dies_leaves_its_locks_to_others() {
     let Some(cluster) = new_cluster(2) else {
@@ -314,7 +314,7 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
         one.unlock_range(read, 0..END).expect("its own");
         one.lock_range(read, 3..9, Shared, Fail).expect("free");
     }
-    // It cannot write any more, and withdraws.
+    // The node cannot write any more, and withdraws.
     let failed = nodes[0].fail_store(StoreFault::Fail, None);
     failed.expect("it may");
     one.create_file(one.root(), "never").map(drop).ok();

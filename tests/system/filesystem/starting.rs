@@ -1,4 +1,4 @@
-//! `fs-node run` that does not get to work leaves no session for the cluster to fence.
+//! Tests that an `fs-node run` whose start fails or is cancelled leaves no session for the cluster to fence.
 
 use std::os::unix::fs::FileExt;
 

@@ -1,4 +1,4 @@
-//! What old kernels do in another way. These tests run here, and again in the guest.
+//! Tests of mapping code that takes another path on old kernels. They run on the host, and again in the guest.
 
 use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
@@ -30,7 +30,7 @@ fn is_mapped(pagemap: &std::fs::File, addr: usize) -> bool {
 }
 
 #[test]
-fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
+fn store_right_after_a_load_maps_the_page_is_not_lost() {
     const PAGES: usize = 64;
     let Some(cluster) = new_cluster() else { return };
     let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
@@ -60,7 +60,7 @@ fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
         0,
         "lost stores"
     );
-    // A process has only so many mappings, so the pages must not stay one each.
+    // A process has a limited number of mappings, so the kernel must have merged the pages into one again.
     let maps = std::fs::read_to_string("/proc/self/maps").expect("the mappings");
     assert!(maps.contains(&format!(
         "{:x}-{:x}",
@@ -74,7 +74,7 @@ fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
 }
 
 #[test]
-fn a_page_behind_the_end_fails_alone_and_only_until_the_file_grows() {
+fn only_the_page_past_the_end_fails_and_only_until_the_file_grows() {
     let Some(cluster) = new_cluster() else { return };
     let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
     let file = file(&nodes[0], 1);

@@ -1,5 +1,5 @@
-//! Nodes on machines as they really are: with an old kernel, few open files, a hypervisor that pauses them, and people
-//! who run a command on the wrong volume.
+//! Tests nodes under real-world conditions: an old kernel, few open files, a hypervisor that pauses them, and commands
+//! that are run on the wrong volume.
 
 mod guest;
 mod mappings;

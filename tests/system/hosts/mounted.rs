@@ -82,7 +82,7 @@ fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
 }
 
 #[test]
-fn elsewhere_the_lock_servers_tell() {
+fn on_another_machine_the_lock_servers_report_the_mount() {
     let Some(cluster) = new_cluster() else { return };
     let node = cluster.node("faraway", Ordered);
     let copy = from_afar(&cluster);
@@ -95,7 +95,7 @@ fn elsewhere_the_lock_servers_tell() {
     let copy = from_afar(&cluster);
     assert_refused(&mut cluster.command("replay", &copy), "renamed");
 
-    // A port that is ours, and at which nobody listens.
+    // Reserve a port without listening on it.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let replay = format!(
@@ -107,7 +107,7 @@ fn elsewhere_the_lock_servers_tell() {
 }
 
 #[test]
-fn nobody_mounts_or_writes_while_a_command_writes() {
+fn writing_command_excludes_mounts_and_other_writers() {
     let Some(cluster) = new_cluster() else { return };
     let [mut run, mut replay] =
         ["run --volume", "replay"].map(|words| cluster.command(words, &cluster.volume()));
@@ -153,7 +153,7 @@ impl Drop for Loop {
 }
 
 #[test]
-fn every_path_to_the_same_blocks_counts() {
+fn mount_is_detected_through_every_path_to_the_device() {
     let Some(cluster) = new_cluster() else { return };
     let first = Loop::over(&cluster.volume(), "0");
     if !has("loop", first.as_ref()) {

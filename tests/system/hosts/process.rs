@@ -1,4 +1,4 @@
-//! What a node's process inherits: a limit of open files, and variables.
+//! Tests the settings that a node's process inherits: the limit on open files, and environment variables.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -35,7 +35,7 @@ fn the_soft_limit_is_raised() {
 }
 
 #[test]
-fn empty_variables_are_not_set() {
+fn empty_variables_count_as_unset() {
     let Some(cluster) = new_cluster() else { return };
     let names = [
         "TLS_CA",

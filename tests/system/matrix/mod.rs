@@ -1,4 +1,4 @@
-//! Reads and writes whose buffer lies in memory of every kind: 192 of them, as Linux's gfs2 does them.
+//! Compares 192 reads and writes, with buffers in every kind of memory, against the results of Linux's gfs2.
 
 mod page;
 mod recording;
@@ -18,10 +18,10 @@ use stage::Stage;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// The policies whose I/O ends.
+/// The policies that never deadlock.
 const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
 
-/// All cases under one policy. What is wrong is collected: one case rarely comes alone.
+/// Runs all cases under one policy. Reports all mismatches together, because there is rarely only one.
 fn answers(policy: Policy) -> Vec<(Recorded, Answer)> {
     let stage = Stage::new(policy);
     let _watchdog = Watchdog::start(stage.endpoint(), policy.name(), LIMIT);
@@ -37,7 +37,7 @@ fn answers(policy: Policy) -> Vec<(Recorded, Answer)> {
         tests::volume::check(&cluster.volume());
     }
     let is_wrong = |(recorded, ours): &&(Recorded, Answer)| match &recorded.answer {
-        // Real gfs2 reads into the mapping of what it reads for ever.
+        // The kernel's gfs2 hangs on a read into a mapping of the same bytes. The node must complete it.
         Answer::Never => *ours != Answer::Bytes(recorded.case.len),
         answer => ours != answer,
     };

@@ -1,4 +1,4 @@
-//! Servers with many locks, in the shapes that make a look costly.
+//! Servers with many locks, distributed in the ways that make inspection expensive.
 
 use dlm_client::asts::Ast;
 use dlm_client::{Client, Mode, Owner, RequestFlags, ResourceName, Status};
@@ -13,7 +13,7 @@ pub(super) struct Crowd {
     pub(super) servers: Servers,
     pub(super) at: dlm_client::Servers,
     pages: Vec<String>,
-    /// What keeps the sessions and their locks.
+    /// Keeps the sessions and their locks alive.
     kept: Vec<Box<dyn Send + Sync>>,
     pub(super) locks: usize,
 }
@@ -95,7 +95,7 @@ impl Crowd {
             .await;
     }
 
-    /// Runs `dlm`, and gives its output or its complaint.
+    /// Runs `dlm`, and returns its output or its error message.
     pub(super) async fn dlm(&self, line: &str) -> Result<String, String> {
         let mut command = self.servers.dlm_command(&self.servers.endpoints());
         let output = command.args(line.split(' ')).output().await.unwrap();
@@ -121,7 +121,7 @@ impl Crowd {
         answer
     }
 
-    /// Reads the counters that a failover moves.
+    /// Reads the counters that a failover increments.
     pub(super) async fn failovers(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for server in self.servers.numbers() {

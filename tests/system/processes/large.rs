@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// So many locks cost a server its lease if they go in one step. To save time, only the goodbye has all of them,
-/// and the other ways a tenth.
+/// Releasing this many locks in one step would cost a server its lease. To save time, only the goodbye case uses all of
+/// them, and the other cases a tenth.
 const LOCKS: usize = 400_000;
 
 /// How many locks are asked for at once.
@@ -27,13 +27,13 @@ enum Way {
     Orphans,
     Death,
     Eviction,
-    /// It does not end: its master dies, and comes back.
+    /// The session does not end: its master dies and restarts.
     Failover,
 }
 
 struct Scene {
     stage: Stage,
-    /// The bystander's.
+    /// The bystander's handle of the lockspace.
     lockspace: Lockspace,
     master: usize,
     names: Vec<String>,

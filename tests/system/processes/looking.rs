@@ -1,4 +1,4 @@
-//! Looking harms nobody, however many locks there are: a million with `GLOCKWORK_LONG=1`.
+//! Tests that inspection disturbs no session, however many locks there are: a million with `GLOCKWORK_LONG=1`.
 
 use std::cell::Cell;
 use std::iter::repeat_n;
@@ -48,7 +48,7 @@ fn size() -> usize {
     if is_long() { 1_000_000 } else { 60_000 }
 }
 
-/// Times `dlm lock` from its start to its end, for as long as `goes_on` says.
+/// Times `dlm lock` repeatedly, while `goes_on` returns true for the number of runs so far.
 async fn time_locks(crowd: &Crowd, goes_on: impl Fn(usize) -> bool) -> String {
     let mut times = Vec::new();
     while goes_on(times.len()) {
@@ -66,7 +66,8 @@ async fn time_locks(crowd: &Crowd, goes_on: impl Fn(usize) -> bool) -> String {
     )
 }
 
-/// Keeps a watch and a page open and the lookers busy, until each has tried all its ways and `dlm lock` has run often enough.
+/// Keeps a watch and a page open, and repeats the commands of each of the `lookers` until all have run and `dlm lock`
+/// has been timed often enough.
 async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) -> String {
     let dlm = |line: &str| {
         let mut command = crowd.servers.dlm_command(&crowd.servers.endpoints());
@@ -193,7 +194,7 @@ async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
         for _ in 0..LOOKS_MAX + 2 {
             stalled.push(inspect::locks(&crowd.at, None).await.unwrap());
         }
-        // As a node does that mounts.
+        // A mounting node makes the same call.
         inspect::cluster(&crowd.at).await.unwrap();
         let few = crowd.join("node").await.lockspace("few").await.unwrap();
         let _held = few.lock("mine", Mode::Ex).await.unwrap();

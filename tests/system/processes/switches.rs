@@ -9,7 +9,7 @@ use tests::process::{Servers, alone, until};
 
 use super::LIMIT;
 
-/// Writes which server's process wants a plug off, and waits until the test has done that.
+/// A fence agent that records which server's process wants a plug off, and waits until the test has switched it.
 const AGENT: &str = r#"#!/bin/sh
 input=$(cat); cd "$(dirname "$0")"
 case $input in action=reboot*) ;; *) exit 0 ;; esac

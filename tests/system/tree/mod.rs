@@ -1,7 +1,8 @@
-//! A tree of files: written through one node, read on two others, and again by one that mounts it when all are gone.
+//! Writes a tree of files through one node, and reads it on two others, and again on a node that mounts after all have
+//! left.
 //!
-//! `GLOCKWORK_LONG=1` makes ten thousand files with 2 GiB; `GLOCKWORK_SEED=7` makes the tree of that seed. With
-//! `--nocapture` it says how fast that was.
+//! `GLOCKWORK_LONG=1` makes ten thousand files with 2 GiB; `GLOCKWORK_SEED=7` makes the tree of that seed.
+//! `--nocapture` shows the speed.
 
 mod plan;
 
@@ -18,10 +19,10 @@ use tests::volume;
 
 use plan::{Content, Plan, STEP};
 
-/// Names that are asked for at once.
+/// The most names in one batch of a listing.
 const NAMES: usize = 100;
 
-/// Makes the plan true, and returns the seconds of it.
+/// Creates the plan's directories and files.
 fn write(task: &Task, plan: &Plan, content: &Content) {
     let mut inodes = vec![task.root()];
     for directory in &plan.directories[1..] {
@@ -43,7 +44,7 @@ fn write(task: &Task, plan: &Plan, content: &Content) {
     }
 }
 
-/// The tree as a node lists it: paths with their inodes and types.
+/// Lists the tree through a node: paths with their inodes and types.
 fn list(task: &Task) -> BTreeMap<Vec<u8>, (u64, FileType)> {
     let mut all = BTreeMap::new();
     let mut ahead = vec![(Vec::new(), task.root())];
@@ -115,7 +116,7 @@ fn stop(nodes: Vec<Node>) {
 }
 
 #[test]
-fn a_tree_is_the_same_everywhere_and_after_everybody() {
+fn tree_is_identical_on_all_nodes_and_after_a_remount() {
     if !has_userfaultfd() || !has_gfs2_utils() {
         return;
     }
@@ -126,7 +127,7 @@ fn a_tree_is_the_same_everywhere_and_after_everybody() {
     let seed = seeds::one_or(0);
     let (plan, content) = (Plan::new(seed, files, bytes), Content::new(seed));
     let bytes: u64 = plan.files.iter().map(|file| file.bytes).sum();
-    // Twice the room: what follows is about files and not about the last free block.
+    // Use twice the space, because this test is not about a full volume.
     let cluster = Cluster::on(|path| volume::make_empty(path, (bytes >> 19) + 100, 3));
     let what = format!("the tree of GLOCKWORK_SEED={seed}");
     let limit = Duration::from_secs(limit_seconds);

@@ -1,4 +1,5 @@
-//! What the tree is to be: directories, files with names of every kind and sizes of every magnitude, and their content.
+//! Generates a random tree: directories, files with names of every kind and sizes of every magnitude, and their
+//! contents.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +10,17 @@ use tests::sim::Random;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Files for each directory, on average. They are not spread evenly: some have hundreds.
 const FILES_PER_DIRECTORY: u64 = 25;
-/// A file has at most so many times what is left for each. With that some are large to the end, as the sizes' mean is
-/// this number less their logarithm.
+/// A file's size is at most this multiple of the remaining bytes per remaining file. A log-uniform size averages only
+/// about its maximum divided by the maximum's logarithm, so this keeps large files coming until the end.
 const SHARE: u64 = 32;
 
-/// A directory or file: what it lies in, by its place in the plan, and its name there.
+/// A directory: the index of its parent in the plan, and its name.
 pub(crate) struct Directory {
     pub(crate) parent: usize,
     pub(crate) name: Vec<u8>,
 }
 
-/// See [`Directory`].
+/// A file: the index of its directory in the plan, its name and its size.
 pub(crate) struct File {
     pub(crate) parent: usize,
     pub(crate) name: Vec<u8>,
@@ -33,7 +34,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// So many files with `bytes` in all. One is as large as any can be, one is empty.
+    /// Plans `files` files with about `bytes` in total. One has the maximum size, and one is empty.
     pub(crate) fn new(seed: u64, files: u64, bytes: u64) -> Self {
         let mut random = Random::new(seed);
         let mut taken = BTreeSet::new();
@@ -49,7 +50,7 @@ impl Plan {
         }
         let mut left = bytes;
         let files = (0..files).map(|nth| {
-            // The smaller of two: the first directories have more.
+            // Take the smaller of two indexes, so that the first directories get more files.
             let [one, other] = [(); 2].map(|()| random.below(directories.len() as u64) as usize);
             let parent = one.min(other);
             let bytes = match nth {
@@ -68,7 +69,7 @@ impl Plan {
         Self { directories, files }
     }
 
-    /// The path of a directory, each name after a slash.
+    /// Returns a directory's path, with a slash before each name.
     pub(crate) fn path(&self, mut directory: usize) -> Vec<u8> {
         let mut path = Vec::new();
         while directory != 0 {
@@ -80,7 +81,7 @@ impl Plan {
     }
 }
 
-/// A number from 0 to `most`, each magnitude as likely as any other.
+/// Returns a number from 0 to `most`, with all orders of magnitude equally likely.
 fn log_uniform(random: &mut Random, most: u64) -> u64 {
     let most = most.min(FILE_BYTES_MAX);
     let part = random.below(1 << 32) as f64 / (1_u64 << 32) as f64;
@@ -96,7 +97,7 @@ fn new_name(random: &mut Random, taken: &mut BTreeSet<(usize, Vec<u8>)>, parent:
     }
 }
 
-/// Whatever a name can be: all bytes but zero and the slash, from one to 255 of them.
+/// Returns a random valid name: 1 to 255 bytes, of any value except zero and the slash.
 fn name(random: &mut Random) -> Vec<u8> {
     let number = random.below(1_000_000);
     match random.below(10) {
@@ -121,14 +122,14 @@ fn name(random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// The bytes repeat after so many: a prime, so that what repeats never begins with a block.
+/// The content repeats after this many bytes. It is a prime, so that repetitions are not aligned to blocks.
 const PERIOD: usize = 1_048_573;
 
-/// Written or read at once.
+/// The bytes per read or write.
 pub(crate) const STEP: usize = 512 << 10;
 
-/// Random bytes, of which each file's content is made. Each byte follows from the file and its place, and no block is
-/// in two places.
+/// Random bytes for the files' contents. Each byte depends on its file and offset, so that a misplaced block is
+/// detected.
 pub(crate) struct Content {
     bytes: Vec<u8>,
 }
@@ -142,7 +143,7 @@ impl Content {
         Self { bytes }
     }
 
-    /// `len` bytes of file `number` from `offset` on, [`STEP`] at most.
+    /// Returns `len` bytes, at most [`STEP`], of file `number` from `offset`.
     pub(crate) fn of(&self, number: usize, offset: u64, len: usize) -> &[u8] {
         let start = (number * 7919 + offset as usize) % PERIOD;
         &self.bytes[start..start + len]
