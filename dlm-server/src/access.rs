@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_an_operator_or_a_server_by_chance() {
+    fn operator_and_server_rights_need_their_own_rules() {
         assert!(caller("node1.example").operator("evict a session").is_err());
         assert!(caller("node1.example").server().is_err());
         assert!(caller("operator").server().is_err());
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nonce_is_another_one_in_anothers_hands() {
+    fn a_nonce_is_bound_to_the_callers_name() {
         let [node1, node2] = ["node1.example", "node2.example"].map(caller);
         assert_eq!(node1.nonce(7), caller("node1.example").nonce(7));
         assert_ne!(node1.nonce(7), node2.nonce(7));
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_is_for_the_whole_name() {
+    fn a_pattern_must_match_the_whole_name() {
         for stranger in [
             "xnode1.example",
             "node1.example.org",
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn without_rules_everything_is_allowed_to_nobody_in_particular() {
+    fn without_rules_anonymous_callers_may_do_everything() {
         let caller = Access::Everything.authorized(&Extensions::new()).unwrap();
         assert_eq!(caller.lockspace("any"), Ok(()));
         assert_eq!(caller.operator("evict a session"), Ok(()));

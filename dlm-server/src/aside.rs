@@ -1,7 +1,7 @@
-//! The thread on which everything runs that looks at a server.
+//! The thread that runs all inspection requests.
 //!
-//! Locks, leases and their connections share one thread. It only copies bounded pieces out of its tables, and writes
-//! finished bytes to sockets. Sorting, merging, encoding, drawing and freeing are done here.
+//! Locks, leases and their connections share another thread. For inspection, that thread only copies bounded pieces out
+//! of its tables and writes encoded bytes to sockets. Sorting, merging, encoding, drawing and freeing happen here.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,16 +26,16 @@ use tonic::server::NamedService;
 /// The most bytes that a connection gets to encrypt and write at once.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// How long an answer is kept for a reader that takes nothing of it: long enough for a person with a pager.
+/// How long a reply is kept for a client that does not read: long enough for a person with a pager.
 const UNREAD_MAX: Duration = Duration::from_secs(600);
 
-/// The same for a message of many megabytes, which a reader can only use whole.
+/// The same limit for a message of many megabytes, which a client can use only once it has all of it.
 const LARGE_UNREAD_MAX: Duration = Duration::from_secs(10);
 
-/// If processors are scarce, looks get a third of the share of the thread that serves locks.
+/// If processors are scarce, this thread gets a third of the CPU share of the thread that serves locks.
 const NICER_BY: i32 = 5;
 
-/// Starts the thread, unless it runs. All servers of a process share it.
+/// Starts the thread if it is not running yet. All servers of a process share it.
 pub(crate) fn start() -> io::Result<Handle> {
     static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
     let mut runtime = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
@@ -44,7 +44,7 @@ pub(crate) fn start() -> io::Result<Handle> {
     }
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("looks").enable_all();
-    // On Linux this is the calling thread's priority. Looks work without it, too.
+    // On Linux, the nice value is per thread. Inspection also works if it cannot be set.
     let nice = getpriority_process(None).unwrap_or(0) + NICER_BY;
     builder.on_thread_start(move || {
         let _ = setpriority_process(None, nice);
@@ -52,14 +52,14 @@ pub(crate) fn start() -> io::Result<Handle> {
     Ok(runtime.insert(builder.build()?).handle().clone())
 }
 
-/// Runs a future on the thread, and ends it if this one is dropped.
+/// Runs a future on the inspection thread. Dropping the returned future cancels it.
 pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     let mut task = JoinSet::new();
     task.spawn_on(work, &start().expect("a server starts the thread first"));
     task.join_all().await.remove(0)
 }
 
-/// Does a long computation while other looks go on.
+/// Runs a long computation without blocking other inspection requests.
 pub(crate) fn compute<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => block_in_place(work),
@@ -68,7 +68,7 @@ pub(crate) fn compute<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A gRPC service whose calls are decoded, answered and encoded on the thread.
+/// A gRPC service whose calls are decoded, answered and encoded on the inspection thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Aside<S> {
     service: S,
@@ -76,12 +76,12 @@ pub(crate) struct Aside<S> {
 }
 
 impl<S> Aside<S> {
-    /// Moves every method there.
+    /// Runs every method on the inspection thread.
     pub(crate) const fn all(service: S) -> Self {
         Self::only("", service)
     }
 
-    /// Moves the methods there whose paths end with `method`.
+    /// Runs only the methods whose paths end with `method` on the inspection thread.
     pub(crate) const fn only(method: &'static str, service: S) -> Self {
         Self { service, method }
     }
@@ -116,7 +116,7 @@ where
 
 type Piece = Result<Frame<Bytes>, Status>;
 
-/// A body that a task on the thread polls, since tonic encodes a message when its body is polled.
+/// A body that a task on the inspection thread polls, because tonic encodes a message when its body is polled.
 struct Encoded {
     /// `None` marks the end.
     pieces: mpsc::Receiver<Option<Piece>>,
@@ -145,7 +145,7 @@ async fn encode(mut body: Body, to: mpsc::Sender<Option<Piece>>) -> Option<()> {
                 UNREAD_MAX
             };
             for piece in bytes.chunks(PIECE_BYTES_MAX) {
-                // A slice would keep the whole message alive, and leave it to the other thread to free it.
+                // Copy, because a slice would keep the whole message alive and make the lock thread free it.
                 let piece = Frame::data(Bytes::copy_from_slice(piece));
                 to.send_timeout(Some(Ok(piece)), patience).await.ok()?;
             }

@@ -45,7 +45,7 @@ pub(crate) struct Cli {
     pub(crate) command: Option<Command>,
 }
 
-/// What there is to do besides serving.
+/// The subcommands, which run instead of the server.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Turn a stopped server into a one-server cluster, if most servers are permanently lost.

@@ -126,7 +126,7 @@ struct Ended {
 }
 
 impl Ended {
-    /// Returns the program's last words as the error, unless it has exited with 0.
+    /// Returns the last line of standard error as the error, unless the program exited with 0.
     fn succeeded(&self) -> Result<(), String> {
         self.succeeded_or(self.tail.last_line())
     }

@@ -198,7 +198,7 @@ impl Default for Metrics {
     }
 }
 
-/// Follows a renewal. It has no sample without TLS.
+/// Reads the certificate's expiry at each scrape, so that a renewal shows. Has no sample without TLS.
 #[derive(Debug)]
 struct CertificateExpiry(Option<Tls>);
 
@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clones_count_the_same() {
+    fn clones_share_their_counters() {
         let metrics = Metrics::new();
         metrics.clone().slots.serving.set(85);
         metrics.slots.recoveries.observe(0.07);

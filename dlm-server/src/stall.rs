@@ -1,7 +1,8 @@
-//! Noticing that the thread of the server's loop has stalled for good.
+//! Detects that the thread of the server's loop has stalled permanently.
 //!
-//! A second thread counts its own looks at a heartbeat rather than the time since the last beat. So SIGSTOP, a
-//! frozen container and a suspended machine, which stop both threads, count as one look however long they last.
+//! A second thread counts how many of its checks find no heartbeat, instead of measuring the time since the last one.
+//! So SIGSTOP, a frozen container or a suspended machine, which stop both threads, count as one check however long they
+//! last.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How long the thread may be blocked. It waits for nothing by design, and this is two default leases of a session.
+/// How long the thread may be blocked: two default session leases. By design it should never block.
 const BLOCKED_MAX: Duration = Duration::from_secs(10);
 
 /// How long one step may take while the thread computes or waits for a processor.
@@ -65,7 +66,7 @@ struct Silence {
 }
 
 impl Silence {
-    /// Adds a look that found no beat, and says whether that is too many.
+    /// Counts a check that found no heartbeat, and returns whether a limit is reached.
     fn extend(&mut self, is_blocked: bool) -> bool {
         self.total += LOOK_EVERY;
         if is_blocked {
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_works_has_longer_than_one_that_is_blocked() {
+    fn a_busy_thread_gets_more_time_than_a_blocked_one() {
         assert!(!is_blocked(&File::open("/proc/thread-self/stat").unwrap()));
         for (blocked, limit) in [(true, BLOCKED_MAX), (false, BUSY_MAX)] {
             let mut silence = Silence::default();

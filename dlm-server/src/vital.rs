@@ -1,4 +1,4 @@
-//! The tasks that a server cannot live without.
+//! Background tasks whose end is fatal to the server.
 
 use std::collections::HashMap;
 

@@ -46,7 +46,7 @@ impl Caller {
         said.unwrap_or(SESSIONS_DEFAULT)
     }
 
-    /// Tests a right. Without TLS everybody has all of them.
+    /// Tests a right. Without TLS, every caller has all rights.
     pub(super) fn has(&self, right: impl FnOnce(&Known) -> bool) -> bool {
         self.0.as_ref().is_none_or(right)
     }
@@ -59,7 +59,7 @@ impl Caller {
         ))
     }
 
-    /// Checks that it may see the servers, the sessions, and the names and counts of lockspaces.
+    /// Checks that the caller may see the servers, the sessions, and the names and counts of lockspaces.
     pub(crate) fn look(&self) -> Result<(), Status> {
         if self.sees_all() || self.has(|known| visible(known).any(|list| !list.is_empty())) {
             return Ok(());
@@ -79,17 +79,17 @@ impl Caller {
         }
     }
 
-    /// Says whether it may see the resources, locks, glocks and events of a lockspace.
+    /// Returns whether the caller may see the resources, locks, glocks and events of a lockspace.
     pub(crate) fn sees(&self, lockspace: &str) -> bool {
         self.sees_all() || self.has(|known| visible(known).any(|list| covers(list, lockspace)))
     }
 
-    /// Says whether it may read the value blocks of a lockspace.
+    /// Returns whether the caller may read the value blocks of a lockspace.
     pub(crate) fn sees_values(&self, lockspace: &str) -> bool {
         self.sees_all() || self.lockspace(lockspace).is_ok()
     }
 
-    /// Says whether nothing has to be kept from it, not even a value block.
+    /// Returns whether the caller may see everything, including all value blocks.
     pub(crate) fn sees_all(&self) -> bool {
         self.has(|known| known.admin || known.server)
     }

@@ -1,8 +1,9 @@
-//! Which certificate each session belongs to, and whether a certificate has room for another one.
+//! Tracks which certificate owns each session, to enforce the limit on sessions per certificate.
 //!
-//! The cluster's state has only a digest of nonce and name, and older servers have to go on reading it. So each server
-//! notes the owners of the joins and keepalives that it sees succeed, and asks the other servers about the rest. A live
-//! session shows its certificate to some server once a lease; a leader that is in doubt waits that long at most.
+//! The cluster state has only a digest of nonce and name, and its format must stay readable for older servers. So each
+//! server records the owners of the joins and keepalives that it sees succeed, and asks the other servers about the
+//! rest. A live session presents its certificate to some server once per lease, so a leader waits at most that long for
+//! an unknown owner.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,13 +12,13 @@ use dlm_core::{SessionId, Tick};
 
 type Sessions = BTreeMap<SessionId, Session>;
 
-/// All by nonces, as the cluster's state has them.
+/// The sessions' owners, keyed by the nonces as the cluster state stores them.
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     known: HashMap<u128, String>,
-    /// Joins that were let through and are not answered. Until then they count, even if their client has hung up.
+    /// Admitted joins that have no answer yet. They count towards the limit even if their client has disconnected.
     joining: HashMap<u128, (String, Tick)>,
-    /// Since when the owner is looked for.
+    /// Sessions with an unknown owner, and when each was first seen.
     unknown: HashMap<u128, Tick>,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct Owners {
 pub(crate) enum Room {
     Reserved,
     Full,
-    /// It depends on sessions whose owners are not known yet.
+    /// The answer depends on sessions whose owners are not known yet.
     InDoubt,
 }
 
@@ -38,7 +39,7 @@ impl Owners {
         self.known.entry(nonce).or_insert_with(|| owner.into());
     }
 
-    /// Gives back the place that a join had reserved.
+    /// Releases a join's reservation.
     pub(crate) fn answered(&mut self, nonce: u128) {
         self.joining.remove(&nonce);
     }
@@ -60,18 +61,18 @@ impl Owners {
         self.unknown.keys().copied().collect()
     }
 
-    /// Reserves a place for a join, unless its owner has `max` sessions. Dead ones count until they are purged.
+    /// Reserves a place for a join, unless its owner has `max` sessions. Dead sessions count until they are purged.
     pub(crate) fn reserve(
         &mut self,
         (nonce, owner, max): (u128, &str, usize),
         sessions: &Sessions,
         (now, patience_us): (Tick, u64),
     ) -> Room {
-        // Nothing has to be counted while the whole cluster has fewer.
+        // Counting is unnecessary while the whole cluster has fewer than `max` sessions.
         if sessions.len() + self.joining.len() >= max && !self.joining.contains_key(&nonce) {
             self.reconcile(sessions, now);
             if self.known.contains_key(&nonce) || self.unknown.contains_key(&nonce) {
-                // Joining twice is joining once.
+                // A repeated join creates no new session.
                 return Room::Reserved;
             }
             let joining = self.joining.values().map(|(owner, _)| owner);
@@ -103,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks for one of two places, while the sessions `there` exist.
+    /// Tries to reserve a place with a limit of two, while the sessions in `there` exist.
     fn ask(owners: &mut Owners, (nonce, owner): (u128, &str), there: &[u128], now: u64) -> Room {
         let session = |&nonce| Session {
             nonce,
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn joins_count_from_when_they_are_let_through_until_the_session_is_gone() {
+    fn a_join_counts_from_admission_until_its_session_is_gone() {
         let owners = &mut Owners::default();
         assert_eq!(ask(owners, (1, "a"), &[], 0), Room::Reserved);
         assert_eq!(ask(owners, (2, "a"), &[], 0), Room::Reserved);

@@ -1,7 +1,8 @@
 //! Which names a certificate's sessions may have.
 //!
-//! The fence command gets a dead session's name and stops the machine of that name, so a name must prove something.
-//! It is decided once, at the join, and from the rules alone: it does not matter who else is there, or who leads later.
+//! The fence command stops the machine that a dead session is named after, so a session must not be able to take
+//! another machine's name. The name is decided once, at the join, and only from the rules. It does not depend on other
+//! sessions or on which server leads later.
 
 use std::net::IpAddr;
 
@@ -10,7 +11,8 @@ use tonic::Status;
 
 use super::{Access, Caller, Known, Pattern, any_matches};
 
-/// How much of a certificate's name goes before a name that is not its own. Half of the bytes are left for that one.
+/// The most characters of a certificate's name in the prefix of a session name that the certificate does not own. This
+/// leaves half of the bytes for the requested name.
 const PREFIX_CHARS_MAX: usize = 31;
 
 impl Access {
@@ -37,7 +39,7 @@ impl Access {
         let keeps_it = if known.admin || is_own(name) || is_offline(name) {
             true
         } else if let Some(host) = host_of_process(name) {
-            // A fence command may cut the number off and stop the host.
+            // A fence command may strip the process id and stop the host.
             let mut named = rules.iter().map(|rule| &rule.name).chain(servers);
             let is_named = named.any(|one| singles_out(short(&one.text()), short(host)));
             is_own(host) || !(is_named || is_reserved(host) || is_reserved(short(host)))
@@ -54,7 +56,7 @@ impl Access {
 }
 
 impl Caller {
-    /// Checks that its session has the name that it asked for. If not, the fence command would not find its machine,
+    /// Checks that the session got the name that it requested. Otherwise the fence command would not find its machine,
     /// and might report success while the machine still writes.
     pub(crate) fn can_be_fenced(&self, session: &Name) -> Result<(), Status> {
         let prefix = self.0.as_ref().map(prefix);
@@ -78,7 +80,7 @@ fn prefix(known: &Known) -> String {
     name + "~"
 }
 
-/// Replaces whatever a script might take for the start of another name.
+/// Replaces characters that a script might treat as separators between names.
 fn one_word(name: &str) -> String {
     name.replace(|c| !is_of_host(c) && c != ':' && c != '@', "_")
 }
@@ -87,12 +89,12 @@ const fn is_of_host(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
 }
 
-/// Says whether a pattern is for this name and not for all. It ignores capital letters, as names of hosts do.
+/// Returns whether a pattern other than `*` matches the name. Ignores case, as host names do.
 fn singles_out(pattern: &str, name: &str) -> bool {
     pattern != "*" && Pattern::new(&pattern.to_lowercase()).matches(&name.to_lowercase())
 }
 
-/// Cuts the domain off.
+/// Strips the domain.
 fn short(host: &str) -> &str {
     host.split_once('.').map_or(host, |(first, _)| first)
 }
@@ -105,13 +107,13 @@ fn is_same_host(one: &str, other: &str) -> bool {
     is_host(one) && is_host(other) && (short(one) == other || one == short(other))
 }
 
-/// Takes `HOST:PID` apart, which is what `dlm lock` calls its sessions.
+/// Returns the host of `HOST:PID`, the form in which `dlm lock` names its sessions.
 fn host_of_process(name: &str) -> Option<&str> {
     let (host, pid) = name.split_once(':')?;
     (is_host(host) && pid.parse::<u32>().is_ok()).then_some(host)
 }
 
-/// Recognizes `offline-UUID`. Nodes look for that very name before they mount, and it is no machine's.
+/// Recognizes `offline-UUID`. Nodes look for this exact name before they mount, and it names no machine.
 fn is_offline(name: &str) -> bool {
     let uuid = name.strip_prefix("offline-").unwrap_or_default();
     uuid.len() == 36 && uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_keeps_its_own_names_and_those_of_no_machine() {
+    fn a_session_keeps_a_name_that_it_owns_or_that_names_no_machine() {
         for (certificate, name) in [
             ("node2.example", "node2"),
             ("node2.example", "node2.example"),
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fence_command_gets_nobody_elses_name() {
+    fn with_a_fence_command_a_foreign_name_gets_a_prefix() {
         for (certificate, name, given) in [
             ("node1.example", "node2", "node1.example~node2"),
             ("node2.other", "node2.example", "node2.other~node2.example"),
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_names_binds_both_sides() {
+    fn listed_names_are_reserved_for_their_rule_and_restrict_it() {
         for (certificate, name) in [
             ("app", "blade1"),
             ("blade1.other", "blade1"),

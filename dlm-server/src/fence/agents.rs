@@ -66,8 +66,8 @@ impl Machine {
             || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
     }
 
-    /// Asks for the agent's metadata, which harms nothing. That also finds an unknown option, which would otherwise
-    /// cost a reboot at every attempt.
+    /// Asks the agent for its metadata, which does not affect the machine. This also detects an unknown option, which
+    /// would otherwise cause a reboot at every attempt.
     async fn check(&self, limit: Duration) -> Result<(Metadata, Checked), String> {
         let ended = self.ask("metadata", &self.options, limit).await?;
         let metadata = Metadata::parse(&ended.output.text());
@@ -105,7 +105,7 @@ impl Machine {
             _ => Stdio::null(),
         });
         let ended = run_program(command, &input, limit).await?;
-        // Without a misspelt `plug`, for example, the agent may have reported on another machine.
+        // An agent ignores a misspelt option such as `plug`, and may then have reported on another machine.
         match ended.tail.text().split_once(UNKNOWN_OPTION) {
             Some((_, line)) => {
                 let name = line.split(['=', '\'']).next().unwrap_or_default();
@@ -116,12 +116,12 @@ impl Machine {
     }
 }
 
-/// All that a server can fence with.
+/// A server's fence agents and its fence command.
 #[derive(Debug)]
 pub struct Fencer {
     /// Each machine, with the start of its last successful fence.
     machines: Vec<(Machine, Mutex<Option<Instant>>)>,
-    /// Held for the whole of a fence that may hit a server. Waiters get it in order.
+    /// Held during any fence that may take down a server. Waiters get it in order of arrival.
     turn: Mutex<Majority>,
     /// For all sessions that no agent fences.
     command: Option<FenceCommand>,
@@ -129,7 +129,7 @@ pub struct Fencer {
 }
 
 impl Fencer {
-    /// Returns the value for [`Settings::fence`](crate::settings::Settings::fence) that [`Self::of`] takes apart.
+    /// Encodes the value for [`Settings::fence`](crate::settings::Settings::fence) that [`Self::of`] decodes.
     pub(crate) fn setting(
         machines: &[Machine],
         command: Option<(PathBuf, Vec<String>)>,
@@ -187,7 +187,7 @@ impl Fencer {
         self.command.as_ref()
     }
 
-    /// Returns whether a session is a node's or an agent's, whose machine may write on after the lease.
+    /// Returns whether a session belongs to a node or an agent, whose machine may keep writing after the lease expires.
     pub(crate) fn may_write(state: &ClusterState, session: SessionId) -> bool {
         let mut open = state.lockspaces_of(session);
         open.any(|id| {
@@ -224,7 +224,7 @@ impl Fencer {
     /// Returns a line for each machine that runs a server, as far as the settings of the server `us` show.
     ///
     /// # Errors
-    /// A warning, if the tables leave open where any server runs.
+    /// A warning, if no table is known to be a server's machine and some table does not set `server`.
     pub fn layout(
         &self,
         us: ServerId,
@@ -272,7 +272,8 @@ impl Fencer {
         })
     }
 
-    /// Runs a machine's agent once for all sessions that died with it. A second reboot could hit their successors.
+    /// Runs a machine's agent once for all sessions that died with the machine. A second reboot could kill the sessions
+    /// that replaced them.
     async fn switch_off(
         &self,
         at: usize,
@@ -307,8 +308,8 @@ impl Fencer {
         Ok(())
     }
 
-    /// Waits until no other fence can hit a server, and fails if this one must not run here and now. Returns the turn
-    /// and the voters if it has to run alone.
+    /// Waits until no other fence can take down a server. Fails if this server must not run the fence now. If the fence
+    /// has to run exclusively, returns the guard and the voters.
     async fn take_turn(
         &self,
         at: usize,
@@ -352,11 +353,11 @@ impl Fencer {
         Ok(voters.collect())
     }
 
-    /// Asks a machine's agent whether the machine is on, which harms nothing.
+    /// Asks a machine's agent whether the machine is on, without affecting the machine.
     ///
     /// # Errors
-    /// One line, unless the agent knows the action and all options, no other table names the same machine, and the
-    /// agent says that it is on.
+    /// A one-line message if the agent does not know the action or an option, another table names the same machine, or
+    /// the agent does not report the machine as on.
     pub async fn try_out(&self, machine: &Machine) -> Result<(), String> {
         let (metadata, checked) = machine.check(self.time_limit).await?;
         if metadata.lacks(&machine.action) {
@@ -395,7 +396,7 @@ impl Fencer {
         Err(why.into())
     }
 
-    /// Finds another table for the same machine. Different agents reach the same one only through an address.
+    /// Finds another table for the same machine. Tables with different agents can match only if they have an address.
     fn twin_of(&self, machine: &Machine, metadata: &Metadata) -> Option<&Machine> {
         let choice = metadata.choice(&machine.options);
         self.machines().find(|other| {
@@ -531,7 +532,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_agent_fences_nobody() {
+    async fn a_failed_agent_fails_every_fence_attempt() {
         let (fencer, _dir) = fencer("echo no route >&2; exit 1", None);
         for _ in 0..2 {
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Finds why an agent has failed in its standard error, and keeps passwords out of that.
+//! Extracts the cause of an agent's failure from its standard error, and hides passwords in it.
 
 /// Parts of the names of options whose values are secret.
 const SECRET: [&str; 7] = [
@@ -11,15 +11,15 @@ const SECRET: [&str; 7] = [
     "_kg",
 ];
 
-/// A shorter secret is hidden only as a word of its own, because it also occurs in others.
+/// A shorter secret is hidden only if it is a whole word, because it may also occur inside other words.
 const PIECE_BYTES_MIN: usize = 4;
 
 const HIDDEN: &str = "(hidden)";
 
-/// What the library prints before a whole command line, which may have the output of a `password_script`.
+/// The agent library prints this before a whole command line, which may contain the output of a `password_script`.
 const CANNOT_RUN: &str = "Unable to run ";
 
-/// Returns one line, unless the agent has said nothing that matters.
+/// Returns the cause in one line, or `None` if the agent printed nothing relevant.
 pub(super) fn cause(stderr: &str, options: &[(String, String)]) -> Option<String> {
     let (mut errors, mut other, mut skips) = (Vec::new(), None, false);
     for line in stderr.lines().filter(|line| !line.trim().is_empty()) {
@@ -47,7 +47,7 @@ pub(super) fn cause(stderr: &str, options: &[(String, String)]) -> Option<String
     (!last.is_empty()).then(|| hide(&last.join("; "), options))
 }
 
-/// Takes off the start of a line of Python's log: `ERROR:root:`, or a time and `ERROR: `.
+/// Splits off the prefix of a Python log line: `ERROR:root:`, or a time and `ERROR: `.
 fn split_level(line: &str) -> (Option<&'static str>, &str) {
     let rest = line.trim_start_matches(|c: char| c.is_ascii_digit() || "-:, ".contains(c));
     let found = ["DEBUG", "INFO", "WARNING", "ERROR"]
@@ -69,14 +69,14 @@ fn without_arguments(text: &str) -> &str {
     program.map_or(text, |bytes| &text[..CANNOT_RUN.len() + bytes])
 }
 
-/// Hides each secret, and also its pieces, which are what quoting for a shell or a URL leaves of it.
+/// Hides each secret, and also its alphanumeric pieces, which survive quoting for a shell or a URL.
 fn hide(text: &str, options: &[(String, String)]) -> String {
     let mut is_hidden = vec![false; text.len()];
     for (name, value) in options {
         let name = name.to_ascii_lowercase();
         let secret = match &*name {
             _ if !SECRET.iter().any(|part| name.contains(part)) => continue,
-            // Its program may be what is wrong.
+            // Hide only a script's arguments, because its program may be the cause.
             _ if name.ends_with("script") => value.split_once(' ').unwrap_or_default().1,
             _ => value.trim(),
         };
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_is_what_matters_and_has_no_password() {
+    fn the_cause_omits_noise_and_passwords() {
         let options = [
             ("password", "sesame's door"),
             ("snmp_priv_passwd", "p"),

@@ -3,23 +3,23 @@
 //!
 //! | the machine runs | then |
 //! |---|---|
-//! | no voter | it is fenced beside any other |
+//! | no voter | it is fenced concurrently with other machines |
 //! | a voter, and the other running voters are no majority | the fence waits |
 //! | the leader | another voter takes the lead, and fences it |
-//! | another voter | it is fenced alone |
-//! | perhaps a voter, because one has no known machine | it is fenced alone, once those are back that a fence took down |
+//! | another voter | it is fenced exclusively |
+//! | perhaps a voter whose machine is unknown | it is fenced exclusively, once servers that a fence took down are back |
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dlm_core::{ServerId, SessionId};
 
-/// How long a server that went down with a reboot is waited for, if nobody knows its machine. It may have died by
-/// chance.
+/// How long to wait for a server that went down during a reboot, if its machine is unknown. The wait is limited because
+/// the server may have failed for another reason.
 const BOOT_MAX: Duration = Duration::from_secs(600);
 
-/// How long a server that has handed over for a session does not do so again. Each election restarts all leases, so
-/// the lead must not go round while agents fail.
+/// How long after handing over the lead for a session a server refuses to do so again. Each election restarts all
+/// leases, so the lead must not keep rotating while agents fail.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,14 +27,14 @@ pub(super) struct Voter {
     pub(super) server: ServerId,
     /// Whether it has just answered.
     pub(super) runs: bool,
-    /// The position of its machine's table.
+    /// The index of its machine's table.
     pub(super) machine: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Go,
-    /// No other fence that may hit a server must be under way.
+    /// Fence, but not concurrently with another fence that may take down a server.
     GoAlone,
     HandOver(ServerId),
     /// The reason, for the operator.
@@ -44,13 +44,13 @@ pub(super) enum Verdict {
 /// What this server remembers of its earlier fences.
 #[derive(Debug, Default)]
 pub(super) struct Majority {
-    /// Servers without a known machine that were down after the fence of a machine, and until when that matters.
+    /// Servers with an unknown machine that were down after a fence: the fenced machine, and when the wait ends.
     missed: BTreeMap<ServerId, (usize, Option<Instant>)>,
     handed_over: BTreeMap<SessionId, Instant>,
 }
 
 impl Majority {
-    /// Judges the fence of a machine by the leader `us`. The voters are in order.
+    /// Decides whether the leader `us` may fence a machine. `voters` must be sorted by id.
     pub(super) fn judge(
         &self,
         now: Instant,
@@ -95,7 +95,7 @@ impl Majority {
                 "the machine runs the leader, which hands over again within 3 minutes".into(),
             );
         }
-        // In turn, so that a third server gets the lead if two have to be fenced.
+        // Choose the next voter by id, so that a third server gets the lead if two have to be fenced.
         Verdict::HandOver(*rest.iter().find(|&&one| one > us).unwrap_or(&rest[0]))
     }
 
@@ -110,8 +110,8 @@ impl Majority {
         })
     }
 
-    /// Notes the servers that are down after an agent has run. One that was down before may be on that machine too, so
-    /// it gets `patience` to come back.
+    /// Records the servers that are down after an agent has run. A server that was already down may also be on that
+    /// machine, so it gets `patience` to come back.
     pub(super) fn fenced(
         &mut self,
         now: Instant,
@@ -154,7 +154,8 @@ mod tests {
     const SESSION: SessionId = SessionId(7);
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Reads voters from 1 on: `r` runs and `d` is down, each on the machine of its number. Capitals have no known one.
+    /// Parses voters, numbered from 1: `r` is running and `d` is down. Each is on the machine with its number, or on an
+    /// unknown machine if the letter is a capital.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(kind, number): (char, usize)| Voter {
             server: ServerId(number as u64),
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn no_fence_hits_the_leader_or_the_majority() {
+    fn no_fence_takes_down_the_leader_or_the_majority() {
         let judge = |machine, text| judge(&Majority::default(), Instant::now(), machine, text);
         for (machine, text, verdict) in [
             (9, "rrd", Verdict::Go),
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lead_does_not_go_round_while_agents_fail() {
+    fn the_lead_does_not_rotate_while_agents_fail() {
         let (mut majority, now) = (Majority::default(), Instant::now());
         majority.handed_over(now, SESSION);
         assert!(waits(&judge(&majority, now, 1, "rrr"), "leader"));

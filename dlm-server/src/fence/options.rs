@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::{Document, Node};
 
-/// The library's switches with which a fence would trust a stranger, or succeed without the machine.
+/// The library's switches that make a fence trust an unverified peer, or succeed without finding the machine.
 const HARMFUL: [&str; 2] = ["ssl_insecure", "missing_as_off"];
 
 /// Further switches that the library's agents never turn off if they are on by default.
@@ -16,14 +16,14 @@ const STUCK: [&str; 3] = ["ssl", "ssh", "instance_filtering"];
 /// With any of these, an agent exits with 0 and leaves the machine on.
 const NO_FENCE: [&str; 4] = ["action", "option", "help", "version"];
 
-/// Parts of the names of options that cannot choose a machine.
+/// Parts of the names of options that do not select a machine.
 const NO_CHOICE: [&str; 7] = [
     "timeout", "_wait", "delay", "retry", "verbose", "debug", "_sleep",
 ];
 
 type Options = [(String, String)];
 
-/// What an agent says about itself. It is empty for one that says nothing.
+/// An agent's description of itself. Empty if the agent prints no valid metadata.
 #[derive(Default)]
 pub(super) struct Metadata {
     parameters: Vec<Parameter>,
@@ -39,11 +39,11 @@ struct Parameter {
     default: Option<String>,
 }
 
-/// A table's options as its agent has to get them.
+/// A table's options, in the form to pass to its agent.
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) options: Vec<(String, String)>,
-    /// Mistakes that only fail a trial. The metadata may be incomplete, and a fence that works must not wait for that.
+    /// Mistakes that fail only `try-fence`. The metadata may be incomplete, and that must not block a working fence.
     pub(super) doubts: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ impl Metadata {
         }
     }
 
-    /// Returns whether the agent lists its actions, and not this one.
+    /// Returns whether the agent has a list of actions that lacks this one.
     pub(super) fn lacks(&self, action: &str) -> bool {
         !self.actions.is_empty() && !self.actions.contains(action)
     }
@@ -79,7 +79,7 @@ impl Metadata {
     /// Leaves out the switches that are off.
     ///
     /// # Errors
-    /// If a fence with these options might succeed and be none. No message has an option's value.
+    /// If a fence with these options might report success without fencing. No message contains an option's value.
     pub(super) fn check(&self, options: &Options) -> Result<Checked, String> {
         let (mut checked, mut seen) = (Checked::default(), BTreeMap::new());
         for (name, value) in options {
@@ -128,7 +128,7 @@ impl Metadata {
         Ok(checked)
     }
 
-    /// Returns the options that can choose a machine, in a form that does not depend on how a table spells them.
+    /// Returns the options that can select a machine, in a form that does not depend on how a table spells them.
     pub(super) fn choice(&self, options: &Options) -> BTreeMap<String, String> {
         let chooses = |(name, value): &(String, String)| {
             let (parameter, id) = self.find(name);
@@ -144,7 +144,7 @@ impl Metadata {
         options.iter().filter_map(chooses).collect()
     }
 
-    /// Finds an option by any of its names, and returns it with its current one.
+    /// Finds an option by any of its names, and returns it with its current name.
     fn find(&self, name: &str) -> (Option<&Parameter>, String) {
         let name = plain(name);
         let by = |is_it: fn(&Parameter) -> Option<&String>| {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn spelling_and_tuning_do_not_choose_a_machine() {
+    fn spelling_and_tuning_options_do_not_distinguish_machines() {
         let choice = |text| Metadata::parse(XML).choice(&options(text));
         let one = choice("ip=Board,plug=1");
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What a fence needs from the lock servers: who runs where, and another leader.
+//! The operations that a fence needs from the lock servers: finding their machines, and handing over the lead.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use dlm_core::{ServerId, SessionId};
 pub(crate) struct Sighting {
     pub(crate) server: ServerId,
     pub(crate) runs: bool,
-    /// The host in its address, and its machine's own name if it has told that.
+    /// The host in its address, and its machine's host name if it has reported one.
     pub(crate) hosts: Vec<String>,
 }
 

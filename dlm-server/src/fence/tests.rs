@@ -64,7 +64,7 @@ async fn is_gone(process: Pid) {
 }
 
 #[tokio::test]
-async fn the_command_is_told_whom_to_fence() {
+async fn the_command_gets_the_session_in_arguments_and_environment() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("told");
     let script = format!(
@@ -111,7 +111,7 @@ async fn a_failure_has_a_reason() {
 }
 
 #[tokio::test]
-async fn what_it_says_is_bounded() {
+async fn captured_output_is_bounded() {
     // The script writes more than a pipe holds to both stderr and stdout, and must not block on either.
     let script = "yes 'it says a lot' | head -c 300000 >&2; yes | head -c 300000; \
                   printf '%0500d' 0 >&2; exit 1";
@@ -124,7 +124,7 @@ async fn what_it_says_is_bounded() {
 }
 
 #[tokio::test]
-async fn what_takes_too_long_is_killed_with_all_it_started() {
+async fn a_timeout_kills_the_command_and_its_children() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("child");
     let script = format!(
@@ -140,7 +140,7 @@ async fn what_takes_too_long_is_killed_with_all_it_started() {
 }
 
 #[tokio::test]
-async fn what_it_leaves_behind_does_not_hold_it_up() {
+async fn leftover_children_are_killed_and_do_not_delay_the_result() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("child");
     let script = |exit| {
@@ -155,7 +155,7 @@ async fn what_it_leaves_behind_does_not_hold_it_up() {
 }
 
 #[tokio::test]
-async fn it_is_killed_where_nobody_waits_for_it_any_more() {
+async fn dropping_the_future_kills_the_command() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("child");
     let script = format!("sleep {LONG} & echo $! >{}; wait", file.display());

@@ -1,4 +1,4 @@
-//! What arrives: read from the socket when it may be, kept while it is late, thrown away where it is lost.
+//! The read side of a gate. Depending on the faults, incoming bytes pass, stay unread, are delayed or are dropped.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -13,17 +13,17 @@ use super::late::Late;
 use super::link::Link;
 use super::table::{Faults, Passage};
 
-/// How much is read at a time of what does not go straight to the reader.
+/// The size of a read whose bytes are delayed or dropped.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// How many chunks are thrown away before others have their turn.
+/// How many chunks are dropped before the task yields.
 const THROWN_AWAY_PER_TURN: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Arriving {
     changes: WatchStream<Faults>,
     late: Late,
-    /// How the socket ended, behind what is late.
+    /// The socket's end of file or error, which is delivered after the delayed bytes.
     end: Option<io::Result<()>>,
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -45,7 +45,7 @@ impl Arriving {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Whatever is waited for below, a fault that begins or ends is another reason to look again.
+        // Register for changes of the faults, so that they also end any wait below.
         while let Poll::Ready(Some(_)) = Pin::new(&mut self.changes).poll_next(context) {}
         if link.is_broken() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
@@ -70,7 +70,7 @@ impl Arriving {
             link.lose();
         }
         for _ in 0..THROWN_AWAY_PER_TURN {
-            // What has ended stays so: only another fault is waited for.
+            // The socket has ended, so only a change of the faults can wake the reader.
             if self.end.is_some() {
                 return Poll::Pending;
             }
@@ -124,7 +124,7 @@ impl Arriving {
 
 type Chunk = (Option<io::Result<()>>, Vec<u8>);
 
-/// The next bytes, or how it ended.
+/// Reads the next chunk, or returns the socket's end of file or error.
 fn read(mut socket: impl AsyncRead + Unpin, context: &mut Context<'_>) -> Poll<Chunk> {
     let mut bytes = vec![0; CHUNK_BYTES];
     let mut buffer = ReadBuf::new(&mut bytes);

@@ -1,4 +1,4 @@
-//! Bytes that are under way: each chunk has the time at which it arrives, and none overtakes another.
+//! A queue of delayed bytes. Each chunk has a due time, and chunks stay in order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::table::Passage;
 
-/// The most bytes that are under way in one direction of a connection; more wait at their sender, as with a
-/// socket whose buffer is full. A few times what a kernel buffers.
+/// The most bytes in flight in one direction of a connection: a few times a kernel's socket buffer. Beyond that the
+/// sender blocks, as on a full socket.
 pub(super) const UNDER_WAY_BYTES_MAX: usize = 4 << 20;
 
-/// Chunks in their order.
+/// The delayed chunks, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Late {
     chunks: VecDeque<Chunk>,
@@ -22,7 +22,7 @@ pub(super) struct Late {
 struct Chunk {
     due: Instant,
     bytes: Vec<u8>,
-    /// How many of them are gone.
+    /// How many of the bytes were already consumed.
     done: usize,
 }
 
@@ -31,12 +31,12 @@ impl Late {
         self.chunks.is_empty()
     }
 
-    /// For how many bytes there is room.
+    /// Returns how many more bytes fit.
     pub(super) fn room(&self) -> usize {
         UNDER_WAY_BYTES_MAX - self.bytes
     }
 
-    /// Takes as many bytes as there is room for, and says how many.
+    /// Appends as many bytes as fit, and returns their number.
     pub(super) fn push(&mut self, bytes: &[u8], passage: Passage) -> usize {
         let bytes = &bytes[..bytes.len().min(self.room())];
         let delay = match passage {
@@ -57,13 +57,13 @@ impl Late {
         bytes.len()
     }
 
-    /// The first bytes, and when they are due.
+    /// Returns the first chunk's due time and remaining bytes.
     pub(super) fn front(&self) -> Option<(Instant, &[u8])> {
         let chunk = self.chunks.front()?;
         Some((chunk.due, &chunk.bytes[chunk.done..]))
     }
 
-    /// So many of the first bytes are gone.
+    /// Consumes `count` bytes of the first chunk.
     pub(super) fn advance(&mut self, count: usize) {
         let Some(chunk) = self.chunks.front_mut() else {
             return;
@@ -75,7 +75,7 @@ impl Late {
         }
     }
 
-    /// Loses all of them, and says whether there were any.
+    /// Drops all bytes, and returns whether there were any.
     pub(super) fn lose(&mut self) -> bool {
         let any = !self.is_empty();
         *self = Self::default();

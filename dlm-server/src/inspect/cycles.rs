@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_is_the_same_wherever_it_begins_and_however_long_it_lasts() {
+    fn cycle_identity_ignores_first_edge_and_age() {
         let now = cycle(&[(1, 2, 100), (2, 1, 90)]);
         let later = cycle(&[(2, 1, 190), (1, 2, 200)]);
         let other = cycle(&[(1, 3, 100), (3, 1, 90)]);

@@ -38,7 +38,7 @@ pub(super) struct Scope {
     pub(super) waited_for: bool,
     /// Whether a partial graph is acceptable if the whole is too large.
     pub(super) summary: bool,
-    /// Whether files have their paths. No rule covers the web page, so that gets none.
+    /// Whether to add the paths of files. The web page gets none, because no access rule applies to it.
     pub(super) paths: bool,
 }
 

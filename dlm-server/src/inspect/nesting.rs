@@ -1,6 +1,6 @@
-//! Adds to a graph that a `dlm lock` waits for those that its command has started.
+//! Adds edges to a graph from each `dlm lock` to the nested ones that its command has started.
 //!
-//! A command need not wait for its children, so these edges are only for readers, and never make a victim.
+//! A command need not wait for its children, so these edges are only for display, and never cause a deadlock victim.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use glockwork_proto::Name;
 use glockwork_proto::render::Names;
 use glockwork_views::graph::nesting;
 
-/// Gives each outer session an edge to each of its inner ones that waits, and searches for cycles again.
+/// Adds an edge from each outer session to each of its waiting inner sessions, and searches for cycles again.
 pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
     let outers = BTreeMap::from_iter(reports.iter().filter_map(|it| outer_of(it, names)));
     let (mut added, mut linked) = (Vec::new(), BTreeSet::new());
@@ -40,7 +40,7 @@ pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
     }
 }
 
-/// Returns the reporting session and its outer one. The name tells that from a session of another cluster.
+/// Returns the reporting session and its outer session. Comparing names rules out a session of another cluster.
 fn outer_of(report: &NodeReport, names: &Names) -> Option<(SessionId, SessionId)> {
     let [(Owner(0), said)] = &report.tasks[..] else {
         return None;

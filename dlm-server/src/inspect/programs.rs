@@ -1,7 +1,7 @@
-//! Adds to a graph what mounts have said of their programs and files ([`Note`]).
+//! Adds the program names and file paths that mounts have reported ([`Note`]) to a graph.
 //!
-//! The locks of `flock` and `fcntl` are no glocks, so the deadlock search sees no task behind them. Their holders and
-//! edges are added here, after that search, and only for the reader.
+//! The locks of `flock` and `fcntl` are not glocks, so the deadlock search sees no task for them. Their holders and
+//! edges are added here, after that search, and only for display.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl<'a> Notes<'a> {
         self.0.get(&(session, note.owner()?)).copied()
     }
 
-    /// Gives each lock that a program holds itself that program as its holder, and its wait the edges.
+    /// For each lock that a program holds without a glock, adds the program as its holder, and the edges of its wait.
     pub(super) fn add_programs(&self, reply: &mut wire::GraphReply) {
         for resource in &mut reply.resources {
             let mut blockers = Vec::new();
@@ -102,7 +102,8 @@ impl<'a> Notes<'a> {
                 }
             }
         }
-        // A picture has one box for a task, so that has one name in all edges: with the file that it waits for.
+        // A picture has one box per task, so a task needs the same name in all edges. Prefer the file that it waits
+        // for.
         let mut paths = BTreeMap::new();
         let waiters = reply.edges.iter().map(|edge| (&edge.waiter, edge));
         let holders = reply.edges.iter().map(|edge| (&edge.holder, edge));

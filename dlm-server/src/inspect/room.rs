@@ -1,4 +1,4 @@
-//! How many may look at once, and who gives way.
+//! Limits on concurrent inspection requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use tonic::Status;
 use crate::error::LookError;
 use crate::limits::{GRAPHS_MAX, LONG_LISTINGS_MAX, LOOKS_MAX, WATCHES_MAX};
 
-/// How long a look waits for a place before it is refused.
+/// How long a request waits for a place before it is refused.
 const PLACE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// How many looks may wait for each place.
+/// How many requests may queue per place.
 const QUEUED_PER_PLACE: usize = 16;
 
-/// A reader that takes nothing for so long gives its place to a look that waits.
+/// A listing whose client reads nothing for this long loses its place to a waiting request.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The places of one kind of caller. Costly looks have their own, so that they keep no cheap one waiting.
+/// The limits for one kind of caller. Expensive requests have their own, so that they do not delay cheap ones.
 #[derive(Debug)]
 pub(super) struct Rooms {
     pub(super) short: Room,
-    /// For looks that ask every session.
+    /// For requests that query every session.
     pub(super) graphs: Room,
     pub(super) long: Room,
     pub(super) watches: Arc<Semaphore>,
@@ -40,7 +40,7 @@ impl Rooms {
     }
 }
 
-/// Some places, and a queue for them.
+/// A fixed number of places for running requests, with a bounded queue.
 #[derive(Clone, Debug)]
 pub(super) struct Room {
     places: Arc<Semaphore>,
@@ -70,7 +70,7 @@ impl Room {
     }
 }
 
-/// The reader of a listing, and the place that the listing has.
+/// The channel to a listing's client, and the listing's place.
 pub(super) struct Reader<T> {
     to: mpsc::Sender<Result<T, Status>>,
     room: Room,
@@ -86,14 +86,14 @@ impl<T> Reader<T> {
         Ok(Self { to, room, place })
     }
 
-    /// Gives its place up, and waits for one in another room.
+    /// Releases the current place, and waits for one in another room.
     pub(super) async fn move_to(&mut self, room: Room) -> Result<(), LookError> {
         (self.place, self.room) = (None, room);
         self.place = Some(self.room.enter().await?);
         Ok(())
     }
 
-    /// Waits until the reader has taken the page before, or has to give way.
+    /// Sends a page once the client has read the previous one. Fails if the client stalls while other requests wait.
     pub(super) async fn send(&self, page: T) -> Result<(), Status> {
         loop {
             if let Ok(free) = timeout(STALLED_AFTER, self.to.reserve()).await {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stalled_reader_gives_way_and_a_look_at_work_does_not() {
+    async fn a_stalled_reader_loses_its_place_but_a_running_request_does_not() {
         let room = Room::new(1);
         let (to, mut pages) = mpsc::channel(1);
         let reader = Reader::enter(&room, to).await.unwrap();

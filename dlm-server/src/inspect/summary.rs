@@ -8,13 +8,13 @@ use dlm_core::deadlock::{Graph, ResourceView};
 /// The most edges in a summary, unless a deadlock needs more.
 const EDGES_MAX: usize = 2048;
 
-/// A summary keeps resources without an edge if all resources together have at most so many locks.
+/// A summary keeps resources without an edge if all resources together have at most this many locks.
 const LOCKS_MAX: usize = 1 << 16;
 
-/// Otherwise it keeps so many locks of each queue.
+/// Otherwise it keeps this many locks of each queue.
 const QUEUE_MAX: usize = 16;
 
-/// Cuts both down, and says whether they were too large.
+/// Trims the resources and the graph, and returns whether they were too large.
 pub(super) fn cut(resources: &mut Vec<ResourceView>, graph: &mut Graph) -> bool {
     let locks: usize = resources.iter().map(|one| one.locks.len()).sum();
     if graph.edges.len() <= EDGES_MAX && locks <= LOCKS_MAX {

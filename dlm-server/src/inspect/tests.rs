@@ -310,7 +310,7 @@ async fn a_server_fetches_a_sessions_glocks_through_another_server() {
 }
 
 #[tokio::test]
-async fn orphans_are_not_gone_everywhere_where_a_server_is_missing() {
+async fn a_purge_reports_unreachable_servers() {
     let (world, ..) = deadlocked();
     let session = world.clients[0].session().expect("it joined");
     let held = world.clients[0].locks[&LockId(1)].held;
@@ -343,7 +343,7 @@ async fn orphans_are_not_gone_everywhere_where_a_server_is_missing() {
 }
 
 #[test]
-fn no_step_of_a_look_is_long_if_one_slot_has_all_locks() {
+fn inspection_steps_stay_short_if_one_slot_has_all_locks() {
     use crate::view::{LOOK_COST_MAX, counts, first_slot, listing::Listing, scan::Scan};
 
     let mut world = World::with_clients(1, 1, options());

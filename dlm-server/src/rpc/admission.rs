@@ -43,7 +43,7 @@ fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
     Some(CallAnswer::Refused(CommandRefusal::Options(possible)))
 }
 
-/// Refuses a lease. Clients know a denial by its first words.
+/// Builds the error for a lease that is too long. Clients recognize this denial by its first words.
 fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
     let remedy = match keeps_leases {
         true => format!("raise {SESSION_LEASE_MS_MAX} in their settings files"),
@@ -109,7 +109,7 @@ impl ServiceContext {
         Ok(answer)
     }
 
-    /// Refuses a lockspace that guards storage to a session whose machine the fence could not find.
+    /// Refuses to open a lockspace that guards storage if the fence could not find the session's machine.
     async fn check_fence(&self, caller: &Caller, asked: &Call) -> Result<(), Status> {
         let &Call::OpenLockspace {
             session,
@@ -136,7 +136,7 @@ impl ServiceContext {
             .map(|fencer| fencer.machine_of(name.as_str()))
         {
             Some(Err(why)) => {
-                // Clients know a denial by its first words. Older ones keep asking instead.
+                // Clients recognize this denial by its first words. Older clients keep retrying instead.
                 warn!("a session cannot be fenced: {why}");
                 Err(Status::permission_denied(format!(
                     "the lock servers cannot fence this session: {why}"

@@ -68,7 +68,7 @@ impl ServiceContext {
         let (mut compared, mut logged) = (Vec::new(), Vec::new());
         loop {
             sleep(LOOK_EVERY).await;
-            // A failover has enough to do.
+            // Do not add load during a failover.
             let settled = self.look(|machine, _| {
                 let state = machine.state();
                 let is_served = state.slots().all(|(_, slot)| slot.serving);

@@ -15,7 +15,7 @@ use crate::inspect::Look;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// How many times a leader looks whether it has handed over. Raft gives up after an election timeout.
+/// How many times a leader checks whether its handover has succeeded. Raft gives up after an election timeout.
 const HAND_OVER_LOOKS: u32 = 10;
 
 #[tonic::async_trait]

@@ -11,7 +11,8 @@ use dlm_core::Tick;
 
 use crate::machine::StreamId;
 
-/// The server counts as busy with so many streams between two ticks, and frames at this mean interval.
+/// The server counts as busy if this many streams send between two ticks, and frames come at this mean interval or
+/// less.
 const STREAMS_MIN: u32 = 12;
 const FRAME_EVERY_US_MAX: u64 = 100;
 
@@ -22,7 +23,7 @@ thread_local! {
 /// Lets the next loop that starts on this thread change the thread's policy. A server inside another program's runtime
 /// must not.
 pub(crate) fn allow() {
-    // A filter may answer the call with SIGSYS, as that of our systemd unit does.
+    // A seccomp filter may answer the scheduler call with SIGSYS, as the filter of our systemd unit does.
     let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
     IS_ALLOWED.set(status.lines().any(|line| line == "Seccomp:\t0"));
 }
@@ -67,7 +68,7 @@ impl Batching {
                 true => (libc::SCHED_OTHER, libc::SCHED_BATCH),
                 false => (libc::SCHED_BATCH, libc::SCHED_OTHER),
             };
-            // An administrator's choice of another policy stays.
+            // Do not override another policy that an administrator has set.
             self.is_allowed = policy() == from && set_policy(to);
             self.is_on = on;
         }
@@ -100,7 +101,7 @@ mod tests {
         Batching::new(Tick(0))
     }
 
-    /// Returns the policy after 10 ms with so many frames on so many streams.
+    /// Returns the policy after 10 ms with the given numbers of frames and streams.
     fn after(batching: &mut Batching, frames: u64, streams: u64) -> libc::c_int {
         (0..frames).for_each(|frame| batching.frame(StreamId(frame % streams)));
         batching.tick(batching.since.plus(10_000));

@@ -58,7 +58,7 @@ impl Alarm {
         is_sooner
     }
 
-    /// Is ready from the set time on, until the alarm is set again.
+    /// Returns `Ready` from the set time on, until the alarm is set again.
     pub(super) fn poll_rings(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             let left = Duration::from_micros(self.at.since(now()));

@@ -14,7 +14,7 @@ use crate::error::ServeError;
 use crate::settings::Settings;
 use crate::settings::durations::LEASE_US_MAX_DEFAULT;
 
-/// Servers 1 to some number on loopback.
+/// A cluster of servers on loopback, numbered from 1.
 #[derive(Debug)]
 pub struct Cluster {
     peers: BTreeMap<ServerId, Endpoint>,
@@ -32,8 +32,8 @@ impl Cluster {
         Self::start_with(count, dir, |settings| settings).await
     }
 
-    /// The same with other settings than those by default: `change` is given each server's. It leaves alone
-    /// where they listen and have their storages.
+    /// Starts a cluster with custom settings. `change` gets each server's defaults, and must not change its listen
+    /// address or data directory.
     ///
     /// # Errors
     /// As [`Server::start_with`].
@@ -75,48 +75,48 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What a server is started with.
+    /// Returns a server's settings.
     ///
     /// # Panics
-    /// Where there is no such server.
+    /// If there is no such server.
     #[must_use]
     pub fn settings(&self, server: ServerId) -> Settings {
         let settings = self.settings.get(&server);
         settings.expect("a server of this cluster").clone()
     }
 
-    /// Waits until all servers that run are known to the cluster.
+    /// Waits until all running servers are known to the cluster.
     pub async fn ready(&self) {
         for server in self.servers.values() {
             server.announced().await;
         }
     }
 
-    /// Where a server listens, or would.
+    /// Returns a server's listen address, even if it is stopped.
     ///
     /// # Panics
-    /// Where there is no such server.
+    /// If there is no such server.
     #[must_use]
     pub fn addr(&self, server: ServerId) -> SocketAddr {
         let at = self.peers.get(&server).expect("a server of this cluster");
         at.to_string().parse().expect("an address")
     }
 
-    /// Where all servers listen, separated by commas, as clients want it.
+    /// Returns the addresses of all servers, separated by commas, as clients expect them.
     #[must_use]
     pub fn endpoints(&self) -> String {
         let all: Vec<String> = self.peers.values().map(ToString::to_string).collect();
         all.join(",")
     }
 
-    /// Stops a server; what it had in memory is lost.
+    /// Stops a server, which loses its in-memory state.
     pub async fn stop_server(&mut self, server: ServerId) {
         if let Some(server) = self.servers.remove(&server) {
             server.stop().await;
         }
     }
 
-    /// Starts a server again where it was.
+    /// Restarts a stopped server with the same address and data directory.
     ///
     /// # Errors
     /// As [`Server::start_with`].

@@ -1,4 +1,4 @@
-//! The connection to another server: made, kept, and made again.
+//! Opens and keeps the connection to another server, and reconnects if it fails.
 //!
 //! Messages go one way. The other server sends over a connection of its own.
 
@@ -72,10 +72,10 @@ impl Queue for PeerQueue {
 /// The settings of all connections to other servers.
 #[derive(Clone, Debug)]
 pub(super) struct Dial {
-    /// Who this server is.
+    /// This server's identity.
     pub(super) ours: PeerHello,
     pub(super) channels: Channels,
-    /// How long it waits between two attempts.
+    /// Determines the pause between two attempts.
     pub(super) timing: Timing,
 }
 
@@ -121,7 +121,7 @@ pub(super) async fn keep(
             }
             Err(why) => why,
         };
-        // Once for each reason: a server that is down is tried for as long as it is down.
+        // Report each reason only once, because the attempts continue for as long as a server is down.
         if said.get(&endpoint) == Some(&why) {
             debug!(server = server.0, %endpoint, "no connection to server: {why}");
         } else {

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_disk_that_owes_an_answer_is_given_up() {
+    fn the_disk_times_out_only_with_a_pending_write() {
         let (mut disk, _heard) = disk(Written::default());
         let wait = |disk: &mut Disk| (0..SILENT_SECONDS_MAX).try_for_each(|_| disk.count_second());
         disk.write(write(1, true));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_is_synced_once_and_acknowledged_together() {
+    fn queued_writes_share_one_sync_and_one_acknowledgement() {
         let mut disk = Written::default();
         let group = vec![write(1, true), write(2, true), write(3, false)];
         assert_eq!(write_all(&mut disk, group).unwrap(), 3);

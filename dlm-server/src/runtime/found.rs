@@ -145,9 +145,8 @@ async fn ask_all(
     Ok(all)
 }
 
-/// Makes the storage of a stopped server that of a new cluster, of itself alone: see [`force_single_member`].
-/// When the server starts again all sessions are over, and every number goes on far beyond what the lost
-/// servers may have used.
+/// Turns a stopped server's storage into that of a new one-member cluster: see [`force_single_member`]. At the next
+/// start all sessions are dead, and all ids and epochs jump far beyond any that the lost servers may have used.
 ///
 /// # Errors
 /// As [`force_single_member`].

@@ -129,7 +129,7 @@ struct Shared {
     cell: LoopCell<LoopQueues, ServerLoop, 2>,
     /// The next stream id.
     streams: AtomicU64,
-    /// The loop time that looks have used since their last pause. Holding this lock gives a look its turn.
+    /// The loop time that looks (read-only queries) have used since their last pause. Only the holder may run a look.
     looked: Arc<Mutex<Duration>>,
 }
 

@@ -1,6 +1,6 @@
-//! Numbers that nobody else has.
+//! Random numbers for unique identifiers.
 
-/// 16 bytes of the kernel's random numbers.
+/// Returns 128 random bits from the kernel.
 pub(crate) fn number() -> u128 {
     let mut bytes = [0; 16];
     let filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());

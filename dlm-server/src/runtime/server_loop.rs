@@ -66,7 +66,7 @@ type Fencing = (Arc<Fencer>, Arc<dyn Servers>);
 pub(super) struct ServerLoop {
     machine: ServerMachine,
     disk: Disk,
-    /// Ends the loop at its next tick. Until then nothing leaves the server.
+    /// A storage error, which ends the loop at its next tick. Until then the server sends nothing.
     failure: Option<StorageError>,
     standing: Standing,
     peers: Peers,
@@ -262,7 +262,7 @@ impl ServerLoop {
             return Inline::Queue(frame);
         }
         self.frame(stream, frame);
-        // Asking the machine would cost every lock more than a tick that may be needless.
+        // Computing the machine's next deadline for every lock would cost more than a possibly needless tick.
         let is_sooner = self.alarm.ring_by(began.plus(self.tick_us));
         if is_sooner || self.machine.is_behind() && !was_behind {
             self.waker.wake_by_ref();

@@ -79,7 +79,7 @@ struct Connected {
     lazy: bool,
 }
 
-/// When a message has to go.
+/// When a message must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flush {
     /// As soon as the transport takes it.

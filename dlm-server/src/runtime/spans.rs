@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_the_clients_spans_child_however_often_it_is_sent() {
+    fn a_resent_operation_has_one_span_under_the_clients_span() {
         let (mut spans, memory) = spans();
         spans.begin(Some(OF), &[trace(5)]);
         spans.begin(Some(OF), &[trace(5)]);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_never_granted_ends_too() {
+    fn spans_of_operations_that_are_never_granted_end() {
         let (mut spans, memory) = spans();
         spans.begin(Some(OF), &[trace(1), trace(2), trace(3)]);
         let slot = SlotId::new(0).expect("a slot");

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn each_near_miss_gets_one_line() {
+    fn each_suspicious_setting_gets_one_warning() {
         assert_eq!(doubts("log = 'warning'\ndata = '/var/lib/x'"), [""; 0]);
         for (text, begins) in [
             (

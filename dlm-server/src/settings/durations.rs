@@ -72,14 +72,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_stay_what_they_are() {
+    fn the_default_leases_give_the_default_timing() {
         let timing = Timing::DEFAULT;
         assert_eq!(with_session_lease(timing, 5000), timing);
         assert_eq!(with_server_lease(timing, 350), timing);
     }
 
     #[test]
-    fn what_is_too_short_is_told_what_is_not() {
+    fn a_too_short_lease_is_refused_with_the_minimum() {
         let (_, least_ms) = checked(Timing::DEFAULT, with_session_lease, 100).unwrap_err();
         let least_ms = least_ms.unwrap();
         assert!(checked(Timing::DEFAULT, with_session_lease, least_ms).is_ok());
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_fit() {
+    fn the_longest_leases_are_accepted() {
         assert!(checked(Timing::DEFAULT, with_session_lease, LEASE_MS_MAX).is_ok());
         // A session has to outlive its server.
         assert!(checked(Timing::DEFAULT, with_server_lease, LEASE_MS_MAX).is_err());

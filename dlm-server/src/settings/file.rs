@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_sessions_is_one_that_the_cluster_can_have() {
+    fn sessions_max_must_be_within_the_cluster_limit() {
         for max in ["0", "-1", "4097", "'7'", "1.5"] {
             let found = mistakes(&format!("[[access]]\nname = 'a'\nsessions-max = {max}"));
             assert_eq!(
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_toml_is_one_line() {
+    fn each_syntax_error_is_one_line() {
         for text in ["id = \n", "id = 1\nid = 2\n", "[access\n", "\u{0}", "= 3"] {
             let found = mistakes(text);
             assert!(!found.is_empty(), "{text:?}");
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there() {
+    fn a_missing_file_is_reported() {
         let says = read(Path::new("no/such/file.toml"));
         let text = says.mistakes[0].to_string();
         assert!(text.starts_with("no/such/file.toml: cannot read"), "{text}");

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_taken_apart_and_nothing_is_nothing() {
+    fn lists_are_split_and_empty_variables_are_unset() {
         let layer = from_environment(&environment(&[
             ("DLM_SERVER_PEER", "1=a:1, 2=b:2,\r"),
             ("DLM_SERVER_DATA", ""),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_name_counts_less() {
+    fn the_current_variable_overrides_its_older_name() {
         let both = [("GLOCKWORK_LISTEN", "old"), ("DLM_SERVER_LISTEN", "new")];
         let layer = from_environment(&environment(&both));
         assert_eq!(layer[&Key::Listen].values, ["new"]);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_misspelt_is_noted_and_the_rest_is_not() {
+    fn only_variables_that_look_misspelt_get_a_warning() {
         let notes = misspelt(&environment(&[
             ("DLM_SERVER_LISTN", "x"),
             ("DLM_SERVER_SERVICE_HOST", "10.0.0.1"),

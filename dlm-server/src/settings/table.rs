@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn all_are_there_once_and_in_order() {
+    fn all_keys_are_listed_once_and_in_order() {
         assert!(Key::ALL.is_sorted_by(|a, b| a < b));
         assert_eq!(Key::ALL[Key::ALL.len() - 1], Key::OtlpEndpoint, "the last");
         assert_eq!(Key::TlsCert.variable(), "DLM_SERVER_TLS_CERT");
     }
 
     #[test]
-    fn a_slip_is_recognized_and_another_word_is_not() {
+    fn nearest_matches_typos_but_not_unrelated_words() {
         let names = Key::ALL.map(Key::name);
         assert_eq!(nearest("listn", names), Some("listen"));
         assert_eq!(nearest("tls_cert", names), Some("tls-cert"));

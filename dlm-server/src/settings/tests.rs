@@ -62,7 +62,7 @@ impl Files {
 }
 
 #[test]
-fn nothing_said_is_a_server_alone() {
+fn the_default_is_a_lone_server() {
     let loaded = load(&[], &[]).unwrap();
     let alone = Settings::alone("127.0.0.1:7170".parse().unwrap());
     assert_eq!(format!("{:?}", loaded.settings), format!("{alone:?}"));
@@ -70,7 +70,7 @@ fn nothing_said_is_a_server_alone() {
 }
 
 #[test]
-fn a_flag_before_the_environment_before_the_file_before_the_default() {
+fn precedence_is_flag_then_environment_then_file_then_default() {
     let files = Files::new();
     let file = files.write(
         "a.toml",
@@ -95,7 +95,7 @@ fn a_flag_before_the_environment_before_the_file_before_the_default() {
 }
 
 #[test]
-fn a_switch_can_be_taken_back() {
+fn a_flag_can_turn_off_a_switch_from_the_file() {
     let files = Files::new();
     let file = files.write("a.toml", "allow-faults = true\n");
     assert!(settings(&["--config", &file]).faults);
@@ -103,7 +103,7 @@ fn a_switch_can_be_taken_back() {
 }
 
 #[test]
-fn everything_that_is_wrong_is_said_at_once() {
+fn all_mistakes_are_reported_at_once() {
     let files = Files::new();
     let file = files.write("a.toml", "listn = \"x\"\nfence-seconds = \"x\"\n");
     let arguments = [
@@ -171,7 +171,7 @@ fn a_server_adds_itself_to_its_peers() {
 }
 
 #[test]
-fn peers_that_do_not_fit_together() {
+fn inconsistent_peers_are_refused() {
     refused_for(&THREE[..3], "--peer", "--data");
     let another = [&THREE[..], &["--advertise=127.0.0.1:9"]].concat();
     refused_for(&another, "--advertise", "make them the same");
@@ -198,7 +198,7 @@ fn peers_that_do_not_fit_together() {
 }
 
 #[test]
-fn plain_text_is_for_loopback_or_said_to_be_meant() {
+fn plain_text_needs_loopback_or_insecure() {
     refused_for(&["--listen=10.0.0.1:7170"], "--listen", "--insecure");
     assert!(settings(&["--listen=10.0.0.1:7170", "--insecure"]).insecure);
     settings(&["--listen=[::1]:7170"]);
@@ -262,7 +262,7 @@ fn rules_without_tls_are_refused() {
 
 /// The printed settings are a valid file that yields the same settings.
 #[test]
-fn what_is_in_effect_is_a_file() {
+fn printed_settings_load_as_a_file() {
     let files = Files::new();
     let arguments = [
         &THREE[..],
@@ -306,7 +306,7 @@ fn the_fence_commands_arguments_are_never_shown() {
 
 /// The example file mentions all settings, and is valid except that its TLS files do not exist here.
 #[test]
-fn the_example_is_true() {
+fn the_example_file_is_valid_and_complete() {
     let text = include_str!("../../../docs/dlm-server.toml");
     let says = file::parse("dlm-server.toml", text);
     assert_eq!(says.mistakes, []);

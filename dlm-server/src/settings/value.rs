@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_begin_with_one() {
+    fn server_ids_start_at_one() {
         assert_eq!(server("1"), Ok(ServerId(1)));
         for bad in ["0", "-1", "", "one", "99999999999999999999"] {
             assert!(server(bad).is_err(), "{bad}");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_taken_apart_and_looked_for() {
+    fn commands_are_split_and_their_program_must_exist() {
         let (program, args) = command("sh -c 'fence \"$1\"' --").unwrap();
         assert_eq!(program, Path::new("sh"));
         assert_eq!(args, ["-c", "fence \"$1\"", "--"]);

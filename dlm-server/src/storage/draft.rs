@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_drawn_is_found_again() {
+    fn a_draft_is_reused_after_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("data/server");
         let draft = draw(&dir, 3, 1).expect("drawn");
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storage_half_made_is_made_again() {
+    fn an_interrupted_creation_can_be_repeated() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path();
         let draft = draw(dir, 1, 1).expect("drawn");
@@ -244,11 +244,11 @@ mod tests {
         assert!(matches!(refused, StorageError::Exists { .. }));
         let (_, stored) = EngineStorage::open(dir).expect("opened");
         assert_eq!(stored.identity.server_identity, draft.server_identity);
-        assert!(!dir.join(FILE).exists(), "an open finishes what was begun");
+        assert!(!dir.join(FILE).exists(), "opening removes the draft");
     }
 
     #[test]
-    fn a_storage_is_made_for_whom_it_was_drawn() {
+    fn creation_requires_the_drafted_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         let draft = draw(dir.path(), 1, 1).expect("drawn");
         let other = Draft {

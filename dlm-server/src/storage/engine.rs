@@ -25,7 +25,7 @@ use super::{Founding, Snapshot, Storage, StorageError, Stored, Write};
 /// The directory of the engine's files.
 const LOG: &str = "log";
 
-/// The engine keeps many logs; we have one.
+/// The engine can keep many logs; the server uses one.
 const GROUP: u64 = 1;
 
 const RECORD_KEY: &[u8] = b"record";
@@ -219,7 +219,7 @@ impl EngineStorage {
 
     fn try_write(&self, write: &Write) -> Result<(), StorageError> {
         let (dir, files) = (&self.dir, &self.files);
-        // Old files may go only when the batch that replaces them is on the disk.
+        // Old files may be removed only once the batch that replaces them is durable.
         let frees_files = write.restart.is_some() || write.compact.is_some();
         let sync = write.sync || frees_files;
         let batch = self.batch(write);

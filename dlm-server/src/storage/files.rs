@@ -1,8 +1,8 @@
 //! The file system that `raft-engine` writes through.
 //!
-//! With its own, version 0.4.2 panics if a sync fails, loses the error's number, reports a full disk as "try
-//! again", cuts the log where a read failed, and never syncs what it found at its start. This one keeps the
-//! first error for [`Files::check`], and changes no file after it.
+//! With its default file system, version 0.4.2 panics if a sync fails, loses the errno, reports a full disk as "try
+//! again", truncates the log where a read failed, and never syncs the files that it finds at startup. This
+//! implementation keeps the first error for [`Files::check`], and changes no file after that error.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
-/// Makes a file, or the names in a directory, durable. Tests use one that forgets everything else.
+/// Makes a file or a directory's entries durable. Tests substitute a function that simulates losing unsynced data.
 type SyncFile = dyn Fn(&File, &Path) -> io::Result<()> + Send + Sync;
 
 /// The files of one storage.
@@ -88,8 +88,8 @@ impl FileSystem for Files {
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogFile> {
         let writes = permission == Permission::ReadWrite;
         let opened = self.open_with(File::options().write(writes), path.as_ref())?;
-        // The server builds on all that it reads, so that has to be on the disk. After a failed sync Linux
-        // keeps pages that the disk does not have and calls them clean; only dropping them shows the truth.
+        // The server relies on everything that it reads, so that must be on disk. After a failed sync, Linux marks the
+        // unwritten pages as clean. Dropping them from the cache makes reads return what the disk really has.
         self.sync(&opened.file, &opened.path)?;
         let _ = fadvise(&opened.file, 0, None, Advice::DontNeed);
         Ok(opened)
@@ -130,13 +130,13 @@ impl Handle for LogFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // The engine would panic. The storage asks `check` before it acknowledges anything.
+        // The engine would panic on an error. The storage calls `check` before it acknowledges anything.
         let _ = self.files.sync(&self.file, &self.path);
         Ok(())
     }
 }
 
-/// A position of its own in a file that others read, too.
+/// An independent position in a shared file.
 pub(super) struct Cursor {
     log: Arc<LogFile>,
     at: u64,
@@ -145,7 +145,7 @@ pub(super) struct Cursor {
 impl Read for Cursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let LogFile { file, files, .. } = &*self.log;
-        // The engine takes a short read for the end of the file.
+        // The engine treats a short read as the end of the file.
         let left = self.log.file_size()?.saturating_sub(self.at as usize);
         let len = left.min(buffer.len());
         files.attempt(|| file.read_exact_at(&mut buffer[..len], self.at))?;
@@ -181,13 +181,13 @@ impl Seek for Cursor {
 impl WriteExt for Cursor {
     fn truncate(&mut self, len: usize) -> io::Result<()> {
         self.at = len as u64;
-        // As with a sync. The next start cuts off what stays behind the end.
+        // As in `sync`, `check` reports the error. The next start truncates any bytes left after the end.
         let _ = self.log.truncate(len);
         Ok(())
     }
 
     fn allocate(&mut self, at: usize, len: usize) -> io::Result<()> {
-        // Only makes syncs faster: if there is no room, the write says so.
+        // Preallocation only makes syncs faster. If the disk is full, the write reports it.
         let _ = fallocate(
             &self.log.file,
             FallocateFlags::empty(),

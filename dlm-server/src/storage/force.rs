@@ -1,15 +1,14 @@
-//! The way out when most voters are lost for good: one server goes on alone.
+//! Recovery from the permanent loss of most voters: turns one server into a cluster of its own.
 //!
-//! This is the last resort, and it may lose what was committed: the server that is left need not have
-//! the newest entries. Choose the one whose log ends last, see that no other old server runs any more or
-//! ever will with its old storage, and add servers to the new cluster as new members.
+//! This is a last resort, and can lose committed entries that the surviving server has not received. Choose the server
+//! whose log ends last. Make sure that no other old server is running or will ever restart with its old storage. Then
+//! add servers to the new cluster as new members.
 //!
-//! What is done makes two clusters of what was one, and keeps them apart: the storage is given a new
-//! cluster's number, so that no message of an old server is read by it and none of its by them. Its
-//! members are this server alone: in the snapshot, and all changes in the log are made into entries that
-//! do nothing, because servers that are added will read the same log. Everything in the log counts as
-//! committed. One more entry of a term of its own is appended, which must raise every slot's epoch: the
-//! lost servers may have had slots, and given out tokens, that nobody here knows of.
+//! The storage gets a new cluster id, so that this server and the old ones reject each other's messages. The snapshot
+//! lists this server as the only member. Membership changes in the log become no-ops, because servers that are added
+//! later will apply the same log. The whole log counts as committed. Finally, one entry is appended in a new term. It
+//! must raise every slot's epoch, because the lost servers may have mastered slots and issued tokens that this log does
+//! not record.
 
 use std::path::Path;
 
@@ -19,26 +18,25 @@ use super::identity::{ClusterId, Identity};
 use super::{EngineStorage, HardState, Storage, StorageError, Write};
 use crate::members::{Member, Members};
 
-/// What was done.
+/// The result of forcing a single member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forced {
-    /// Whose storage it is now.
+    /// The storage's identity, with the new cluster id.
     pub identity: Identity,
-    /// The term of the entry that was appended.
+    /// The term of the appended entry.
     pub term: u64,
-    /// Its index, which is the last of the log.
+    /// The index of the appended entry, which is the last in the log.
     pub index: u64,
 }
 
-/// Makes the storage of a stopped server that of a cluster of this server alone. `command` is what the
-/// appended entry says to whoever applies the log: that every slot's epoch grows. `cluster` must be a
-/// new random number.
+/// Turns a stopped server's storage into that of a one-member cluster. `command` is the payload of the appended entry,
+/// and must raise every slot's epoch. `cluster` must be a new random number.
 ///
-/// Where it is interrupted, do it again: the server cannot become a leader before it is done.
+/// If this is interrupted, run it again: the server cannot become leader until it has completed.
 ///
 /// # Errors
 /// As [`EngineStorage::open`] and [`Storage::write`]. A server that has not heard from its cluster yet
-/// ([`Founding::Join`](super::Founding)) has nothing to go on with and is [`StorageError::NotCreated`].
+/// ([`Founding::Join`](super::Founding)) has no state to continue from, and gets [`StorageError::NotCreated`].
 pub fn force_single_member(
     dir: &Path,
     cluster: ClusterId,
@@ -54,7 +52,7 @@ pub fn force_single_member(
         cluster,
         ..stored.identity
     };
-    // First, so that the old servers never hear from one that thinks it is alone.
+    // Change the cluster id first, so that the old servers never accept messages from a one-member configuration.
     identity.save(dir)?;
     let member = Member {
         identity: identity.server_identity,
@@ -107,7 +105,7 @@ mod tests {
     use crate::replica::{Action, Config, Context, Event, MessageRefusal, Replica, Role};
     use crate::storage::Founding;
 
-    /// A replica and its storage, a process long.
+    /// A replica and its storage, for the lifetime of one process.
     struct Server {
         replica: Replica,
         storage: EngineStorage,
@@ -159,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_three_is_forced_and_its_cluster_is_another() {
+    fn forced_server_leads_a_new_cluster_and_rejects_old_servers() {
         let (dir, old_dir) = (tempfile::tempdir(), tempfile::tempdir());
         let (dir, old_dir) = (dir.expect("a directory"), old_dir.expect("a directory"));
         let identity = |number: u64| Identity {
@@ -192,7 +190,7 @@ mod tests {
             _ => None,
         });
         assert_eq!(applied.next(), Some(&command));
-        // An old server does not hear from it, nor it from an old server.
+        // The forced server rejects an old server's messages.
         let mut old = Server::start(old_dir.path());
         old.run(2_000_000);
         let from = ServerId(2);

@@ -1,11 +1,11 @@
-//! The sessions that the next run of a server without a data directory must have fenced.
+//! The sessions that a server without a data directory must fence after a restart.
 //!
-//! The end of a lease is no fence for a session that has a `fenced` lockspace open, nor for a volume's node if there is
-//! a fence command. The next run begins with these sessions dead. It knows none of their locks, so their lockspaces
-//! stay closed until they are purged, as after the loss of a master.
+//! Lease expiry is not enough to fence a session that has a `fenced` lockspace open, nor a volume's node if there is a
+//! fence command. The next run starts with these sessions marked dead. It knows none of their locks, so their
+//! lockspaces stay closed until the sessions are purged, as after the loss of a master.
 //!
-//! While a run has such sessions, `guarded-NAME` lies beside its file `NAME`. It holds the run's network namespace in
-//! eight bytes, and a snapshot of the state with which the next run begins.
+//! While a run has such sessions, it keeps a file `guarded-NAME` next to its own file `NAME`. That file holds the run's
+//! network namespace in eight bytes, followed by a snapshot of the next run's initial state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ use rustix::io::Errno;
 use super::last_run::{GUARDED, address_in, failed, overlap};
 use super::{StorageError, draft};
 
-/// Sessions, each as the next run knows it, and their lockspaces.
+/// The sessions to fence, already marked dead for the next run, and their lockspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guarded {
     sessions: BTreeMap<SessionId, Session>,
@@ -33,7 +33,7 @@ pub(crate) struct Guarded {
 }
 
 impl Guarded {
-    /// Picks the sessions of a running server.
+    /// Selects the sessions of a running server that its next run would have to fence.
     pub(crate) fn of(state: &ClusterState, has_fence_command: bool) -> Self {
         let mut guarded = Self::default();
         guarded.add(state, |options| {
@@ -42,7 +42,7 @@ impl Guarded {
         guarded
     }
 
-    /// Collects the sessions of the former runs whose clients could come to this address, and lists their files.
+    /// Collects the sessions of previous runs whose clients could connect to this address. Also returns their files.
     pub(crate) fn inherit(
         dirs: &[PathBuf],
         at: SocketAddr,
@@ -59,7 +59,7 @@ impl Guarded {
                 let Some((network, state)) = read(&path).map_err(failed(&path))? else {
                     continue;
                 };
-                // A run that had our very socket is ending, even if it still has its file locked.
+                // A run that had the same socket address in our namespace is exiting, even if its file is still locked.
                 if !runs(&dir.join(run)) || (theirs, network) == (at, our_network()) {
                     guarded.add(&state, |_| true);
                     files.push(path);
@@ -74,7 +74,7 @@ impl Guarded {
         for lockspace in lockspaces.filter(|one| is_guarded(one.options)) {
             for &id in &lockspace.sessions {
                 let session = &state.sessions()[&id];
-                // Only its replay is left, and the first node to mount replays every journal.
+                // A fenced session needs only a replay, and the first node to mount replays every journal.
                 if matches!(session.phase, SessionPhase::Fenced { .. }) {
                     continue;
                 }
@@ -88,7 +88,7 @@ impl Guarded {
         }
     }
 
-    /// Adds a session under its number, by which a replay finds its journal, unless another run's session has that.
+    /// Adds a session. It keeps its id, by which a replay finds its journal, unless another run's session has that id.
     fn add_session(&mut self, mut id: SessionId, session: &Session) -> SessionId {
         let is_another = |known: &Session| known.nonce != session.nonce;
         while self.sessions.get(&id).is_some_and(is_another) {
@@ -110,7 +110,7 @@ impl Guarded {
         self.sessions.len()
     }
 
-    /// Builds the state with which a run begins. Fails if several former runs together exceed a limit.
+    /// Builds a run's initial state. Fails if the sessions and lockspaces of several previous runs exceed a limit.
     pub(crate) fn state(&self, epoch: Epoch) -> io::Result<ClusterState> {
         let mut parts = ClusterState::new().parts();
         for slot in &mut parts.slots {
@@ -142,13 +142,13 @@ impl Guarded {
         let (dir, name) = dir.zip(name).expect("a file in a directory");
         let write = || {
             if self.sessions.is_empty() {
-                // If the file stays or comes back, the next run only fences once more.
+                // If the removal fails or a crash undoes it, the next run merely fences these sessions again.
                 let _ = fs::remove_file(path);
                 return Ok(());
             }
             let new = dir.join(format!("new-{}", name.display()));
             let mut options = File::options();
-            // A nonce is its session's password.
+            // Only the owner may read the file: a nonce is its session's password.
             options.write(true).create(true).truncate(true).mode(0o600);
             let mut file = options.open(&new)?;
             file.write_all(&our_network().to_le_bytes())?;

@@ -1,14 +1,14 @@
-//! What a server without a data directory leaves for the next one at its address.
+//! The record that a server without a data directory leaves for the next run at its address.
 //!
-//! Such a server forgets its sessions, but their clients believe in their locks until their leases end, and
-//! storage remembers their tokens. So each run keeps a file of one line, named `PORT-IP-RANDOM`:
+//! Such a server forgets its sessions, but their clients rely on their locks until their leases expire, and storage
+//! remembers their tokens. So each run keeps a one-line file, named `PORT-IP-RANDOM`:
 //!
 //! ```text
 //! FORMAT EPOCH LEASE_US HELD_UNTIL_US
 //! ```
 //!
-//! The next run begins above that epoch, and grants nothing before that time (of `CLOCK_BOOTTIME`). Each run has
-//! a file of its own because servers in different network namespaces can have one address at the same time.
+//! The next run starts above that epoch, and grants nothing before that time (in `CLOCK_BOOTTIME`). Each run has its
+//! own file, because servers in different network namespaces can use the same address at the same time.
 
 use std::env;
 use std::fs::{self, DirBuilder, File};
@@ -28,24 +28,24 @@ use super::{StorageError, draft};
 
 const FORMAT: u64 = 1;
 
-/// Ends the name of a run whose port the kernel chose. A successor comes soon or never.
+/// The file name suffix of a run whose port the kernel chose. A successor on that port starts soon or never.
 const ANY_PORT: &str = ".any";
 const ANY_PORT_KEPT: Duration = Duration::from_secs(600);
 
-/// Begins the name of the file that lists a run's sessions for a fence. The rest is the name of the run's own file.
+/// The name prefix of the file that lists a run's sessions to fence. The name of the run's own file follows.
 pub(super) const GUARDED: &str = "guarded-";
 
-/// The last resorts, which a boot empties.
+/// The fallback directories, which a reboot empties.
 const FLEETING: [&str; 2] = ["/tmp", "/dev/shm"];
 
-/// The directories for these files that are this user's own.
+/// The directories for run files that the current user owns.
 #[derive(Debug, Default)]
 pub(crate) struct Directories {
-    /// The first that can be written.
+    /// The first writable directory.
     pub(crate) writable: Option<PathBuf>,
-    /// That one and those before it, which a former run may have been able to write.
+    /// The writable directory and the candidates before it, which may have been writable for a previous run.
     pub(crate) readable: Vec<PathBuf>,
-    /// Whether the writable one outlasts a boot.
+    /// Whether the writable directory survives a reboot.
     pub(crate) lasts: bool,
 }
 
@@ -106,20 +106,20 @@ impl Line {
         })
     }
 
-    /// Returns for how long the run's clients may still hold locks. If the machine has booted since, the line's
-    /// time means nothing, but the run ended before the boot.
+    /// Returns how much longer the run's clients may hold locks. After a reboot `held_until_us` is meaningless, but the
+    /// run ended before the boot, so its leases expire at most one lease after the boot.
     fn left_us(self, now_us: u64) -> u64 {
         let until_us = self.held_until_us.max(self.lease_us);
         until_us.saturating_sub(now_us).min(self.lease_us)
     }
 }
 
-/// What the former runs ask of this one.
+/// The constraints that previous runs impose on this one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Former {
-    /// No token of theirs has a higher epoch.
+    /// The highest epoch that their tokens may have.
     pub(crate) epoch: Epoch,
-    /// After this time none of their clients believes in a lock.
+    /// How long their clients may still rely on a lock.
     pub(crate) wait_us: u64,
 }
 
@@ -134,8 +134,8 @@ pub(crate) struct LastRun {
 }
 
 impl LastRun {
-    /// Takes over from the former runs at the address that the server has bound. If the kernel chose the port
-    /// (`any_port`), the server is nobody's successor.
+    /// Takes over from the previous runs at the server's bound address. If the kernel chose the port (`any_port`), the
+    /// server inherits nothing.
     pub(crate) fn begin(
         dir: &Path,
         (bound, any_port): (SocketAddr, bool),
@@ -147,7 +147,7 @@ impl LastRun {
         let end = if any_port { ANY_PORT } else { "" };
         let path = dir.join(format!("{}-{}-{random:x}{end}", bound.port(), bound.ip()));
         let file = File::create_new(&path).map_err(failed(&path))?;
-        // Tells other servers that this one runs. If the file system has no locks, they remove nothing.
+        // The lock shows other servers that this one is running. If the file system has no locks, they remove no files.
         let _ = flock(&file, FlockOperation::LockExclusive);
         let line = Line {
             epoch: former.epoch.0 + 1,
@@ -174,7 +174,7 @@ impl LastRun {
         Ok((run, former))
     }
 
-    /// Returns where this run lists its sessions for a fence.
+    /// Returns the path of the file that lists this run's sessions to fence.
     pub(crate) fn guarded_path(&self) -> PathBuf {
         guarded_beside(&self.path)
     }
@@ -196,7 +196,7 @@ impl LastRun {
         self.file.sync_data().map_err(failed(&self.path))
     }
 
-    /// Notes for how long from now clients may hold locks. It needs no sync: see [`Line::left_us`].
+    /// Records that clients may hold locks for another `time_us`. This needs no sync: see [`Line::left_us`].
     pub(crate) fn held_for(&mut self, time_us: u64) -> Result<(), StorageError> {
         self.line.held_until_us = self.inherited_us.max(boot_us() + time_us);
         self.write()
@@ -208,7 +208,7 @@ impl LastRun {
             lease_us,
             held_until_us,
         } = self.line;
-        // Always as long, and within one sector: it is replaced in place, whole.
+        // The line has a fixed length and fits into one sector, so it is overwritten atomically.
         let text = format!("{FORMAT} {epoch:8} {lease_us:20} {held_until_us:20}\n");
         self.file
             .write_all_at(text.as_bytes(), 0)
@@ -216,7 +216,8 @@ impl LastRun {
     }
 }
 
-/// Sums up the runs whose clients could come to this address, and lists the files that can go afterwards.
+/// Combines the records of the runs whose clients could connect to this address. Also returns the files that can be
+/// removed once this run's record is written.
 fn read_former(dir: &Path, at: Option<SocketAddr>) -> Result<(Former, Vec<PathBuf>), StorageError> {
     let (mut former, mut outdated) = (Former::default(), Vec::new());
     for entry in fs::read_dir(dir).map_err(failed(dir))? {
@@ -253,7 +254,7 @@ fn read_former(dir: &Path, at: Option<SocketAddr>) -> Result<(Former, Vec<PathBu
     Ok((former, outdated))
 }
 
-/// Reads a run's line. A run that ended before it had written one has served nobody.
+/// Reads a run's line. Returns `None` if the run ended before writing one, and so served no client.
 fn read(file: &File, path: &Path) -> Result<Option<Line>, StorageError> {
     let mut bytes = Vec::new();
     file.take(512)
@@ -279,7 +280,7 @@ pub(super) fn address_in(name: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(parts.next()?.parse().ok()?, port))
 }
 
-/// Returns whether one endpoint can lead to both: `localhost` has an address of each family.
+/// Returns whether one endpoint can resolve to both addresses. `localhost`, for example, has one of each family.
 pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let [a, b]: [IpAddr; 2] = [one, other].map(|at| at.ip().to_canonical());
     let same_host =
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_inherits_from_those_that_its_clients_could_have_used() {
+    fn a_run_inherits_only_from_runs_at_overlapping_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let (mut first, former) = begin(dir.path(), "127.0.0.1:7170").unwrap();
         assert_eq!(former, Former::default());
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_sessions_delays_nobody_and_damage_is_named() {
+    fn a_run_without_sessions_causes_no_wait_and_a_damaged_file_is_named() {
         let dir = tempfile::tempdir().unwrap();
         drop(begin(dir.path(), "127.0.0.1:7170").unwrap());
         let (second, former) = begin(dir.path(), "127.0.0.1:7170").unwrap();
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_boot_a_lease_is_waited_for_whatever_the_line_says() {
+    fn the_wait_lasts_until_at_least_one_lease_after_boot() {
         let line = Line::parse("1 3 60000000 0").unwrap();
         assert_eq!(line.left_us(20_000_000), 40_000_000);
         assert_eq!(line.left_us(60_000_000), 0);

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_mark_leaves_the_one_before() {
+    fn a_torn_mark_falls_back_to_the_previous_count() {
         let dir = tempfile::tempdir().expect("a directory");
         let identity = ServerIdentity(5);
         let files = Files::default();

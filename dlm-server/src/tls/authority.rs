@@ -9,13 +9,13 @@ use tempfile::TempDir;
 
 use super::{Tls, TlsFiles};
 
-/// What a server's certificate is for.
+/// The purposes that a server's certificate needs.
 pub(crate) const BOTH: [ExtendedKeyUsagePurpose; 2] = [
     ExtendedKeyUsagePurpose::ServerAuth,
     ExtendedKeyUsagePurpose::ClientAuth,
 ];
 
-/// It has its files in a directory that goes with it.
+/// A certificate authority. Its files are in a temporary directory that is removed on drop.
 pub(crate) struct Authority {
     directory: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -34,19 +34,19 @@ impl Authority {
         authority
     }
 
-    /// A file in the directory.
+    /// Writes a file in the directory, and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> String {
         let path = self.directory.path().join(name);
         fs::write(&path, text).unwrap();
         path.display().to_string()
     }
 
-    /// The file with its own certificate.
+    /// Returns the path of the authority's own certificate.
     pub(crate) fn ca(&self) -> String {
         self.directory.path().join("ca.pem").display().to_string()
     }
 
-    /// Files with a new certificate of this host and its key, for these purposes, and the authority's.
+    /// Issues a certificate for `host`. Returns the paths of the certificate, its key and the authority's certificate.
     pub(crate) fn issue(&self, host: &str, purposes: &[ExtendedKeyUsagePurpose]) -> [String; 3] {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.extended_key_usages = purposes.to_vec();
@@ -61,7 +61,7 @@ impl Authority {
         [cert, key, self.ca()]
     }
 
-    /// The same, read.
+    /// Issues a server certificate for `host`, and loads it.
     pub(crate) fn tls(&self, host: &str) -> Tls {
         let [cert, key, ca] = self.issue(host, &BOTH).map(Into::into);
         Tls::read(&TlsFiles { cert, key, ca }).unwrap()

@@ -61,7 +61,7 @@ fn endpoint(at: SocketAddr) -> Endpoint {
 }
 
 #[tokio::test]
-async fn servers_know_each_other() {
+async fn a_server_certificate_gives_server_rights() {
     let authority = Authority::new();
     let tls = authority.tls("localhost");
     let (at, seen) = serve(&tls).await;
@@ -72,7 +72,7 @@ async fn servers_know_each_other() {
 }
 
 #[tokio::test]
-async fn a_client_is_who_its_certificate_says() {
+async fn a_client_gets_the_rights_of_its_certificate() {
     let authority = Authority::new();
     let (at, seen) = serve(&authority.tls("localhost")).await;
     let node = authority.tls("node7");
@@ -85,7 +85,7 @@ async fn a_client_is_who_its_certificate_says() {
 }
 
 #[tokio::test]
-async fn nobody_else_gets_in() {
+async fn callers_without_a_trusted_certificate_are_refused() {
     let authority = Authority::new();
     let tls = authority.tls("localhost");
     let (at, seen) = serve(&tls).await;
@@ -116,7 +116,7 @@ async fn nobody_else_gets_in() {
 
 /// The client sends no request to an impostor at a server's address.
 #[tokio::test]
-async fn a_server_of_another_name_or_authority_is_not_asked() {
+async fn a_client_rejects_a_server_with_the_wrong_name_or_authority() {
     let authority = Authority::new();
     let client = authority.tls("node7");
     for tls in [

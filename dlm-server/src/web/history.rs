@@ -121,7 +121,7 @@ fn events_table<'a>(caption: &str, events: impl Iterator<Item = &'a Dated>) -> S
     )
 }
 
-/// Leaves out the token: anybody may see the page, and storage takes a token for the right to write.
+/// Renders an event without its token: the page is public, and storage accepts a token as the right to write.
 fn row(dated: &Dated) -> [Cell; 5] {
     let event = &dated.event;
     let resource = match object(event) {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_names_in_text_and_in_addresses() {
+    fn names_are_escaped_in_text_and_in_urls() {
         let mut recent = Recent::default();
         recent.push(event(1, EventKind::Converted));
         let html = recent.html();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_says_something() {
+    fn every_event_kind_is_rendered() {
         for kind in EventKind::ALL {
             let mut recent = Recent::default();
             recent.push(event(1, kind));

@@ -226,7 +226,8 @@ impl SentGraph {
 pub(super) async fn update<L: Look>(data: &PageData<L>, live: &Live) {
     loop {
         live.came.notified().await;
-        // A poll can take long. The connection to a frozen server stays open, so only silence shows that.
+        // A poll can take long, so send heartbeats meanwhile. A frozen server keeps its connections open, and the page
+        // can detect it only by silence.
         let showing_life = async {
             while live.has_listeners() {
                 if data.health().await.is_ok() {
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_late_is_told_what_was_said_last() {
+    fn a_new_listener_gets_the_latest_event() {
         let live = live();
         let visit = Arc::new(Visit::default());
         let mut first = live.listen(&visit).unwrap();
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_places_and_those_who_go_leave_one() {
+    fn listeners_are_limited_and_a_closed_one_frees_its_place() {
         let live = live();
         let visit = Arc::new(Visit::default());
         let mut there: Vec<_> = (0..LISTENERS_MAX)
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_read_is_dropped_and_counted() {
+    fn a_listener_that_does_not_read_is_dropped_and_counted() {
         let live = live();
         let visit = Arc::new(Visit::default());
         let slow = live.listen(&visit).unwrap();

@@ -1,4 +1,4 @@
-// Keeps the page up to date: each event is a part of the page as the server made it, and replaces that part.
+// Keeps the page up to date: each event carries one part of the page, rendered by the server, and replaces that part.
 "use strict";
 
 const live = document.getElementById("live");
@@ -16,7 +16,7 @@ for (const part of ["graph", "recent", "status"]) {
   events.addEventListener(part, (event) => show(part, event.data));
 }
 
-// What has happened to a resource is shown in place; without a script the same link shows a page with it.
+// Shows a resource's history in place. Without a script, the same link opens a page with that history.
 document.addEventListener("click", async (event) => {
   const link = event.target.closest("a.history");
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) {

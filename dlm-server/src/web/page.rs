@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_has_a_place_for_each_part_and_nothing_from_elsewhere() {
+    fn the_page_has_all_placeholders_and_no_external_resources() {
         for mark in [
             "<!--status-->",
             "<!--graph-->",
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_seen_says_so_in_its_place() {
+    fn a_failed_part_shows_its_error() {
         assert!(graph(Err(PageError::Stuck)).contains("did not answer"));
         assert!(status(Err(PageError::NotText("<b>")), &None).contains("&lt;b&gt;"));
     }

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_text() {
+    fn names_are_escaped() {
         let name = "<img src=x onerror='a'>&\"\u{7}";
         let html = table("a < b", ["name"], vec![[name.into()]], 5);
         assert!(html.contains("&lt;img src=x onerror=&#39;a&#39;&gt;&amp;&quot;?</td>"));

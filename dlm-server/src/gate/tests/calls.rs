@@ -81,7 +81,7 @@ async fn list(client: &mut FaultClient<Channel>) -> Vec<ActiveFault> {
 }
 
 #[tokio::test]
-async fn a_fault_goes_to_all_servers_and_whoever_does_not_take_it_is_named() {
+async fn a_fault_is_forwarded_and_servers_that_miss_it_are_named() {
     let cluster = Cluster::start().await;
     let mut operator = cluster.operator(0).await;
     let mut cut = both_ways(Fault::Cut, "1", "2");
@@ -107,7 +107,7 @@ async fn a_fault_goes_to_all_servers_and_whoever_does_not_take_it_is_named() {
 }
 
 #[tokio::test]
-async fn a_call_that_waits_over_a_cut_goes_on_when_it_is_healed() {
+async fn a_call_blocked_by_a_cut_completes_after_healing() {
     let cluster = Cluster::start().await;
     let channels = Channels {
         tls: None,
@@ -137,7 +137,7 @@ async fn a_call_that_waits_over_a_cut_goes_on_when_it_is_healed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused() {
+async fn invalid_or_disallowed_faults_are_refused() {
     let cluster = Cluster::start().await;
     let mut operator = cluster.operator(0).await;
     let mut refused = async |from: &str, to: &str| {

@@ -105,7 +105,7 @@ fn input(random: &mut Random, links: &[(Member, Member)]) -> FaultInput {
 }
 
 #[test]
-fn the_table_does_as_a_list_of_everything_that_ever_happened() {
+fn the_table_matches_the_model() {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let given = std::env::var("GLOCKWORK_SEED").ok();
     let seed = given.map_or(since.as_nanos() as u64 | 1, |seed| seed.parse().unwrap());
@@ -134,7 +134,7 @@ fn the_table_does_as_a_list_of_everything_that_ever_happened() {
                     FaultOutput::Refused(full) => panic!("{full}"),
                 }
             }
-            assert_eq!(faults.list(now).len(), held, "what began has not ended");
+            assert_eq!(faults.list(now).len(), held, "wrong number of faults");
             for from in &ends {
                 for to in ends.iter().filter(|to| *to != from) {
                     let is = faults.passage(from, to);
@@ -157,7 +157,7 @@ fn the_table_does_as_a_list_of_everything_that_ever_happened() {
 }
 
 #[test]
-fn there_is_a_limit_and_what_is_there_can_be_replaced_at_it() {
+fn a_full_table_refuses_new_faults_but_replaces_existing_ones() {
     let mut faults = Faults::default();
     let mut outputs = Vec::new();
     let mut put_in = |faults: &mut Faults, to: usize| {

@@ -90,7 +90,7 @@ async fn is_reset(socket: &mut Gated<TcpStream>) {
 }
 
 #[tokio::test]
-async fn a_cut_is_silence_both_ways_and_what_waited_comes_when_it_is_healed() {
+async fn a_cut_holds_bytes_in_both_directions_until_healed() {
     for fault in [Fault::Cut, Fault::Stall] {
         let mut pair = Pair::new().await;
         let (mut one, mut two) = pair.connect().await;
@@ -108,7 +108,7 @@ async fn a_cut_is_silence_both_ways_and_what_waited_comes_when_it_is_healed() {
 }
 
 #[tokio::test]
-async fn either_end_is_enough() {
+async fn a_cut_at_either_end_blocks_the_link() {
     for end in 0..2 {
         let mut pair = Pair::new().await;
         let (mut one, mut two) = pair.connect().await;
@@ -126,7 +126,7 @@ async fn either_end_is_enough() {
 }
 
 #[tokio::test]
-async fn one_way_leaves_the_other_alone() {
+async fn a_one_way_fault_does_not_affect_the_other_direction() {
     for fault in [Fault::Cut, Fault::Stall] {
         let mut pair = Pair::new().await;
         let (mut one, mut two) = pair.connect().await;
@@ -151,7 +151,7 @@ async fn other_links_are_left_alone() {
 }
 
 #[tokio::test]
-async fn nobody_connects_over_a_cut_and_a_stalled_end_can_be_connected_to() {
+async fn a_cut_blocks_connecting_but_a_stall_does_not() {
     for fault in [Fault::Cut, Fault::Drop] {
         for way in [("1", "2"), ("2", "1")] {
             let mut pair = Pair::new().await;
@@ -180,7 +180,7 @@ async fn nobody_connects_over_a_cut_and_a_stalled_end_can_be_connected_to() {
 }
 
 #[tokio::test]
-async fn a_delay_makes_late_and_keeps_the_order() {
+async fn delayed_bytes_arrive_late_and_in_order() {
     const DELAY: Duration = Duration::from_millis(80);
     let us = u64::try_from(DELAY.as_micros()).unwrap();
     let mut pair = Pair::new().await;
@@ -200,7 +200,7 @@ async fn a_delay_makes_late_and_keeps_the_order() {
 }
 
 #[tokio::test]
-async fn towards_a_session_the_server_makes_both_directions_late() {
+async fn the_server_delays_both_directions_of_a_sessions_link() {
     const DELAY: Duration = Duration::from_millis(80);
     let us = u64::try_from(DELAY.as_micros()).unwrap();
     let mut pair = Pair::new().await;
@@ -231,7 +231,7 @@ async fn towards_a_session_the_server_makes_both_directions_late() {
 }
 
 #[tokio::test]
-async fn a_connection_that_lost_bytes_is_closed_when_it_is_healed_and_another_goes_on() {
+async fn healing_resets_only_the_connections_that_lost_bytes() {
     let mut pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     let (mut lucky_one, mut lucky_two) = pair.connect().await;
@@ -248,7 +248,7 @@ async fn a_connection_that_lost_bytes_is_closed_when_it_is_healed_and_another_go
 }
 
 #[tokio::test]
-async fn bytes_are_lost_at_the_end_that_reads_too() {
+async fn the_reading_end_also_drops_bytes() {
     let mut pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     pair.gates[1]
@@ -261,7 +261,7 @@ async fn bytes_are_lost_at_the_end_that_reads_too() {
 }
 
 #[tokio::test]
-async fn a_closed_end_is_not_heard_of_over_a_cut() {
+async fn a_cut_hides_a_close_from_the_peer() {
     let mut pair = Pair::new().await;
     let mut session = TcpStream::connect(("127.0.0.1", pair.port)).await.unwrap();
     let mut server = pair.incoming.next().await.unwrap().unwrap();
@@ -316,7 +316,7 @@ async fn a_sender_blocks_while_a_cut_links_buffer_is_full() {
 }
 
 #[tokio::test]
-async fn whoever_has_not_said_who_it_is_is_not_held_up() {
+async fn faults_do_not_apply_to_an_unidentified_peer() {
     let mut pair = Pair::new().await;
     pair.inject(&both_ways(Fault::Cut, "client", "2"));
     let mut nobody = TcpStream::connect(("127.0.0.1", pair.port)).await.unwrap();
@@ -326,7 +326,7 @@ async fn whoever_has_not_said_who_it_is_is_not_held_up() {
 }
 
 #[tokio::test]
-async fn without_gates_nothing_stands_in_the_way() {
+async fn without_gates_bytes_always_pass() {
     let gates = Gates::absent();
     gates.inject(both_ways(Fault::Cut, "1", "2")).unwrap();
     assert!(gates.list().is_empty() && !gates.allowed());

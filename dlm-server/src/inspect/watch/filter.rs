@@ -1,4 +1,4 @@
-//! What a watcher wants to hear of.
+//! Selects the events that a watcher asked for.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use glockwork_proto::{WireError, convert, wire};
 use glockwork_views::events::{Event, EventKind, object};
 use glockwork_views::pattern::fits_object;
 
-/// The parts of a [`wire::WatchRequest`] that events have to fit.
+/// The conditions of a [`wire::WatchRequest`] that events must match.
 #[derive(Debug)]
 pub(super) struct Filter {
     lockspace: Option<String>,
@@ -31,7 +31,7 @@ impl Filter {
         })
     }
 
-    /// Whether the watcher wants to hear of it. Events of slots are for whoever wants those of everything.
+    /// Returns whether the event matches. Slot events match only if no lockspace, resource or session is selected.
     pub(super) fn passes(&self, event: &Event) -> bool {
         if !self.kinds.is_empty() && !self.kinds.contains(&event.kind) {
             return false;
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_asked_for_does_not_pass() {
+    fn only_matching_events_pass() {
         let all = wire::WatchRequest::default;
         let request = |lockspace: &str, resource: &str, session: &str| wire::WatchRequest {
             lockspace: lockspace.into(),

@@ -1,4 +1,4 @@
-//! What is seen of the cluster, server by server.
+//! Tracks which slots a watch covers on each server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,36 +18,36 @@ pub(super) struct Sum {
 }
 
 impl Sum {
-    /// This server serves these.
+    /// Records the slots that this server serves.
     pub(super) fn ours(&mut self, slots: Vec<SlotId>) {
         self.ours = slots.into_iter().collect();
     }
 
-    /// Another one says what it serves.
+    /// Records the slots that another server serves.
     pub(super) fn heard(&mut self, server: ServerId, coverage: wire::Coverage) {
         let slots = convert::coverage(Some(coverage)).map(|coverage| coverage.slots);
-        // One that says what cannot be is newer, and is heard all the same.
+        // Coverage that cannot be decoded comes from a newer server, which still counts as reachable.
         self.others.insert(server, Ok(slots.unwrap_or_default()));
     }
 
-    /// Another one is not heard.
+    /// Marks another server as unreachable.
     pub(super) fn lost(&mut self, server: ServerId, why: Unreachable) {
         self.others.insert(server, Err(why));
     }
 
-    /// Another one is none of the cluster's.
+    /// Forgets a server that was removed from the cluster.
     pub(super) fn removed(&mut self, server: ServerId) {
         self.others.remove(&server);
     }
 
-    /// Whether something is known of each.
+    /// Returns whether each of `servers` has either reported or been marked unreachable.
     pub(super) fn has_all(&self, servers: &BTreeSet<ServerId>) -> bool {
         servers
             .iter()
             .all(|server| self.others.contains_key(server))
     }
 
-    /// Those of which nothing is known did not answer.
+    /// Marks those of `servers` that have not reported yet as unreachable.
     pub(super) fn late(&mut self, servers: &BTreeSet<ServerId>) {
         for &server in servers {
             let (endpoint, why) = (None, late(OTHERS_WAIT_MAX));
@@ -56,7 +56,7 @@ impl Sum {
         }
     }
 
-    /// The sum, where it is another one than was told last.
+    /// Returns the total coverage if it has changed since the last call.
     pub(super) fn news(&mut self) -> Option<Coverage> {
         let mut sum = Coverage::of(self.ours.iter().copied());
         for (&server, one) in &self.others {
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changed_is_told_once() {
+    fn each_change_of_coverage_is_reported_once() {
         let (two, three) = (ServerId(2), ServerId(3));
         let slots: Vec<SlotId> = SlotId::all().collect();
         let mut sum = Sum::default();

@@ -80,7 +80,7 @@ fn certificates_that_the_others_would_refuse() {
 }
 
 #[test]
-fn files_of_certificates_that_are_wrong() {
+fn invalid_certificate_files_are_refused() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
     let more = [config.as_str()];
@@ -125,7 +125,7 @@ fn files_of_certificates_that_are_wrong() {
 }
 
 #[test]
-fn tls_takes_all_three_rules_and_no_plain_text() {
+fn tls_needs_all_three_files_and_rules_and_excludes_insecure() {
     let authority = Authority::new();
     let tls = flags(authority.issue("127.0.0.1", &BOTH));
     refused_for(&with_tls(&tls, &[]), "--tls-ca", "[[access]]");
@@ -158,7 +158,7 @@ fn a_key_is_never_shown() {
 }
 
 #[test]
-fn a_lone_server_has_a_certificate_that_clients_take() {
+fn a_lone_server_needs_a_certificate_that_clients_accept() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
     let tls = flags(authority.issue("dlm2.example", &BOTH));

@@ -98,7 +98,7 @@ fn whole_or_refused(dir: &Path, stored: &Stored) -> bool {
 }
 
 #[test]
-fn a_storage_is_made_once_and_open_once() {
+fn a_storage_cannot_be_created_or_opened_twice() {
     let (dir, stored) = written();
     assert_eq!(stored.entries(), 4);
     assert_eq!((stored.hard.term, stored.hard.commit), (2, 4));
@@ -115,7 +115,7 @@ fn a_storage_is_made_once_and_open_once() {
 }
 
 #[test]
-fn a_bit_that_was_flipped_is_found_or_does_no_harm() {
+fn a_flipped_bit_is_detected_or_harmless() {
     let (dir, stored) = written();
     let mut refused = 0;
     for file in files(dir.path()) {
@@ -135,7 +135,7 @@ fn a_bit_that_was_flipped_is_found_or_does_no_harm() {
 }
 
 #[test]
-fn a_file_that_was_cut_or_removed_is_found() {
+fn a_truncated_or_removed_file_is_detected() {
     let (dir, stored) = written();
     for file in files(dir.path()) {
         let len = fs::metadata(dir.path().join(&file)).expect("a file").len();
@@ -182,7 +182,7 @@ fn log_file(dir: &Path) -> (PathBuf, u64) {
 }
 
 #[test]
-fn only_what_was_not_synced_may_be_torn() {
+fn only_unsynced_writes_may_be_torn() {
     let (dir, stored) = written();
     let (mut storage, _) = EngineStorage::open(dir.path()).expect("opened");
     let (_, synced) = log_file(dir.path());
@@ -290,7 +290,7 @@ impl Batches {
 }
 
 #[test]
-fn the_disk_gives_what_the_memory_gives() {
+fn disk_storage_matches_memory_storage() {
     let mut batches = Batches {
         stream: 1,
         cleared: 0,
@@ -345,7 +345,7 @@ fn snapshot(index: u64, term: u64, len: usize) -> Snapshot {
 }
 
 #[test]
-fn a_server_is_forced_to_go_on_alone() {
+fn forcing_rewrites_the_storage_for_a_single_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let others = Members::new((1..=3).map(|number| {
         let identity = ServerIdentity(16 + u128::from(number));

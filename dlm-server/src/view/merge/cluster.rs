@@ -1,4 +1,4 @@
-//! The cluster's status, from what several servers say.
+//! Merges several servers' replies into one cluster status.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,22 @@ use glockwork_proto::wire::blocked::By;
 
 use crate::view::blocked::is_a_servers_own;
 
-/// The status as the leader has it, where it is among the servers that answered, or else as the first one
-/// does; with what each says of itself, and what its masters wait for.
+/// Returns the leader's status if the leader answered, and otherwise `ours`. Adds every server's report on itself, and
+/// the blocked work of its masters.
 #[must_use]
 pub fn cluster(
     ours: wire::ClusterStatusReply,
     others: impl IntoIterator<Item = wire::ClusterStatusReply>,
 ) -> wire::ClusterStatusReply {
     let mut all: Vec<_> = std::iter::once(ours).chain(others).collect();
-    // An older server has its leases only outside its report.
+    // An older server sends its leases only in the reply, and not in its report.
     for one in &mut all {
         for report in &mut one.reports {
             report.session_lease_us = one.session_lease_us;
             report.server_lease_us = one.server_lease_us;
         }
     }
-    // Who was deposed and does not know it yet counts leases, too; the one of the latest term leads.
+    // A deposed leader may still consider itself the leader, so choose the one with the latest term.
     let leads = |one: &wire::ClusterStatusReply| one.leader == one.server && one.leader != 0;
     let term = |one: &wire::ClusterStatusReply| one.reports.first().map_or(0, |it| it.term);
     let base = (0..all.len()).filter(|&at| leads(&all[at]));
@@ -51,7 +51,7 @@ pub fn cluster(
     merged
 }
 
-/// What two of them have in common that are about the same thing.
+/// Returns a key that is equal for entries about the same blocking condition.
 fn identity(one: &wire::Blocked) -> (i32, u64, u64, String) {
     (one.by, one.server, one.session, one.lockspace.clone())
 }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_leader_is_believed_and_else_who_was_asked() {
+    fn the_status_comes_from_the_newest_leader_or_else_the_queried_server() {
         let merged = cluster(reply(2, 1, 5), [reply(3, 3, 6), reply(1, 1, 5)]);
         assert_eq!(merged.server, 3);
         let servers: Vec<_> = merged.reports.iter().map(|one| one.server).collect();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_masters_wait_for_is_added_and_what_the_state_says_is_the_leaders() {
+    fn local_blockers_are_summed_and_the_others_come_from_the_leader() {
         let blocked = |by: By, session, slots| wire::Blocked {
             by: by.into(),
             session,

@@ -1,11 +1,10 @@
-//! Numbers of several servers as one.
+//! Sums the counts of several servers.
 
 use std::collections::BTreeMap;
 
 use glockwork_proto::wire;
 
-/// Adds other servers' numbers to those of the one that was asked. What is not a number, and who the
-/// sessions are, is as that one has it.
+/// Adds the other servers' counts to `ours`. The list of sessions and all other fields come from `ours`.
 #[must_use]
 pub fn status(
     mut ours: wire::StatusReply,
@@ -29,7 +28,7 @@ pub fn status(
     ours
 }
 
-/// Adds other servers' numbers of each lockspace to those of the one that was asked.
+/// Adds the other servers' counts for each lockspace to `ours`.
 #[must_use]
 pub fn lockspaces(
     mut ours: wire::LockspacesReply,
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_added_and_a_session_that_only_another_knows_is_left_out() {
+    fn counts_are_summed_for_the_sessions_that_the_queried_server_knows() {
         let session = |session, locks| wire::SessionStatus {
             session,
             locks,
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn lockspaces_are_added_by_their_numbers() {
+    fn lockspace_counts_are_summed_by_id() {
         let lockspace = |id, orphans| wire::Lockspace {
             id,
             orphans,

@@ -1,20 +1,20 @@
-//! The locks of several servers as one view, for the graph over all of them.
+//! Merges several servers' locks into one view, for the cluster's lock graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::deadlock::{LockView, NodeReport, Queue, ResourceView, Victim};
 use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ResourceName, SlotId, Tick};
 
-/// All locks that were seen.
+/// The locks that all servers reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Joined {
-    /// In the order of lockspace and name.
+    /// Sorted by lockspace and name.
     pub resources: Vec<ResourceView>,
-    /// The epochs in which their slots were seen.
+    /// The latest reported epoch of each slot.
     epochs: BTreeMap<SlotId, Epoch>,
 }
 
-/// Joins what servers said.
+/// Merges the servers' resources, keeping only those from each slot's latest epoch.
 #[must_use]
 pub fn join(seen: impl IntoIterator<Item = (Epoch, ResourceView)>) -> Joined {
     let mut newest: BTreeMap<(LockspaceId, ResourceName), (Epoch, ResourceView)> = BTreeMap::new();
@@ -29,7 +29,7 @@ pub fn join(seen: impl IntoIterator<Item = (Epoch, ResourceView)>) -> Joined {
             newest.insert(of, (epoch, view));
         }
     }
-    // What an earlier master has is not true any more, even where the next one has nothing of that name.
+    // A previous master's resources are stale, even if the new master has no resource of that name.
     let resources = newest.into_values().filter(|(epoch, view)| {
         let slot = SlotId::of(view.lockspace, &view.name);
         epochs.get(&slot) == Some(epoch)
@@ -41,7 +41,7 @@ pub fn join(seen: impl IntoIterator<Item = (Epoch, ResourceView)>) -> Joined {
 }
 
 impl Joined {
-    /// In which slot a victim waits, and under which epoch that was seen.
+    /// Returns the slot in which a victim waits, and the epoch in which the wait was seen.
     #[must_use]
     pub fn place_of(&self, victim: Victim) -> Option<(SlotId, Epoch)> {
         let waits = |lock: &LockView| {
@@ -55,9 +55,9 @@ impl Joined {
     }
 }
 
-/// Completes a view of only those resources that somebody waits for at a server, with those that tasks wait for
-/// on their own node: a node that has a local holder there has a lock that is granted, and nobody waits for
-/// it at a server. The graph is then the same as with all resources.
+/// Completes a view that has only the resources with a waiter at a server. Adds those for which tasks wait only on
+/// their own node: if the node has a granted local holder, its lock must be granted at the server. The resulting graph
+/// equals the graph of all resources.
 #[must_use]
 pub fn with_local_waits(
     mut resources: Vec<ResourceView>,
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_epoch_of_a_slot_counts_and_names_the_victims_place() {
+    fn the_latest_epoch_of_a_slot_wins_and_locates_the_victim() {
         let old = view("a", vec![lock(A, Some(Mode::Ex), None)]);
         let new = view("a", vec![lock(B, None, Some(Mode::Ex))]);
         let slot = SlotId::of(SPACE, &name("a"));
@@ -175,10 +175,10 @@ mod tests {
         }
     }
 
-    /// Task 1 of A holds x and waits for y, which B holds; a task of B waits for x, on A's node for task 1
-    /// too. x has a queue at its server only in part.
+    /// Task 1 of A holds x and waits for z. Task 2 of A holds z and waits for y. Task 3 of B holds y and waits for x.
+    /// The wait for z is local to A, so no server has a waiter for z.
     #[test]
-    fn the_graph_of_what_is_waited_for_is_the_graph_of_all() {
+    fn contended_resources_and_local_waits_give_the_whole_graph() {
         let all = vec![
             view("w", vec![lock(A, Some(Mode::Ex), None)]),
             view(

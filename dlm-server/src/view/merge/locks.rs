@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_in_order_are_one_in_order_whatever_their_pages_are() {
+    fn the_merge_is_sorted_across_page_boundaries() {
         let mut merge = LocksMerge::new(3);
         assert_eq!(merge.wants(), Some(0));
         merge.page(0, vec![resource("a", 1, 1, 1), resource("d", 1, 1, 2)]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_resource_that_two_servers_list_the_later_epoch_counts_with_all_its_parts() {
+    fn a_resource_listed_twice_keeps_all_parts_from_the_later_epoch() {
         let mut merge = LocksMerge::new(2);
         let early = [resource("a", 1, 4, 1), resource("a", 1, 4, 2)];
         merge.page(0, [&early[..], &[resource("b", 1, 1, 3)]].concat());

@@ -1,7 +1,6 @@
-//! Several servers' answers as one.
+//! Merges several servers' replies into one.
 //!
-//! Of a slot that moves two servers may think that they serve it, for a moment: of two resources of one name
-//! the one of the later epoch counts.
+//! While a slot moves, two servers may briefly both report it. If both list a resource, the later epoch wins.
 
 mod cluster;
 mod counts;

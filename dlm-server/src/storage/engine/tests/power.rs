@@ -1,4 +1,4 @@
-//! The storage on a disk that forgets what was not synced, and on one whose syncs fail.
+//! Tests of the storage on a disk that loses unsynced data, and on a disk whose syncs fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,12 +8,12 @@ use rustix::io::Errno;
 
 use super::*;
 
-/// What the syncs have made durable.
+/// The data that syncs have made durable.
 #[derive(Default)]
 struct Platter {
     contents: BTreeMap<PathBuf, Vec<u8>>,
     log_names: BTreeSet<PathBuf>,
-    /// What a start may find: the state that was acknowledged last, and each later one.
+    /// The states that a restart may find: the last acknowledged one, and each later one.
     allowed: Vec<Stored>,
     losses: usize,
 }
@@ -29,8 +29,7 @@ impl Platter {
         Ok(())
     }
 
-    /// Starts a server on the worst that a power loss leaves: removals have happened, and nothing else that
-    /// was not synced.
+    /// Opens the storage in the worst state after a power loss: removals took effect, but no other unsynced change did.
     fn lose_power(&mut self, dir: &Path) {
         let left = tempfile::tempdir().unwrap();
         fs::create_dir(left.path().join(LOG)).unwrap();
@@ -59,7 +58,7 @@ const TINY: Sizes = Sizes {
 };
 
 #[test]
-fn a_power_loss_at_any_sync_leaves_all_that_was_acknowledged() {
+fn a_power_loss_at_any_sync_keeps_all_acknowledged_writes() {
     let dir = tempfile::tempdir().unwrap();
     let platter = Arc::new(Mutex::new(Platter::default()));
     let killed = Arc::new(AtomicBool::new(false));
@@ -115,7 +114,7 @@ fn a_power_loss_at_any_sync_leaves_all_that_was_acknowledged() {
 }
 
 #[test]
-fn whichever_sync_fails_once_is_reported_and_loses_nothing() {
+fn any_failed_sync_is_reported_and_loses_nothing() {
     for failing in 0..60 {
         let (errno, advice) = match failing % 3 {
             0 => (Errno::NOSPC, "make room"),
