@@ -1,4 +1,4 @@
-//! Calls that mean nothing, and versions: who speaks an older protocol and a newer one as well is understood.
+//! Tests of invalid calls, and of protocol version negotiation.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
 use dlm_core::{LockspaceId, LockspaceOptions, Mode, SessionId};
@@ -17,7 +17,7 @@ use crate::raw::{
 };
 
 #[tokio::test]
-async fn who_joins_has_a_nonce_a_name_and_a_version() {
+async fn a_join_needs_a_valid_nonce_name_and_version_range() {
     let server = serve().await;
     let mut client = ClusterClient::new(channel(&server).await);
     let good = || join_request(nonce(), "a");
@@ -40,7 +40,7 @@ async fn who_joins_has_a_nonce_a_name_and_a_version() {
 }
 
 #[tokio::test]
-async fn whoever_is_nobody_is_told_so() {
+async fn calls_for_an_unknown_session_are_refused() {
     let server = serve().await;
     let channel = channel(&server).await;
     let mut client = ClusterClient::new(channel.clone());
@@ -58,7 +58,7 @@ async fn whoever_is_nobody_is_told_so() {
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
 }
 
-/// Its locks, its lease and its lockspaces are the session's own.
+/// Only the session itself may act on its locks, its lease and its lockspaces.
 #[tokio::test]
 async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     let server = serve().await;
@@ -85,7 +85,7 @@ fn refused_as<T>(answer: &Answer<()>) -> Answer<T> {
 }
 
 #[tokio::test]
-async fn lockspaces_that_nobody_can_have() {
+async fn invalid_lockspace_names_and_options_are_refused() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     for (name, value_length, has) in [
@@ -119,7 +119,7 @@ async fn lockspaces_that_nobody_can_have() {
 }
 
 #[tokio::test]
-async fn servers_that_are_none() {
+async fn invalid_membership_changes_are_refused() {
     let server = serve().await;
     let mut client = ClusterClient::new(channel(&server).await);
     let add = |server, at: &str| wire::AddServerRequest {
@@ -131,10 +131,10 @@ async fn servers_that_are_none() {
     says(reply, Code::InvalidArgument, "address");
     let reply = client.add_server(add(2, &"x".repeat(261))).await;
     says(reply, Code::InvalidArgument, "address");
-    // Nobody is there: its own line says what to start, and how.
+    // Nothing listens at the address, so the error says how to start the server.
     let reply = client.add_server(add(2, "127.0.0.1:1")).await;
     says(reply, Code::FailedPrecondition, "--id 2 --join");
-    // Whoever is there has another number.
+    // The server at the address has another id.
     let own = server.addr().to_string();
     let reply = client.add_server(add(2, &own)).await;
     says(reply, Code::FailedPrecondition, "server 1 answers at");
@@ -170,7 +170,7 @@ async fn joins_with(
 }
 
 #[tokio::test]
-async fn the_newest_version_that_both_speak_is_spoken() {
+async fn a_join_negotiates_the_newest_common_version() {
     let server = serve().await;
     let mut client = ClusterClient::new(channel(&server).await);
     let ours = VERSIONS.max;
@@ -186,7 +186,7 @@ async fn the_newest_version_that_both_speak_is_spoken() {
     }
 }
 
-/// What another server of the same cluster would begin with, which speaks these versions.
+/// Sends the hello of another server of the same cluster, which supports `versions`.
 async fn greeted_with(channel: &Channel, versions: VersionRange) -> Result<u32, Status> {
     let mut founding = FoundingClient::new(channel.clone());
     let ours = wire::Introduction {
@@ -228,7 +228,7 @@ async fn servers_of_a_rolling_upgrade_understand_each_other() {
 }
 
 #[tokio::test]
-async fn a_server_of_another_cluster_is_told_so() {
+async fn a_server_of_another_cluster_is_refused() {
     let server = serve().await;
     let mut peer = PeerClient::new(channel(&server).await);
     let hello = wire::PeerHello {
@@ -253,7 +253,7 @@ async fn a_server_of_another_cluster_is_told_so() {
     let nobody = wire::PeerHello { server: 0, ..hello };
     let reply = peer.stream(greet(Some(nobody))).await;
     assert_eq!(reply.unwrap_err().code(), Code::InvalidArgument);
-    // The others are served.
+    // The server still serves its clients.
     let mut other = SessionCalls::new(&channel(&server).await, SessionId(1), nonce());
     other.keep_alive().await;
 }

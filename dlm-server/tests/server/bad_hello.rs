@@ -1,4 +1,4 @@
-//! Streams that begin badly: who is refused, with what, and that nobody else notices.
+//! Tests of streams with an invalid first frame: each gets the right error, and other sessions are unaffected.
 
 use dlm_core::link::{StreamRefusal, ToServer};
 use dlm_core::{Mode, SessionId, Status};
@@ -9,7 +9,7 @@ use crate::raw::{
     Ended, Link, Raw, Told, VERSIONS, channel, first_frame, frame, hello, nonce, serve,
 };
 
-/// How a stream ends that begins with this, beside a session that lives and goes on.
+/// Opens a stream with the given first frame, and returns how it ended. Asserts that a live session is unaffected.
 async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
     let server = serve().await;
     let mut other = Raw::join(&server, "other").await;
@@ -25,7 +25,7 @@ async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
 }
 
 #[tokio::test]
-async fn a_first_frame_that_is_no_hello() {
+async fn the_first_frame_must_be_a_valid_hello_alone() {
     let empty = begins_with(|_| wire::ToServerFrame::default());
     empty.await.says(Code::InvalidArgument, "no hello");
     let early = begins_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
@@ -47,13 +47,13 @@ async fn a_first_frame_that_is_no_hello() {
 async fn a_hello_with_an_unknown_session_or_wrong_nonce_is_refused() {
     let unknown = begins_with(|_| first_frame(hello(SessionId(999), nonce())));
     assert_eq!(unknown.await.refusal(), StreamRefusal::SessionUnknown);
-    // Whoever guesses a session's number learns as much.
+    // A correct session id with the wrong nonce gets the same refusal.
     let foreign = begins_with(|of| first_frame(hello(of.session, nonce())));
     assert_eq!(foreign.await.refusal(), StreamRefusal::SessionUnknown);
 }
 
 #[tokio::test]
-async fn a_hello_of_another_version_or_of_an_older_stream() {
+async fn a_hello_with_an_unsupported_version_or_old_generation_is_refused() {
     let speaking = |min, max| {
         begins_with(move |of| {
             let mut hello = of.next_hello();

@@ -1,5 +1,5 @@
-//! What a client must not send. A stream that breaks a rule ends, with one clear line or a last word; its
-//! session lives on with all that it holds, and the others do not notice.
+//! Tests of invalid frames. A stream that breaks a rule ends with a one-line error or a refusal. Its session keeps all
+//! its locks, and other sessions are unaffected.
 
 use dlm_core::link::{Event, OperationKind, StreamRefusal, ToServer};
 use dlm_core::recovery::{Claim, Stands};
@@ -18,8 +18,8 @@ use crate::raw::{Ended, Raw, Told, channel, first_frame, frame, resource, says, 
 
 type Item = wire::to_server_item::Kind;
 
-/// Holds a lock, sends the frame, and goes on over another stream with what it has. Says how the first one
-/// ended.
+/// Sends the frame while holding a lock, and returns how the stream ended. Asserts that the session keeps the lock and
+/// can continue on a new stream.
 async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ended {
     let server = serve().await;
     let mut bad = Raw::join(&server, "bad").await;
@@ -39,7 +39,7 @@ async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ende
     ended
 }
 
-/// A frame with these parts, numbered from the next number on.
+/// Builds a frame of these items, numbered from the session's next number.
 fn items(of: &Raw, kinds: impl IntoIterator<Item = Option<Item>>) -> wire::ToServerFrame {
     let numbers = of.number + 1..;
     let items = numbers
@@ -76,7 +76,7 @@ fn claim() -> wire::Claim {
 }
 
 #[tokio::test]
-async fn a_frame_that_is_too_long() {
+async fn an_oversized_frame_ends_the_stream() {
     let ended = ends_stream(|bad| {
         let request = wire::Request {
             name: vec![0; FRAME_BYTES_MAX].into(),
@@ -89,7 +89,7 @@ async fn a_frame_that_is_too_long() {
 }
 
 #[tokio::test]
-async fn a_frame_of_too_many_items() {
+async fn a_frame_with_too_many_items_ends_the_stream() {
     let many = OPERATIONS_PER_FRAME_MAX + 1;
     let ended = ends_stream(|bad| items(bad, vec![operation(cancel()); many]));
     ended.await.says(Code::ResourceExhausted, "2049 operations");
@@ -107,7 +107,7 @@ async fn a_frame_of_too_many_items() {
 }
 
 #[tokio::test]
-async fn a_report_that_is_too_long() {
+async fn an_oversized_report_ends_the_stream() {
     let ended = ends_stream(|_| {
         let task = wire::TaskName {
             owner: 1,
@@ -126,7 +126,7 @@ async fn a_report_that_is_too_long() {
 }
 
 #[tokio::test]
-async fn items_that_mean_nothing() {
+async fn malformed_items_end_the_stream() {
     let convert = |mode| {
         operation(Some(wire::slot_operation::Kind::Convert(wire::Convert {
             lock: 1,
@@ -173,13 +173,13 @@ async fn items_that_mean_nothing() {
 }
 
 #[tokio::test]
-async fn a_second_hello() {
+async fn a_second_hello_ends_the_stream() {
     let ended = ends_stream(|bad| first_frame(bad.next_hello())).await;
     ended.says(Code::InvalidArgument, "second hello");
 }
 
 #[tokio::test]
-async fn a_number_that_is_left_out() {
+async fn a_gap_in_message_numbers_ends_the_stream() {
     let ended = ends_stream(|bad| {
         bad.number += 1;
         let unlock = bad.numbered(Raw::unlock_of(1));
@@ -189,7 +189,7 @@ async fn a_number_that_is_left_out() {
 }
 
 #[tokio::test]
-async fn a_slot_that_is_not_the_resources() {
+async fn a_request_for_the_wrong_slot_ends_the_stream() {
     let ended = ends_stream(|bad| {
         let kind = bad.request_for(2, "s", Mode::Ex);
         let mut message = bad.numbered(kind);
@@ -204,7 +204,7 @@ async fn a_slot_that_is_not_the_resources() {
 
 /// Strings where messages belong: the decoder cannot make a frame of them.
 #[tokio::test]
-async fn bytes_that_are_no_frame() {
+async fn undecodable_bytes_end_the_stream() {
     let server = serve().await;
     let mut grpc = tonic::client::Grpc::new(channel(&server).await);
     grpc.ready().await.unwrap();
@@ -219,9 +219,9 @@ async fn bytes_that_are_no_frame() {
     Raw::join(&server, "another").await;
 }
 
-/// It is answered under its number, and the stream goes on.
+/// Each refusal carries the operation's number.
 #[tokio::test]
-async fn what_is_asked_for_in_vain() {
+async fn invalid_operations_are_refused_without_ending_the_stream() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let refused = |lock, refusal, mode| Told::Done(lock, Status::Refused(refusal), mode);
@@ -246,7 +246,7 @@ async fn what_is_asked_for_in_vain() {
     let closed = refused(3, Refusal::NoSuchLockspace, None);
     assert_eq!(a.told().await, closed);
 
-    // What the renderer would not write.
+    // Build these by hand, because the encoder cannot produce them.
     let request = wire::slot_operation::Kind::Request(wire::Request {
         lock: 2,
         name: vec![b'x'; 65].into(),
@@ -274,9 +274,9 @@ async fn what_is_asked_for_in_vain() {
     a.release(1).await;
 }
 
-/// A claim for a slot that nobody lost, a lock of an epoch that never was, an event that was never sent.
+/// Sends claims for an old epoch and for a slot that is not recovering, and acknowledges an event that was never sent.
 #[tokio::test]
-async fn claims_and_epochs_out_of_nowhere() {
+async fn unsolicited_claims_and_acknowledgements_have_no_effect() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let slot = a.slot_of("r");
@@ -322,12 +322,12 @@ async fn claims_and_epochs_out_of_nowhere() {
     assert_eq!(a.event().await, not_master);
     let epoch = Epoch(now);
     assert_eq!(a.event().await, Event::ClaimsTaken { slot, epoch });
-    // Nothing came of any of it.
+    // The claimed lock does not exist.
     a.hold(1, "r", Mode::Ex).await;
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken() {
+async fn starting_on_a_port_in_use_fails() {
     let server = serve().await;
     let error = Server::start(server.addr()).await.unwrap_err();
     assert!(matches!(error, ServeError::AddressInUse { addr } if addr == server.addr()));

@@ -119,7 +119,7 @@ async fn three_servers_found_a_cluster_and_agree_on_a_session() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_was_stopped_goes_on_and_a_wiped_server_does_not_come_back() {
+async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(3, dir.path()).await.expect("started");
     timeout(WAIT_MAX, cluster.ready()).await.expect("ready");

@@ -1,4 +1,4 @@
-//! What a lock costs: one frame there and one back, no entry in the servers' log, and no byte on a disk.
+//! Tests the cost of a lock: one frame in each direction, no log entry and no disk write.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::raw::{PATIENCE, Raw, connect};
 
 const PAIRS: u64 = 1000;
 
-/// Whether all three have their share of the slots, and serve them.
+/// Returns whether all three servers serve their share of the slots.
 fn is_settled(status: &wire::ClusterStatusReply) -> bool {
     let state = status.state.as_ref().expect("a state");
     let mut shares = BTreeMap::new();
@@ -26,7 +26,7 @@ fn is_settled(status: &wire::ClusterStatusReply) -> bool {
     shares.len() == 3 && shares.values().all(|share| (85..=86).contains(share))
 }
 
-/// Where the log stands at each server, once nothing is decided any more.
+/// Waits until the log has stopped growing, and returns each server's position in it.
 async fn at_rest(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
     let asked = async {
         let mut before = Vec::new();
@@ -44,7 +44,7 @@ async fn at_rest(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
     timeout(PATIENCE, asked).await.expect("it comes to rest")
 }
 
-/// Every file under a directory, with its length and when it was changed.
+/// Lists every file under a directory, with its length and modification time.
 fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {

@@ -1,4 +1,4 @@
-//! Dumps of glocks: what the server makes of sessions that answer badly, or not at all.
+//! Tests of glock dumps, also with sessions that answer wrongly or not at all.
 
 use dlm_core::{Mode, ResourceName};
 use dlm_server::embedded::Server;
@@ -53,7 +53,7 @@ async fn answer(of: &mut Raw, names: &[&str], more: bool) -> Option<ResourceName
 }
 
 #[tokio::test]
-async fn a_session_is_asked_for_what_follows_its_last_name() {
+async fn the_next_page_starts_after_the_last_glock() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let answers = async {
@@ -71,9 +71,9 @@ async fn a_session_is_asked_for_what_follows_its_last_name() {
     );
 }
 
-/// One that says the same glocks again and again would be listened to for ever.
+/// If the server accepted repeated glocks, a session could keep a dump running forever.
 #[tokio::test]
-async fn who_goes_back_or_does_not_answer_is_silent_and_who_has_gone_has_none() {
+async fn repeating_or_unresponsive_sessions_are_silent_and_ended_ones_are_omitted() {
     let server = serve().await;
     let mut goes_back = Raw::join(&server, "goes back").await;
     let _deaf = Raw::join(&server, "deaf").await;

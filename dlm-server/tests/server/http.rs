@@ -52,7 +52,7 @@ async fn deadlocked(server: &Server) -> [Raw; 2] {
 }
 
 #[tokio::test]
-async fn it_has_what_a_browser_and_a_program_want() {
+async fn each_route_serves_its_content_with_security_headers() {
     let (server, at) = with_page().await;
     for (path, kind, has) in [
         ("/", "text/html", "</html>"),
@@ -89,7 +89,7 @@ async fn it_has_what_a_browser_and_a_program_want() {
 }
 
 #[tokio::test]
-async fn what_it_has_not_and_what_it_does_not_do() {
+async fn unknown_paths_and_bad_requests_are_refused() {
     let (server, at) = with_page().await;
     for (request, answer, has) in [
         (
@@ -131,7 +131,7 @@ async fn what_it_has_not_and_what_it_does_not_do() {
 }
 
 #[tokio::test]
-async fn where_metrics_alone_are_wanted_there_is_no_page() {
+async fn the_metrics_port_serves_no_page() {
     let settings = Settings {
         metrics_listen: Some(free_addresses(1)[0]),
         ..Settings::alone(ANY.into())
@@ -152,7 +152,7 @@ async fn where_metrics_alone_are_wanted_there_is_no_page() {
 }
 
 #[tokio::test]
-async fn what_happened_to_a_resource_is_told() {
+async fn the_history_page_shows_a_resources_events() {
     let (server, at) = with_page().await;
     let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
@@ -237,7 +237,7 @@ async fn waits_denials_and_callbacks_are_counted() {
 }
 
 #[tokio::test]
-async fn a_deadlock_is_shown_and_names_stay_names() {
+async fn a_deadlock_is_shown_with_names_escaped() {
     let (server, at) = with_page().await;
     let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
@@ -279,7 +279,7 @@ impl Listener {
 }
 
 #[tokio::test]
-async fn those_who_listen_are_told_what_changes() {
+async fn listeners_receive_changes() {
     let (server, at) = with_page().await;
     let mut listener = Listener::new(at).await;
     listener.until("text/event-stream").await;
@@ -311,7 +311,7 @@ async fn a_newly_opened_page_has_the_events_from_before() {
 }
 
 #[tokio::test]
-async fn so_many_may_listen_and_one_more_is_told_so() {
+async fn a_listener_over_the_limit_is_refused() {
     let (server, at) = with_page().await;
     let mut there = Vec::new();
     for _ in 0..32 {

@@ -54,7 +54,7 @@ async fn listed(server: &Server, lockspace: &str) -> Vec<LockedResource> {
 }
 
 #[tokio::test]
-async fn who_makes_a_lockspace_chooses_what_it_is_like() {
+async fn the_creator_of_a_lockspace_sets_its_options() {
     let (_server, mut a, mut b) = two_sessions().await;
     let wide = of_table(options(64, false));
     assert_eq!(a.open("wide", Some(wide)).await, Ok(wide));
@@ -101,7 +101,7 @@ async fn a_value_is_not_valid_after_its_writer_was_lost() {
     assert_eq!((listed[0].value_valid, said), (false, done.value.is_some()));
 }
 
-/// What the session says of its locks goes over the stream, what the cluster is to know by a call.
+/// Releases the session's locks over its stream, then leaves the lockspace with a call to the cluster.
 async fn leave(of: &mut Raw) -> (u32, Answer<()>) {
     let lockspace = of.lockspace;
     of.send_everywhere(EverywhereKind::LeaveLockspace { lockspace })
@@ -111,7 +111,7 @@ async fn leave(of: &mut Raw) -> (u32, Answer<()>) {
 }
 
 #[tokio::test]
-async fn leaving_a_lockspace_takes_the_locks_along_and_the_last_one_ends_it() {
+async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
     let (_server, mut a, mut b) = two_sessions().await;
     let lockspace = a.lockspace;
     let persistent = RequestFlags::PERSISTENT;
@@ -133,9 +133,9 @@ async fn leaving_a_lockspace_takes_the_locks_along_and_the_last_one_ends_it() {
     assert_ne!(b.lockspace, lockspace, "it is another one");
 }
 
-/// The call alone takes them along, too: a client may be gone before it says more.
+/// A client may be gone before it can release its locks over the stream.
 #[tokio::test]
-async fn a_lockspace_that_is_left_by_the_call_alone() {
+async fn the_leave_call_alone_releases_the_locks() {
     let (_server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     assert_eq!(a.own().leave(a.lockspace).await, Answer::Done(()));
@@ -171,7 +171,7 @@ async fn orphans_are_left_adopted_and_purged() {
     a.send_everywhere(purge).await;
     assert_eq!(a.purged().await, 0);
 
-    // By somebody else: the session hears which of its locks are gone.
+    // If another client purges the orphans, the session is told which of its locks are gone.
     let mut client = LockClient::new(channel(&server).await);
     let purge = |session| wire::PurgeRequest {
         lockspace: "test".into(),
@@ -242,10 +242,10 @@ async fn a_listing_has_every_lock_and_lockspace() {
     assert_eq!(unknown.code(), Code::NotFound);
 }
 
-/// Two sessions, each with one resource, each wanting the other's: the younger wait ends, in the one
-/// lockspace that wants it and not in the other.
+/// Two sessions each hold one resource and wait for the other's. The younger wait ends, but only in the lockspace with
+/// deadlock breaking.
 #[tokio::test]
-async fn a_deadlock_is_broken_where_the_lockspace_wants_it() {
+async fn a_deadlock_is_broken_only_if_the_lockspace_enables_it() {
     let (server, mut a, mut b) = two_sessions().await;
     for (first, breaks) in [(1, false), (11, true)] {
         let space = if breaks { "breaks" } else { "stands" };
@@ -261,7 +261,7 @@ async fn a_deadlock_is_broken_where_the_lockspace_wants_it() {
         b.request(first + 1, "x", Mode::Ex).await;
         assert_eq!(a.told().await, asked);
     }
-    // Neither says what stands behind its locks: the search does not wait for that for ever.
+    // Neither session reports its holders, so the search must time out on their reports.
     let ended = Told::Done(12, Status::Deadlock, None);
     assert_eq!(b.told().await, ended, "the younger one");
     b.release(11).await;

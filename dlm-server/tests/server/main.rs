@@ -1,5 +1,5 @@
-//! The server over real gRPC, alone and as one of three: one program, since each that links it takes as long
-//! to build as all of them together.
+//! Tests of the server over real gRPC, alone and in a cluster of three. They share one binary, because each binary that
+//! links the server takes as long to build as all tests together.
 
 mod bad_calls;
 mod bad_hello;

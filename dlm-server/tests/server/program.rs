@@ -1,4 +1,4 @@
-//! The program: its exit codes, and what it says.
+//! Tests of the program's exit codes and output.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +33,7 @@ fn serving(arguments: &[&str]) -> (Killed, String) {
 }
 
 #[test]
-fn a_usage_error_is_2_and_help_is_0() {
+fn a_usage_error_exits_with_2_and_help_with_0() {
     let output = program(&["--listen", "here"]).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(!output.stderr.is_empty());
@@ -44,7 +44,7 @@ fn a_usage_error_is_2_and_help_is_0() {
 }
 
 #[test]
-fn all_mistakes_are_said_a_line_each() {
+fn each_mistake_is_printed_on_its_own_line() {
     let output = program(&["--listen", "here", "--id", "0", "--peer", "2"])
         .env("DLM_SERVER_LOG", "dlm_server=loud")
         .output()
@@ -61,7 +61,7 @@ fn all_mistakes_are_said_a_line_each() {
 }
 
 #[test]
-fn a_check_shows_what_is_in_effect_and_does_not_serve() {
+fn check_prints_the_effective_settings_and_exits() {
     let output = program(&["--check", "--listen", "127.0.0.1:1"])
         .env("DLM_SERVER_SESSION_LEASE_MS", "7000")
         .env("DLM_SERVER_LISTN", "x")
@@ -90,7 +90,7 @@ fn a_check_shows_what_is_in_effect_and_does_not_serve() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_1_and_one_line() {
+async fn a_port_in_use_exits_with_1_and_one_line() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let server = Server::start(any).await.unwrap();
     let listen = server.addr().to_string();
@@ -119,9 +119,9 @@ fn the_server_logs_its_address_and_stops_on_sigterm() {
     assert_eq!(server.0.wait().unwrap().code(), Some(0));
 }
 
-/// One of three servers, of which two are lost for good.
+/// Two of three servers are permanently lost.
 #[test]
-fn one_of_three_goes_on_alone_when_it_is_told_to() {
+fn force_single_lets_one_of_three_servers_run_alone() {
     let data = tempfile::tempdir().unwrap();
     let dir = data.path().to_str().unwrap();
     let forced = |arguments: &[&str]| {
@@ -155,6 +155,6 @@ fn one_of_three_goes_on_alone_when_it_is_told_to() {
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains("dlm server add"), "{said}");
     assert_ne!(cluster(data.path()), ClusterId(5));
-    // It leads itself.
+    // The server now leads a cluster of one.
     serving(&["--listen", "127.0.0.1:0", "--data", dir]);
 }

@@ -152,7 +152,7 @@ async fn graph(client: &mut InspectClient<tonic::transport::Channel>) -> wire::G
 
 /// The simplest deadlock: each of two sessions holds one lock and waits for the other's.
 #[tokio::test]
-async fn the_graph_finds_a_cycle_of_two_and_says_who_was_silent() {
+async fn the_graph_finds_a_cycle_of_two_and_lists_silent_sessions() {
     let (server, mut a, mut b) = two_sessions().await;
     let mut client = InspectClient::new(channel(&server).await);
     a.hold(1, "first", Mode::Ex).await;
@@ -208,7 +208,7 @@ async fn the_graph_finds_a_cycle_of_two_and_says_who_was_silent() {
 }
 
 #[tokio::test]
-async fn the_graph_of_one_lockspace_and_of_one_that_is_not() {
+async fn the_graph_selects_a_lockspace_and_refuses_an_unknown_one() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     a.hold(1, "r", Mode::Pr).await;
@@ -229,7 +229,7 @@ async fn the_graph_of_one_lockspace_and_of_one_that_is_not() {
 
 /// A request to end a wait must identify the wait exactly; otherwise it has no effect.
 #[tokio::test]
-async fn a_wait_that_is_not_there_is_not_ended() {
+async fn ending_an_unknown_wait_has_no_effect() {
     let server = serve().await;
     let a = Raw::join(&server, "a").await;
     let mut client = InspectClient::new(channel(&server).await);

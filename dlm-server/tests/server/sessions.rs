@@ -34,7 +34,7 @@ async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) ->
 }
 
 #[tokio::test]
-async fn a_lock_is_granted_waited_for_and_given_on() {
+async fn a_released_lock_goes_to_its_waiter() {
     let (server, mut a, mut b) = two_sessions().await;
     assert_ne!(a.session, b.session);
     assert_eq!(a.lockspace, b.lockspace);
@@ -79,7 +79,7 @@ async fn a_frame_of_many_operations_is_done_in_order() {
 }
 
 #[tokio::test]
-async fn joining_twice_with_one_nonce_is_joining_once() {
+async fn joining_again_with_the_same_nonce_returns_the_same_session() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let again = crate::raw::join_request(a.nonce, "a");
@@ -128,7 +128,7 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn what_is_sent_twice_is_done_once() {
+async fn a_duplicate_operation_is_applied_once() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let request = a.request_for(1, "r", Mode::Ex);
@@ -170,7 +170,7 @@ async fn a_newer_stream_ends_the_older() {
 }
 
 #[tokio::test]
-async fn the_loss_of_a_stream_is_no_goodbye() {
+async fn losing_a_stream_does_not_end_the_session() {
     let (server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     // Drop the session's stream by replacing it with one that has no session.
@@ -226,7 +226,7 @@ async fn serve_short() -> Server {
 }
 
 #[tokio::test]
-async fn who_does_not_renew_is_dead_after_its_lease() {
+async fn a_session_without_keepalives_dies_after_its_lease() {
     let server = serve_short().await;
     let mut waiter = Raw::join(&server, "waiter").await;
     let joins = Instant::now();
@@ -245,7 +245,7 @@ async fn who_does_not_renew_is_dead_after_its_lease() {
 }
 
 #[tokio::test]
-async fn who_is_evicted_keeps_its_locks_until_its_lease_is_over() {
+async fn an_evicted_session_keeps_its_locks_until_its_lease_expires() {
     let server = serve_short().await;
     let mut waiter = Raw::join(&server, "waiter").await;
     let mut holder = Raw::join(&server, "holder").await;
@@ -267,7 +267,7 @@ async fn who_is_evicted_keeps_its_locks_until_its_lease_is_over() {
 
 /// If a client's unacknowledged replies reach the limit, the server accepts no more of its operations and loses none.
 #[tokio::test]
-async fn who_acknowledges_nothing_is_stopped_and_loses_nothing() {
+async fn a_session_that_never_acknowledges_is_refused_and_loses_nothing() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let all = EVENTS_KEPT_MAX as u64 + 5000;
@@ -295,7 +295,7 @@ async fn who_acknowledges_nothing_is_stopped_and_loses_nothing() {
     }
     sending.await.unwrap();
     // A server whose lease ran out meanwhile answers some of them later.
-    assert!(answered <= EVENTS_KEPT_MAX as u64, "so many are kept");
+    assert!(answered <= EVENTS_KEPT_MAX as u64, "over the limit");
 
     let welcome = a.link_again().await;
     assert_eq!(
@@ -329,7 +329,7 @@ fn answers(message: &FromServer, number: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_says_so() {
+async fn a_stopping_server_ends_streams_with_unavailable() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let addr = server.addr();

@@ -108,7 +108,7 @@ fn denied<T: std::fmt::Debug>(reply: Result<T, Status>, has: &[&str]) {
 }
 
 #[tokio::test]
-async fn without_a_certificate_nobody_gets_in() {
+async fn a_client_without_a_trusted_certificate_cannot_join() {
     let (authority, server) = serve().await;
     let at = endpoint(server.addr());
     let joins = async |target: tonic::transport::Endpoint| {
@@ -131,7 +131,7 @@ async fn without_a_certificate_nobody_gets_in() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
+async fn a_certificate_gives_only_the_rights_in_its_rules() {
     let (authority, server) = serve().await;
     let node = connect(server.addr(), &authority.issue("node7", &[])).await;
     let mut a = Raw::join_over(&node, "a", "abc").await;
@@ -211,7 +211,7 @@ async fn an_operator_may_evict() {
 }
 
 #[tokio::test]
-async fn a_stranger_joins_nothing() {
+async fn a_certificate_without_a_rule_cannot_join() {
     let (authority, server) = serve().await;
     let stranger = connect(server.addr(), &authority.issue("stranger", &[])).await;
     let mut client = ClusterClient::new(stranger);
@@ -220,7 +220,7 @@ async fn a_stranger_joins_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_is_no_server() {
+async fn a_client_cannot_act_as_a_server() {
     let (authority, server) = serve().await;
     for name in ["node7", "operator", "dlm12"] {
         let channel = connect(server.addr(), &authority.issue(name, &[])).await;

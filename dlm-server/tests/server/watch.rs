@@ -1,4 +1,4 @@
-//! What happens to locks, told while it happens and remembered afterwards, at one server and at three.
+//! Tests of live lock events and of the lock history, with one server and with three.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use wire::EventKind as Kind;
 
 use crate::raw::{Raw, Told, connect, deadlock, serve};
 
-/// Far longer than a server takes to be found lost, and its slots to be served by others.
+/// Far longer than it takes to detect a lost server and to move its slots to the others.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
-/// Somebody who watches.
+/// A client of a watch, with everything that it has received.
 struct Watcher {
     replies: Streaming<wire::WatchReply>,
     events: Vec<wire::Event>,
@@ -30,7 +30,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Watches, and has heard how much is seen: what happens from now on is told.
+    /// Starts a watch and waits for the first reply, so that all later events are reported.
     async fn new(channel: Channel, request: wire::WatchRequest) -> Self {
         let mut client = InspectClient::new(channel);
         let replies = client.watch(request).await.expect("it is taken");
@@ -68,7 +68,7 @@ impl Watcher {
         assert!(heard, "{self}");
     }
 
-    /// What happened to locks, by the names of their sessions.
+    /// Returns the session name, kind and mode of each lock event.
     fn told(&self) -> Vec<(&str, Kind, Mode)> {
         let told = self.events.iter().filter(|event| event.session != 0);
         told.map(|event| {
@@ -118,7 +118,7 @@ async fn history(channel: Channel, name: &str) -> wire::HistoryReply {
 }
 
 #[tokio::test]
-async fn every_step_of_a_lock_is_told_and_remembered() {
+async fn every_lock_event_is_streamed_and_kept_in_the_history() {
     let server = serve().await;
     let mut watcher = watch(&server).await;
     let mut a = Raw::join(&server, "a").await;
@@ -165,7 +165,7 @@ async fn every_step_of_a_lock_is_told_and_remembered() {
 }
 
 #[tokio::test]
-async fn of_many_that_go_together_the_rest_is_missed_and_nothing_else_is() {
+async fn a_mass_release_reports_256_events_and_counts_the_rest_as_missed() {
     const LOCKS: u64 = 300;
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
@@ -176,7 +176,7 @@ async fn of_many_that_go_together_the_rest_is_missed_and_nothing_else_is() {
         a.granted(lock, Mode::Cr).await;
     }
     let mut watcher = watch(&server).await;
-    // The others are not meant: nothing of them is told, or missed.
+    // The other owner's locks are unaffected, so no event about them is reported or missed.
     let one = EverywhereKind::OwnerEnded { owner: Owner(2) };
     a.send_everywhere(one).await;
     assert_eq!(a.purged().await, 1);
@@ -193,7 +193,7 @@ async fn of_many_that_go_together_the_rest_is_missed_and_nothing_else_is() {
 }
 
 #[tokio::test]
-async fn only_what_is_asked_for_is_told() {
+async fn a_watcher_gets_only_matching_events() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let request = wire::WatchRequest {
@@ -224,14 +224,14 @@ async fn only_what_is_asked_for_is_told() {
 }
 
 #[tokio::test]
-async fn a_deadlock_appears_and_goes() {
+async fn watchers_see_a_deadlock_begin_and_end() {
     let server = serve().await;
     let mut watcher = watch(&server).await;
     let mut a = Raw::join(&server, "a").await;
     let mut b = Raw::join(&server, "b").await;
     deadlock(&mut a, &mut b).await;
     watcher.until(|it| it.appeared == 1).await;
-    // Whoever comes later is told as well.
+    // A watcher that starts later also learns of the deadlock.
     let mut late = watch(&server).await;
     late.until(|it| it.appeared == 1).await;
     b.unlock(1).await;
@@ -242,7 +242,7 @@ async fn a_deadlock_appears_and_goes() {
 }
 
 #[tokio::test]
-async fn so_many_may_watch_and_one_more_is_told_so() {
+async fn a_watcher_over_the_limit_is_refused() {
     let server = serve().await;
     let channel = connect(server.addr()).await;
     let mut there = Vec::new();
@@ -257,7 +257,7 @@ async fn so_many_may_watch_and_one_more_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_server_that_goes_is_named_until_it_is_back() {
+async fn a_stopped_server_is_reported_unreachable_until_it_returns() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(3, dir.path()).await.expect("started");
     timeout(RECOVERY_MAX, cluster.ready()).await.expect("ready");
@@ -270,7 +270,7 @@ async fn a_server_that_goes_is_named_until_it_is_back() {
     watcher.until(|it| missing(it).is_empty()).await;
     cluster.stop_server(ServerId(3)).await;
     watcher.until(|it| missing(it) == [3]).await;
-    // Its slots are served by others, who say so.
+    // The other servers take over its slots, and report that.
     watcher
         .until(|it| {
             let served = |kind| matches!(kind, Kind::Recovered | Kind::Moved);

@@ -1,4 +1,4 @@
-//! What it hears on its stream.
+//! The raw client's methods for reading its stream.
 
 use dlm_core::link::{Done, Event, FromServer, SlotMap};
 use dlm_core::{Mode, Status};
@@ -10,7 +10,7 @@ use glockwork_proto::render;
 use super::{Raw, Told};
 
 impl Raw {
-    /// What happens next.
+    /// Waits for the next event.
     pub(crate) async fn event(&mut self) -> Event {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -27,7 +27,7 @@ impl Raw {
         self.glocks_queries.extend(frame.glocks_query);
         for message in frame.messages {
             match message {
-                // What it has, it drops.
+                // Drop events that were already received.
                 FromServer::Event { sequence, .. } if sequence <= self.seen => {}
                 FromServer::Event {
                     sequence, event, ..
@@ -47,7 +47,7 @@ impl Raw {
         self.epochs.extend(places.map(|it| (it.slot, it.epoch)));
     }
 
-    /// What comes next, by lock. That something waits is passed over.
+    /// Returns the next completion or blocking callback, and skips `Queued` events.
     pub(crate) async fn told(&mut self) -> Told {
         loop {
             match self.event().await {
@@ -62,7 +62,7 @@ impl Raw {
         }
     }
 
-    /// The answer that comes next.
+    /// Returns the next event, which must be a completion.
     pub(crate) async fn done(&mut self) -> Done {
         match self.event().await {
             Event::Done(done) => done,
@@ -70,7 +70,7 @@ impl Raw {
         }
     }
 
-    /// How many locks went.
+    /// Returns the number of locks in the next event, which must be `Purged`.
     pub(crate) async fn purged(&mut self) -> u32 {
         match self.event().await {
             Event::Purged { locks, .. } => locks,
@@ -78,7 +78,7 @@ impl Raw {
         }
     }
 
-    /// Waits until a request waits.
+    /// Asserts that the next event reports the lock as queued.
     pub(crate) async fn queued(&mut self, lock: u64) {
         let event = self.event().await;
         assert!(
@@ -105,7 +105,7 @@ impl Raw {
         assert_eq!(self.told().await, Told::Done(lock, Status::Unlocked, None));
     }
 
-    /// Waits for a question after glocks.
+    /// Waits for a glocks query.
     pub(crate) async fn glocks_query(&mut self) -> GlocksQuery {
         while self.glocks_queries.is_empty() {
             self.read_frame().await;

@@ -1,4 +1,4 @@
-//! A stream to a server, frame by frame, and the calls beside it.
+//! A frame-level stream to a server, and a session's unary calls.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-/// How often a session says that it lives.
+/// The interval between keepalives.
 const KEEPALIVE: Duration = Duration::from_millis(500);
 
 /// Starts a server on a free port.
@@ -28,12 +28,12 @@ pub(crate) async fn serve() -> Server {
     Server::start(any).await.unwrap()
 }
 
-/// Connects to it.
+/// Connects to the server.
 pub(crate) async fn channel(server: &Server) -> Channel {
     connect(server.addr()).await
 }
 
-/// Connects to whatever server is there.
+/// Connects to the server at `addr`.
 pub(crate) async fn connect(addr: SocketAddr) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{addr}")).unwrap();
     endpoint.connect().await.unwrap()
@@ -120,11 +120,11 @@ impl SessionCalls {
 /// How a server ended a stream.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// With a last word.
+    /// With a refusal message.
     Refused(StreamRefusal),
     /// With an error.
     Status(Status),
-    /// With nothing.
+    /// Without a refusal or an error.
     Quietly,
 }
 
@@ -138,7 +138,7 @@ impl Ended {
         says::<()>(Err(status), code, has);
     }
 
-    /// The last word.
+    /// Returns the refusal, and panics if the stream ended in another way.
     pub(crate) fn refusal(self) -> StreamRefusal {
         let Self::Refused(why) = self else {
             panic!("the stream ends with a last word: {self:?}");
@@ -147,19 +147,19 @@ impl Ended {
     }
 }
 
-/// A stream, which may never be a session's.
+/// A stream, which need not belong to a session.
 pub(crate) struct Link {
     frames: mpsc::Sender<wire::ToServerFrame>,
     incoming: Streaming<wire::FromServerFrame>,
-    /// What was read and put back.
+    /// A frame that was read and put back.
     put_back: Option<FromServerFrame>,
-    /// How many frames went out and came in.
+    /// The numbers of frames sent and read.
     pub(crate) sent: usize,
     pub(crate) read: usize,
 }
 
 impl Link {
-    /// Opens a stream on which this frame goes out at once.
+    /// Opens a stream, and sends its first frame at once.
     pub(crate) async fn open(channel: &Channel, first: wire::ToServerFrame) -> Self {
         let (frames, outgoing) = mpsc::channel(1);
         frames.send(first).await.unwrap();
@@ -180,17 +180,17 @@ impl Link {
         self.frames.send(frame).await.unwrap();
     }
 
-    /// For frames that nobody counts.
+    /// Returns a sender whose frames are not counted.
     pub(crate) fn sender(&self) -> mpsc::Sender<wire::ToServerFrame> {
         self.frames.clone()
     }
 
-    /// Puts back what is to come next, where there is anything.
+    /// Puts a frame back to be read next, unless it is empty.
     pub(crate) fn put_back(&mut self, frame: FromServerFrame) {
         self.put_back = Some(frame).filter(|frame| *frame != FromServerFrame::default());
     }
 
-    /// What comes next; `None` at the end.
+    /// Returns the next frame, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<FromServerFrame>, Status> {
         if let Some(frame) = self.put_back.take() {
             return Ok(Some(frame));
@@ -201,7 +201,7 @@ impl Link {
         Ok(frame.map(|frame| convert::from_server_frame(frame).unwrap()))
     }
 
-    /// Reads until the server ends it.
+    /// Reads until the server ends the stream.
     pub(crate) async fn ended(&mut self) -> Ended {
         let mut last = None;
         loop {
@@ -229,7 +229,7 @@ impl Renewing {
         let request = wire::KeepAliveRequest { session, nonce };
         Self(tokio::spawn(async move {
             loop {
-                // Whether it is heard, the session sees on its stream.
+                // If keepalives fail, the session learns of it on its stream.
                 let _ = client.keep_alive(request.clone()).await;
                 sleep(KEEPALIVE).await;
             }

@@ -1,4 +1,4 @@
-//! A client as raw as it gets: it joins by a call, opens streams as it likes, and says on them what it likes.
+//! A minimal test client. It joins with a call, and lets a test open any streams and send any frames.
 
 mod hears;
 mod link;
@@ -25,13 +25,13 @@ use tonic::transport::Channel;
 use link::Renewing;
 pub(crate) use link::{Ended, Link, PATIENCE, SessionCalls, channel, connect, plain, says, serve};
 
-/// What this build speaks.
+/// The protocol versions that this build supports.
 pub(crate) const VERSIONS: Versions = Versions {
     min: VersionRange::OURS.min,
     max: VersionRange::OURS.max,
 };
 
-/// A lockspace's options, where only the table's are of interest.
+/// Returns default cluster options with the given lock table options.
 pub(crate) fn of_table(locks: LockspaceOptions) -> ClusterOptions {
     ClusterOptions {
         locks,
@@ -39,20 +39,20 @@ pub(crate) fn of_table(locks: LockspaceOptions) -> ClusterOptions {
     }
 }
 
-/// What a test compares: how an operation ended, or that somebody waits.
+/// An event in a form that tests can compare: a completion or a blocking callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Done(u64, Status, Option<Mode>),
     Blocking(u64, Mode),
 }
 
-/// A nonce that no other session of the test has.
+/// Returns a nonce that no other session of the test has.
 pub(crate) fn nonce() -> u128 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed).into()
 }
 
-/// What a client joins with.
+/// Builds a valid join request.
 pub(crate) fn join_request(nonce: u128, name: &str) -> wire::JoinRequest {
     wire::JoinRequest {
         nonce: render::identity(nonce),
@@ -74,16 +74,16 @@ pub(crate) struct Raw {
     /// The stream's generation.
     pub(crate) generation: u64,
     pub(crate) incarnation: Incarnation,
-    /// The last event that it has, or says that it has.
+    /// The sequence number of the last event received. A test may change it.
     pub(crate) seen: u64,
-    /// Whether it says so with whatever it sends next.
+    /// Whether each frame acknowledges `seen`.
     pub(crate) acknowledges: bool,
-    /// The number of what it sent last.
+    /// The number of the last message sent.
     pub(crate) number: u64,
     pub(crate) tokens: Vec<Token>,
     /// Each slot's epoch.
     pub(crate) epochs: BTreeMap<SlotId, Epoch>,
-    /// Where its locks are.
+    /// The slot of each lock.
     slots: BTreeMap<u64, SlotId>,
     op: u64,
     channel: Channel,
@@ -99,7 +99,7 @@ impl Raw {
         Self::join_over(&channel(server).await, name, "test").await
     }
 
-    /// The same over a connection to a server, which has to lead, with another lockspace.
+    /// Joins like `join`, but opens `lockspace`. `channel` must be connected to the leader.
     pub(crate) async fn join_over(channel: &Channel, name: &str, lockspace: &str) -> Self {
         let mut calls = ClusterClient::new(channel.clone());
         let nonce = nonce();
@@ -143,7 +143,7 @@ impl Raw {
         let Some(FromServer::Welcome(welcome)) = messages.pop_front() else {
             panic!("a welcome comes first");
         };
-        // What comes with it is read as what comes after it.
+        // Leave the rest of the welcome's frame for the next read.
         link.put_back(FromServerFrame {
             messages: messages.into(),
             ..first
@@ -151,7 +151,7 @@ impl Raw {
         (link, welcome)
     }
 
-    /// What its next stream begins with.
+    /// Builds the hello for the session's next stream.
     pub(crate) fn next_hello(&self) -> Hello {
         Hello {
             generation: self.generation + 1,
@@ -161,7 +161,7 @@ impl Raw {
         }
     }
 
-    /// Opens another stream and goes on over that. It sends nothing again.
+    /// Switches to a new stream, without resending anything.
     pub(crate) async fn link_again(&mut self) -> Welcome {
         let hello = self.next_hello();
         self.generation = hello.generation;
@@ -194,12 +194,12 @@ impl Raw {
         }
     }
 
-    /// Ends it.
+    /// Ends the session.
     pub(crate) async fn goodbye(&mut self) {
         assert_eq!(self.own().goodbye().await, Answer::Done(()));
     }
 
-    /// Does not renew its lease any more.
+    /// Stops renewing the lease.
     pub(crate) fn falls_silent(&mut self) {
         self.renewing = None;
     }
@@ -224,12 +224,11 @@ pub(crate) async fn deadlock(a: &mut Raw, b: &mut Raw) {
     b.queued(2).await;
 }
 
-/// The name of a resource.
 pub(crate) fn resource(name: &str) -> ResourceName {
     ResourceName::new(name.as_bytes()).unwrap()
 }
 
-/// A session's first stream begins so.
+/// Builds the hello for a session's first stream.
 pub(crate) fn hello(session: SessionId, nonce: u128) -> Hello {
     Hello {
         versions: VERSIONS,
@@ -245,7 +244,7 @@ pub(crate) fn first_frame(hello: Hello) -> wire::ToServerFrame {
     frame(vec![ToServer::Hello(Box::new(hello))])
 }
 
-/// A frame with these in it.
+/// Encodes the messages as one frame.
 pub(crate) fn frame(messages: Vec<ToServer>) -> wire::ToServerFrame {
     render::to_server_frame(ToServerFrame {
         messages,

@@ -1,4 +1,4 @@
-//! What it says on its stream.
+//! The raw client's methods for sending on its stream.
 
 use dlm_core::link::{EverywhereKind, OperationKind, ToServer};
 use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId, Status};
@@ -6,12 +6,12 @@ use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId, Status};
 use super::{Raw, Told, frame, resource};
 
 impl Raw {
-    /// Where a resource of its lockspace is.
+    /// Returns the slot of a resource in the session's lockspace.
     pub(crate) fn slot_of(&self, name: &str) -> SlotId {
         SlotId::of(self.lockspace, &resource(name))
     }
 
-    /// Gives it the next number, and the place of the lock that it is about.
+    /// Wraps an operation in a message with the next number, and with its lock's slot and epoch.
     pub(crate) fn numbered(&mut self, kind: OperationKind) -> ToServer {
         let lock = kind.lock().0;
         if let OperationKind::Request {
@@ -33,7 +33,7 @@ impl Raw {
         }
     }
 
-    /// Sends one operation in a frame of its own, and with it how far it has read.
+    /// Sends one operation in a frame of its own, with an acknowledgement if `acknowledges` is set.
     pub(crate) async fn send(&mut self, kind: OperationKind) {
         let message = self.numbered(kind);
         self.send_all(vec![message]).await;
@@ -47,7 +47,7 @@ impl Raw {
             .await;
     }
 
-    /// Sends these in one frame.
+    /// Sends the messages in one frame.
     pub(crate) async fn send_all(&mut self, mut messages: Vec<ToServer>) {
         let sequence = self.seen;
         if self.acknowledges {
@@ -85,7 +85,7 @@ impl Raw {
         self.send(request).await;
     }
 
-    /// Whether it would get the lock at once; it does not keep it.
+    /// Returns whether the lock would be granted at once. Does not keep the lock.
     pub(crate) async fn could_get(&mut self, name: &str, mode: Mode) -> bool {
         const LOCK: u64 = u64::MAX;
         let request = self.request_with(LOCK, name, mode, (RequestFlags::NOQUEUE, 0));
