@@ -161,7 +161,7 @@ mod tests {
     proptest! {
         /// A successful answer converts for exactly one method. Every other answer converts for all methods.
         #[test]
-        fn an_answer_is_of_one_call(answer in strategies::peer::call_answer()) {
+        fn a_successful_answer_converts_for_one_method_only(answer in strategies::peer::call_answer()) {
             let taken = [
                 CallOutcome::<Joined>::try_from(answer.clone()).map(CallAnswer::from),
                 CallOutcome::<Alive>::try_from(answer.clone()).map(CallAnswer::from),

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use dlm_core::slot::SLOTS;
 use dlm_core::{ServerId, SlotId};
 
-/// What was looked at, and who could not be asked.
+/// The slots that a view covers, and the servers that could not be queried.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// The slots that were looked at. The others recover, are on their way to another server, have no master,
-    /// or have one that was not reached.
+    /// The slots that were read. The others are recovering or moving, or their master is missing or unreachable.
     pub slots: BTreeSet<SlotId>,
     /// The servers that did not answer.
     pub unreachable: BTreeMap<ServerId, Unreachable>,
@@ -18,14 +17,14 @@ pub struct Coverage {
 /// A server that did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable {
-    /// Where it was asked; `None` where no process of it is known.
+    /// The address that was tried. `None` if the server has no known process.
     pub endpoint: Option<String>,
-    /// Why there is no answer, in words.
+    /// A description of why there is no answer.
     pub why: String,
 }
 
 impl Coverage {
-    /// Of one server that looked at these.
+    /// Creates the coverage of one server that has read these slots.
     #[must_use]
     pub fn of(slots: impl IntoIterator<Item = SlotId>) -> Self {
         Self {
@@ -34,13 +33,13 @@ impl Coverage {
         }
     }
 
-    /// Adds another server's.
+    /// Adds another server's coverage.
     pub fn merge(&mut self, other: Self) {
         self.slots.extend(other.slots);
         self.unreachable.extend(other.unreachable);
     }
 
-    /// Whether nothing is missing.
+    /// Returns whether nothing is missing.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.slots.len() == usize::from(SLOTS) && self.unreachable.is_empty()

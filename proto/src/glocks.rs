@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_object_says_moves_no_cursor_and_has_an_end() {
+    fn object_lines_are_sanitized_and_truncated() {
         let said = |text: &str| ObjectLines::lossy(text).map(|lines| lines.0);
         assert_eq!(said("I: n:1\n  L: x\n"), Some("I: n:1\n  L: x".into()));
         assert_eq!(said("a\u{1b}[2J\r"), Some("a?[2J".into()));

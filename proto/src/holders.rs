@@ -1,27 +1,27 @@
-//! Which tasks stand behind a session's locks.
+//! A session's report of which tasks hold or wait for its locks.
 
 use dlm_core::Owner;
 use dlm_core::deadlock::GlockReport;
 
 use crate::name::Name;
 
-/// A question of the server after local holders; the report names it.
+/// Identifies a server's query to a session. The report echoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
-/// Which tasks stand behind a session's locks.
+/// The tasks that hold or wait for a session's locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HoldersReport {
-    /// The question.
+    /// The query that this answers.
     pub query: QueryId,
-    /// What the tasks are called.
+    /// The tasks' names.
     pub tasks: Vec<(Owner, Name)>,
-    /// Who holds and waits, for each glock in use.
+    /// The holders and waiters of each glock in use.
     pub glocks: Vec<GlockReport>,
 }
 
 impl HoldersReport {
-    /// Tasks, glocks and holders counted together.
+    /// Returns the total number of tasks, glocks and holders.
     #[must_use]
     pub fn entries(&self) -> usize {
         let holders: usize = self.glocks.iter().map(|glock| glock.holders.len()).sum();
@@ -29,13 +29,13 @@ impl HoldersReport {
     }
 }
 
-/// An entry among a report's tasks that says something else than a task's name. Older servers never look it up.
+/// An entry in a report's task list that carries other data than a task's name. Older servers never look it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Note {
     /// Names the program that holds this owner's locks itself, without a glock.
     Program(Owner),
-    /// Has a piece of the path of the file with this inode number. The pieces count from 0.
+    /// Carries a piece of the path of the file with this inode number. The pieces count from 0.
     Path { inode: u64, piece: u8 },
 }
 
@@ -45,7 +45,7 @@ impl Note {
     const PROGRAM: u64 = 2 << 62;
     const PATH: u64 = 3 << 62;
 
-    /// Returns the note's number among the tasks, or `None` if its own number is too large.
+    /// Returns the note's key in the task list, or `None` if its owner, inode or piece number is too large.
     #[must_use]
     pub fn owner(self) -> Option<Owner> {
         let (kind, number) = match self {

@@ -85,7 +85,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_task_is_woken_once_for_all_that_is_put_in_until_it_looks() {
+    fn several_puts_wake_the_task_once() {
         let woken = Arc::<Woken>::default();
         let waker = Waker::from(Arc::clone(&woken));
         let mut context = Context::from_waker(&waker);

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn others_have_them_while_the_loop_is_there_and_sleeps() {
+    fn the_state_can_be_borrowed_only_while_the_loop_is_idle() {
         let (lent, inbox) = (Lent::default(), Inbox::default());
         assert_eq!(borrow(&lent, &inbox, |things| *things), None);
         lent.begin(Box::new(1));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_the_loop_goes_first() {
+    fn a_queued_message_prevents_borrowing() {
         let (lent, inbox) = (Lent::default(), Inbox::default());
         lent.begin(Box::new(1));
         inbox.put(|waiting: &mut Vec<u32>| waiting.push(7));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loop_ends_where_somebody_panicked_who_had_them() {
+    fn a_borrowers_panic_ends_the_loop() {
         let (lent, inbox) = (Lent::default(), Inbox::default());
         lent.begin(Box::new(1));
         let has_them = || borrow(&lent, &inbox, |_| panic!("a bug"));

@@ -1,5 +1,4 @@
-//! The frames of the stream between a session and a server. What they carry stands in
-//! [`dlm_core::link`].
+//! The frames of the stream between a session and a server. [`dlm_core::link`] defines their messages.
 
 use std::collections::VecDeque;
 
@@ -12,33 +11,33 @@ use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::spare::{self, Spared};
 use crate::trace::TraceContext;
 
-/// What a session sends at once.
+/// A batch of messages from a session to a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ToServerFrame {
-    /// What it says, in this order. A hello stands alone in its frame; what is acknowledged comes last.
+    /// The messages, in order. A hello is alone in its frame, and an acknowledgement comes last.
     pub messages: Vec<ToServer>,
-    /// The answer to a query.
+    /// The answer to a holders query.
     pub holders: Option<HoldersReport>,
-    /// The answer to a query after glocks. Not in one frame with the other: both are large.
+    /// The answer to a glocks query. Never in the same frame as `holders`, because both are large.
     pub glocks: Option<GlocksReport>,
-    /// The traces of operations in it whose requesters record one, at most one for each message.
+    /// The trace contexts of this frame's traced operations, at most one per message.
     pub traces: Vec<(OpId, TraceContext)>,
 }
 
-/// What a server sends at once.
+/// A batch of messages from a server to a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FromServerFrame {
-    /// What it says, in this order. A welcome is the first, and that a keepalive is wanted comes last, once.
+    /// The messages, in order. A welcome comes first. A request for a keepalive comes last, and at most once.
     pub messages: Vec<FromServer>,
-    /// A question after the session's local holders.
+    /// A query for the session's local holders.
     pub holders_query: Option<QueryId>,
-    /// A question after the session's glocks.
+    /// A query for the session's glocks.
     pub glocks_query: Option<GlocksQuery>,
 }
 
 impl ToServerFrame {
-    /// What a message counts in a frame, which has room for [`OPERATIONS_PER_FRAME_MAX`]. A claim may carry
-    /// two values.
+    /// Returns how many entries a message counts towards [`OPERATIONS_PER_FRAME_MAX`]. A claim counts as two, because
+    /// it may carry two values.
     #[must_use]
     pub fn entries_of(message: &ToServer) -> usize {
         match message {
@@ -50,10 +49,10 @@ impl ToServerFrame {
         }
     }
 
-    /// A frame of what stands first in a queue: as much as fits, and at least one message.
+    /// Fills a frame from the front of a queue. Takes at least one message unless the queue is empty.
     #[must_use]
     pub fn of_queue(queue: &mut VecDeque<ToServer>) -> Self {
-        // A hello stands alone.
+        // A hello must be alone in its frame.
         let ends = |message: &ToServer| matches!(message, ToServer::Hello(_));
         Self {
             messages: first_of(queue, Self::entries_of, ends),
@@ -63,7 +62,7 @@ impl ToServerFrame {
 }
 
 impl FromServerFrame {
-    /// What a message counts in a frame, which has room for [`OPERATIONS_PER_FRAME_MAX`].
+    /// Returns how many entries a message counts towards [`OPERATIONS_PER_FRAME_MAX`].
     #[must_use]
     pub fn entries_of(message: &FromServer) -> usize {
         match message {
@@ -74,7 +73,7 @@ impl FromServerFrame {
         }
     }
 
-    /// A frame of what stands first in a queue: as much as fits, and at least one message.
+    /// Fills a frame from the front of a queue. Takes at least one message unless the queue is empty.
     #[must_use]
     pub fn of_queue(queue: &mut VecDeque<FromServer>) -> Self {
         Self {
@@ -106,7 +105,7 @@ fn first_of<T: Spared>(
     }
     let count = count.max(1).min(queue.len());
     if count == queue.len() {
-        // Mostly it is all of them: they stay where they are, and the queue begins anew.
+        // Usually all messages fit. Take the queue's buffer instead of copying them, and give the queue a new one.
         return core::mem::replace(queue, spare::take(count).into()).into();
     }
     queue.drain(..count).collect()

@@ -1,17 +1,17 @@
-//! Names that people give: of a client, a task, a lockspace.
+//! User-supplied names of clients, tasks and lockspaces.
 
 use std::fmt;
 
 use crate::error::WireError;
 use crate::limits::NAME_BYTES_MAX;
 
-/// 1 to [`NAME_BYTES_MAX`] bytes of UTF-8 without control characters: it is printed as it is on
-/// terminals, in logs and in pictures.
+/// 1 to [`NAME_BYTES_MAX`] bytes of UTF-8 without control characters, because it is printed unescaped on terminals, in
+/// logs and in pictures.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(String);
 
 impl Name {
-    /// Takes `text` as a name.
+    /// Validates `text` as a name.
     ///
     /// # Errors
     /// [`WireError::NameLength`] or [`WireError::NameCharacter`].
@@ -28,8 +28,8 @@ impl Name {
         Ok(Self(text))
     }
 
-    /// Makes a name of any text: control characters become `?`, what is too long is cut, nothing
-    /// becomes `?`. For names that a program makes up, where a refusal would help nobody.
+    /// Converts any text to a name: replaces control characters with `?`, truncates it to the limit, and turns an empty
+    /// text into `?`. Meant for generated names, for which an error would be useless.
     #[must_use]
     pub fn lossy(text: &str) -> Self {
         let mut name = String::new();
@@ -46,7 +46,6 @@ impl Name {
         Self(name)
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,8 +1,7 @@
-//! What has still to be sent over one stream.
+//! The queue of unsent messages for one stream.
 //!
-//! Whoever has something to say puts it in, the stream takes it out: when the transport wants more, and then all that
-//! fits into a frame. So frames grow by themselves when the other end or the network is slow, and nothing is delayed to
-//! fill one.
+//! Senders put messages in. Whenever the transport asks for more, the stream takes as many as fit into a frame. So
+//! frames grow automatically if the peer or the network is slow, and no message is delayed to fill a frame.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,16 +10,16 @@ use std::task::{Context, Poll, Waker};
 
 use tokio_stream::Stream;
 
-/// What waits, and how frames are made of it.
+/// Holds the unsent messages, and builds frames from them.
 pub trait Queue: Send + 'static {
-    /// What the stream gives.
+    /// The stream's item.
     type Item: Send;
 
-    /// The next one, where there is something to send.
+    /// Takes the next item, if there is anything to send.
     fn take(&mut self) -> Option<Self::Item>;
 }
 
-/// The queue between those who speak and one stream.
+/// The queue between the senders and one stream.
 #[derive(Debug)]
 pub struct Outbox<Q> {
     state: Mutex<State<Q>>,
@@ -31,12 +30,12 @@ struct State<Q> {
     queue: Q,
     ended: bool,
     stream: Option<Waker>,
-    /// Whoever waits for the end.
+    /// The task that waits in `ended`.
     waiter: Option<Waker>,
 }
 
 impl<Q: Queue> Outbox<Q> {
-    /// A new outbox and the stream that empties it.
+    /// Creates an outbox and the stream that drains it.
     #[must_use]
     pub fn new(queue: Q) -> (Arc<Self>, OutboxStream<Q>) {
         let outbox = Arc::new(Self {
@@ -53,13 +52,13 @@ impl<Q: Queue> Outbox<Q> {
         (outbox, stream)
     }
 
-    /// Changes what waits, and wakes the stream. After the end nobody takes it any more.
+    /// Changes the queue and wakes the stream. Messages that are added after the stream has ended are never sent.
     pub fn put<R>(&self, change: impl FnOnce(&mut Q) -> R) -> R {
         self.put_along(|queue| (change(queue), true))
     }
 
-    /// Changes what waits, and wakes the stream where `change` says that some of it cannot wait. What can goes with what
-    /// is put next, or after [`Outbox::wake_for`].
+    /// Changes the queue, and wakes the stream only if `change` returns true. Otherwise the messages are sent with the
+    /// next urgent one, or after [`Outbox::wake_for`].
     pub fn put_along<R>(&self, change: impl FnOnce(&mut Q) -> (R, bool)) -> R {
         let mut state = self.lock();
         let (result, wakes) = change(&mut state.queue);
@@ -72,12 +71,12 @@ impl<Q: Queue> Outbox<Q> {
         result
     }
 
-    /// Wakes the stream for what was put along, where that has waited for long enough.
+    /// Wakes the stream if `has_waited` finds that deferred messages have waited long enough.
     pub fn wake_for(&self, has_waited: impl FnOnce(&mut Q) -> bool) {
         self.put_along(|queue| ((), has_waited(queue)));
     }
 
-    /// Ends the stream after what is queued.
+    /// Ends the stream after the queued messages.
     pub fn end(&self) {
         let (stream, waiter) = {
             let mut state = self.lock();
@@ -88,7 +87,7 @@ impl<Q: Queue> Outbox<Q> {
         wake(waiter);
     }
 
-    /// Waits until the end has come. For one waiter.
+    /// Waits until the outbox is ended or its stream is dropped. Only one task may wait.
     pub async fn ended(&self) {
         poll_fn(|context| {
             let mut state = self.lock();
@@ -115,14 +114,14 @@ impl<Q: Queue> Outbox<Q> {
     }
 }
 
-/// With no lock held: who is woken may want it.
+/// Call this without holding the mutex, which the woken task may need.
 fn wake(one: Option<Waker>) {
     if let Some(one) = one {
         one.wake();
     }
 }
 
-/// The frames for one stream, as its transport asks for them. Dropped when the other end is gone.
+/// Yields one stream's frames as its transport asks for them. The transport drops it when the peer is gone.
 #[derive(Debug)]
 pub struct OutboxStream<Q: Queue> {
     outbox: Arc<Outbox<Q>>,
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_the_end_hears_that_the_other_side_is_gone() {
+    fn dropping_the_stream_wakes_the_task_waiting_for_the_end() {
         let woken = Arc::<Woken>::default();
         let (outbox, stream) = Outbox::new(Numbers::default());
         let waker = Waker::from(Arc::clone(&woken));

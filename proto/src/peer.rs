@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_message_fits_and_a_longer_one_is_left_out() {
+    fn the_longest_message_fits_and_a_longer_one_is_dropped() {
         let longest = 64 << 20;
         let mut queue = VecDeque::from([raft(longest + (1 << 10)), raft(longest), raft(3)]);
         let refused = PeerFrame::of_queue(&mut queue).unwrap_err();

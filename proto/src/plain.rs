@@ -28,19 +28,19 @@ const PONG: u8 = 3;
 
 /// A server has thousands of connections, and most carry short frames.
 const BUFFER_BYTES_MIN: usize = 1 << 10;
-/// A buffer grows up to this while reads fill it, and shrinks to it after a longer frame. No further frame is taken
-/// from the outbox while so much is unwritten.
+/// A buffer grows up to this size while reads fill it, and shrinks to it after a longer frame. No further frame is
+/// taken from the outbox while this much is unwritten.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
 /// How long the other end has to read the last records.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 
-/// When an end checks that the other one is still there.
+/// The timing of the pings that check whether the peer is alive.
 #[derive(Clone, Copy, Debug)]
 pub struct Probes {
-    /// It sends a ping after a whole period of this length in which nothing has arrived.
+    /// A ping is sent after a whole period of this length in which nothing has arrived.
     pub silence: Duration,
-    /// It gives up if nothing arrives for this long afterwards.
+    /// The link fails if nothing arrives for this long after a ping.
     pub answer: Duration,
 }
 
@@ -152,7 +152,7 @@ where
         Ok(())
     }
 
-    /// Takes the next frame out of the input, if it is there whole.
+    /// Takes the next frame from the input, if it has arrived completely.
     fn parse(&mut self) -> Result<Option<R>, Status> {
         while let Some((&[kind, ref length @ ..], rest)) =
             self.input[self.start..self.end].split_first_chunk::<HEADER_BYTES>()
@@ -195,7 +195,7 @@ where
         }
         let size = self.input.len();
         if self.end == size || (was_full && size < BUFFER_BYTES_KEPT) {
-            // It grows with what has arrived, not with what a header announces.
+            // Grow the buffer with the bytes received, not with the length that a header announces.
             self.input.resize(2 * size, 0);
         } else if self.end == 0 && size > BUFFER_BYTES_KEPT {
             self.input = vec![0; BUFFER_BYTES_KEPT];

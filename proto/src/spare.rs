@@ -1,27 +1,27 @@
-//! The vectors that frames' messages lie in, used again.
+//! A per-thread pool of vectors for the messages of frames.
 //!
-//! A busy session's frame has hundreds of messages. A vector for them is longer than what an allocator keeps at hand, and
-//! in a process that has once held many locks each comes from somewhere else, which no cache of the processor knows.
-//! There a client took a third more time for each lock.
+//! A busy session's frame has hundreds of messages, so its vector is too large for the allocator's thread cache. In a
+//! process that has once held many locks, each new vector then lands in memory that is not in the processor's caches.
+//! Without the pool, such a client takes a third more time per lock.
 
 use std::cell::RefCell;
 use std::thread::LocalKey;
 
 use dlm_core::link::{FromServer, ToServer};
 
-/// So many a thread keeps, of each kind.
+/// How many vectors a thread keeps for each message type.
 const KEPT_MAX: usize = 4;
 
-/// Shorter ones the allocator has at hand.
+/// Smaller vectors are not pooled, because the allocator caches them.
 const PLACES_MIN: usize = 16;
 
-/// Who wants a vector gets none that has more than so many times the places: it may keep it.
+/// The most that a reused vector's capacity may exceed the requested one, as a factor, because the caller may keep it.
 const TIMES_MAX: usize = 4;
 
 /// The empty vectors of one thread.
 type Spares<T> = RefCell<Vec<Vec<T>>>;
 
-/// What frames have many of.
+/// A message type whose vectors are pooled.
 pub trait Spared: Sized + 'static {
     #[doc(hidden)]
     fn spares() -> &'static LocalKey<Spares<Self>>;
@@ -40,7 +40,7 @@ macro_rules! spared {
 
 spared!(ToServer, FromServer);
 
-/// An empty vector with so many places at least.
+/// Returns an empty vector with a capacity of at least `places`.
 #[must_use]
 pub fn take<T: Spared>(places: usize) -> Vec<T> {
     if places < PLACES_MIN {
@@ -52,22 +52,22 @@ pub fn take<T: Spared>(places: usize) -> Vec<T> {
         let at = spares.iter().rposition(fits)?;
         Some(spares.remove(at))
     };
-    // At the end of a thread there are none any more.
+    // The pool may already be destroyed if the thread is exiting.
     let found = T::spares().try_with(find).ok().flatten();
     found.unwrap_or_else(|| Vec::with_capacity(places))
 }
 
-/// Keeps a vector for whoever wants one next on this thread. What is in it is dropped.
+/// Clears a vector and puts it into this thread's pool.
 pub fn give<T: Spared>(mut vector: Vec<T>) {
     vector.clear();
     if vector.capacity() < PLACES_MIN {
         return;
     }
-    // As above.
+    // The pool may already be destroyed if the thread is exiting.
     let _ = T::spares().try_with(|spares| {
         let mut spares = spares.borrow_mut();
         if spares.len() == KEPT_MAX {
-            // The oldest one: frames are as long as those before them.
+            // Evict the oldest, because frames tend to be as long as the most recent ones.
             spares.remove(0);
         }
         spares.push(vector);
@@ -85,9 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn a_vector_comes_back_empty_to_whoever_wants_about_as_many_places() {
+    fn a_vector_is_reused_empty_for_a_similar_capacity() {
         give(with_places(100));
-        // A new one has as many places as were wanted.
+        // A new vector has exactly the requested capacity.
         assert_eq!(take::<FromServer>(101).capacity(), 101, "too short");
         assert_eq!(take::<FromServer>(24).capacity(), 24, "much too long");
         let taken = take::<FromServer>(25);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn few_are_kept_and_no_short_ones() {
+    fn the_pool_is_bounded_and_skips_small_vectors() {
         give(with_places(PLACES_MIN - 1));
         let kept = || FromServer::spares().with(|spares| spares.borrow().len());
         assert_eq!(kept(), 0);

@@ -146,7 +146,7 @@ fn cache() -> impl Strategy<Value = Cache> {
 }
 
 fn glocks_query() -> impl Strategy<Value = GlocksQuery> {
-    // No name is empty where it is the last of a page.
+    // An empty `after` would be encoded like an absent one, so exclude it.
     let after = resource_name().prop_map(|name| Some(name).filter(|it| !it.as_bytes().is_empty()));
     (any::<(u64, u32, bool)>(), after).prop_map(|((query, lockspace, caches), after)| GlocksQuery {
         query: QueryId(query),

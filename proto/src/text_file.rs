@@ -4,25 +4,25 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Why a file gives no text.
+/// Why a file cannot be read as text.
 #[derive(Debug)]
 pub enum Unreadable {
-    /// The system refuses.
+    /// Opening or reading failed.
     Io(io::Error),
     /// It has more bytes than allowed.
     TooLong,
     /// It is in another encoding; [`NOT_UTF8`] tells the user.
     NotUtf8 {
-        /// The first line that shows it, counted from 1.
+        /// The first line that is not UTF-8, counted from 1.
         line: usize,
     },
 }
 
-/// What to say about [`Unreadable::NotUtf8`].
+/// The message for [`Unreadable::NotUtf8`].
 pub const NOT_UTF8: &str =
     "this line is not UTF-8 (UTF-16 or Latin-1, perhaps); save the file as UTF-8";
 
-/// Reads a file or a pipe, and makes every kind of line end a line feed.
+/// Reads a file or a pipe, and converts all line endings to line feeds.
 ///
 /// # Errors
 /// See [`Unreadable`].
@@ -47,8 +47,8 @@ fn decode(bytes: &[u8]) -> Result<String, Unreadable> {
     Ok(text)
 }
 
-/// Names what a word processor or a web page has left in the line at which a parser failed, if anything. The parser's
-/// own words mislead then, since the line looks right.
+/// Describes any artefact of pasting from a word processor or a web page in the line at which a parser failed. The
+/// parser's own message is misleading in that case, because the line looks right.
 #[must_use]
 pub fn pasted(text: &str, offset: usize) -> Option<String> {
     let start = text.get(..offset)?.rfind('\n').map_or(0, |end| end + 1);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_right_is_named() {
+    fn pasted_lookalike_characters_are_reported() {
         let text = "a = # \u{201c}\nb =\u{a0}1\n";
         assert_eq!(pasted(text, 3), None);
         assert!(pasted(text, 11).unwrap().contains("U+00A0"));

@@ -1,18 +1,18 @@
-//! Whose trace an operation belongs to, for those that are recorded.
+//! The trace context of a traced operation.
 
-/// A span of a trace, as W3C Trace Context names it. What is not sampled is not sent, so there are no flags.
+/// A span of a trace, as W3C Trace Context identifies it. Only sampled spans are sent, so there are no flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
-    /// The trace; not 0.
+    /// The trace id; never 0.
     pub trace: u128,
-    /// The span in it; not 0.
+    /// The span id; never 0.
     pub span: u64,
 }
 
 impl TraceContext {
-    /// A span of a trace.
+    /// Creates a context.
     ///
-    /// Nothing where one of them is 0, which stands for none.
+    /// Returns `None` if either id is 0, which is not a valid id.
     #[must_use]
     pub const fn new(trace: u128, span: u64) -> Option<Self> {
         match (trace, span) {

@@ -1,7 +1,7 @@
-//! Pauses as the time stamp counter shows them: it has gone on, and boot time has not.
+//! Detects pauses with the time stamp counter: during a pause it advances, and boot time does not.
 //!
-//! Every reading of the clock looks at the counter, so no thread runs ahead of the news after a pause. The two clocks
-//! are compared only if the counter has moved by [`COMPARE_US`] since the last comparison.
+//! Every clock reading checks the counter, so no thread can get a stale time after a pause. The two clocks are compared
+//! only if the counter has advanced by [`COMPARE_US`] since the last comparison.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -12,13 +12,13 @@ use crate::{boot_us, processor};
 
 const COMPARE_US: f64 = 20_000.0;
 
-/// A shorter difference is no pause.
+/// A smaller difference does not count as a pause.
 const PAUSE_US_MIN: f64 = 50_000.0;
 
 /// How much faster than boot time the counter may seem to run. A time daemon can slew boot time by a tenth either way.
 const DRIFT_MAX: f64 = 0.25;
 
-/// The counter's rate is the median over so many intervals, so that those with a pause or a suspend do not change it.
+/// The counter's rate is the median of this many intervals, so that intervals with a pause or a suspend do not skew it.
 const INTERVALS: usize = 15;
 
 static WATCH: LazyLock<Option<Watch>> = LazyLock::new(|| is_second_clock().then(Watch::start));
@@ -32,8 +32,8 @@ pub(crate) fn is_watched() -> bool {
     WATCH.is_some()
 }
 
-/// Tells whether the kernel of a virtual machine trusts the counter, yet keeps time by something else. The kernel takes
-/// a counter off its list if it changes its rate or differs between processors.
+/// Returns whether this is a virtual machine whose kernel trusts the counter but uses another clock source. The kernel
+/// removes the counter from its list if the counter changes its rate or differs between processors.
 fn is_second_clock() -> bool {
     let names_it = |which: &str| {
         let path = format!("/sys/devices/system/clocksource/clocksource0/{which}_clocksource");
@@ -93,7 +93,7 @@ impl Watch {
     }
 }
 
-/// The counter between two readings of boot time: the thread may lose its processor at any point.
+/// A counter value between two readings of boot time, because the thread may be preempted at any point.
 #[derive(Clone, Copy)]
 struct Reading {
     before_us: u64,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_taken_for_a_pause() {
+    fn stops_suspends_and_drift_are_not_pauses() {
         let slewed = [[(1100, 1000, 0); 20], [(90_000, 100_000, 0); 20]].concat();
         for (what, intervals) in [
             ("a stopped process", &[(3_600_000, 3_600_000, 0)][..]),

@@ -17,7 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 const US_PER_S: u64 = 1_000_000;
 
-/// Set once both watches have started, if that of the counter has nothing to do.
+/// Set once both watches have started, if the counter is not watched.
 static ONLY_RTC: AtomicBool = AtomicBool::new(false);
 
 /// Reads boot time, which the kernel's timers and other processes go by.
@@ -45,8 +45,8 @@ pub fn holder_us() -> u64 {
 
 /// Returns the length of all pauses that either clock has shown to this process.
 ///
-/// The real-time clock shows a pause a moment late and only to the second. A holder that goes by it at worst gives a
-/// lease up early. A grantor would take a lease away early, so it must not.
+/// The real-time clock shows a pause slightly late and only to the second. A holder that uses it at worst gives up a
+/// lease early. A grantor would revoke a lease early, so it must not use this.
 #[must_use]
 #[inline]
 pub fn holder_paused_us() -> u64 {
@@ -67,7 +67,7 @@ fn both_paused_us() -> u64 {
     counter::paused_us() + rtc::paused_us()
 }
 
-/// Tells whether [`holder_us`] can jump ahead of boot time on this machine. No timer of the kernel notices that.
+/// Returns whether [`holder_us`] can jump ahead of boot time on this machine. Kernel timers do not notice such a jump.
 #[must_use]
 pub fn can_jump() -> bool {
     counter::is_watched() || rtc::is_watched()

@@ -1,4 +1,4 @@
-//! What the processor says: whether it runs under a hypervisor, and its time stamp counter.
+//! Processor queries: whether it runs under a hypervisor, and its time stamp counter.
 
 pub(crate) use arch::{is_virtual, ticks};
 

@@ -1,4 +1,4 @@
-//! Pauses as the real-time clock shows them. A hypervisor emulates that clock from its host's time, so it may go on
+//! Detects pauses with the real-time clock. A hypervisor emulates that clock from its host's time, so it may advance
 //! even if the time stamp counter does not. It counts seconds and is slow to read, so a thread watches it.
 
 use std::fs::File;
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clock_that_runs_away_from_the_date_shows_a_pause() {
+    fn only_an_rtc_jump_away_from_the_date_is_a_pause() {
         let reading = |(ms, rtc_s, date_s): (u64, u64, u64)| Reading {
             before_us: ms * 1000,
             rtc_s,

@@ -28,7 +28,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// Parses an address to listen on.
 ///
 /// # Errors
-/// One line that says what to write.
+/// A one-line message that describes a valid address.
 pub fn parse(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
@@ -56,7 +56,7 @@ pub fn text(address: SocketAddr) -> String {
     address.to_string()
 }
 
-/// Parses what stands between the brackets: an IPv6 address and perhaps a zone.
+/// Parses the text between the brackets: an IPv6 address with an optional zone.
 #[must_use]
 pub fn ipv6(host: &str) -> Option<(Ipv6Addr, Option<&str>)> {
     let Some((ip, zone)) = host.split_once('%') else {

@@ -1,8 +1,8 @@
-//! Making connections for gRPC, and naming the cause if the other side is not what it should be.
+//! Opens connections for gRPC, and reports the cause if the peer has the wrong protocol or rejects a certificate.
 //!
-//! The dialer opens HTTP/2 itself and waits for the answer. That costs a round trip per connection, and is the only
-//! sure way to the cause: in TLS 1.3 a client learns that its certificate was refused only when it reads, and once
-//! hyper has the connection, calls fail with whichever error comes first.
+//! The dialer opens HTTP/2 itself and waits for the answer. That costs a round trip per connection, but is the only
+//! reliable way to learn the cause: in TLS 1.3 a client learns that its certificate was refused only when it reads, and
+//! once hyper has the connection, calls fail with whichever error comes first.
 
 use std::io;
 use std::pin::Pin;
@@ -29,16 +29,16 @@ use crate::{address, resolver};
 /// The most that a server may send before it acknowledges our settings. Some fifty bytes are usual.
 const OPENING_BYTES_MAX: usize = 16 << 10;
 
-/// The most characters of a server's own words that go into a message.
+/// The most characters of a server's own error text that a message quotes.
 const REASON_CHARS_MAX: usize = 200;
 
-/// The shortest that Linux allows.
+/// The shortest interval that Linux allows.
 const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 type Open = dyn Fn(String, u16) -> Pending<Box<dyn Io>> + Send + Sync;
 
-/// How one address is connected to.
+/// The settings for connecting to one address.
 #[derive(Clone)]
 pub struct Dialer {
     host: String,
@@ -56,7 +56,7 @@ impl Dialer {
     /// Prepares connections to `HOST:PORT`, without time limits.
     ///
     /// # Errors
-    /// Why that is no address.
+    /// A description of why `endpoint` is not a valid address.
     pub fn new(endpoint: &str, tls: Option<&Credentials>) -> Result<Self, String> {
         let (host, port) = address::split(endpoint).ok_or("a host and a port are needed")?;
         let authority = match (endpoint.starts_with('['), address::ipv6(host)) {
@@ -116,7 +116,7 @@ impl Dialer {
         })
     }
 
-    /// Marks the connections as those of a lock server, which another accepts even if clients have filled it.
+    /// Marks the connections as coming from a lock server. Another server accepts those even if it is full of clients.
     #[must_use]
     pub const fn between_servers(mut self) -> Self {
         self.from_server = true;
@@ -151,7 +151,7 @@ impl Dialer {
     /// first call.
     ///
     /// # Errors
-    /// Nothing listens there.
+    /// If nothing listens at the address.
     pub async fn connect(&self) -> io::Result<Channel> {
         Ok(self.channel(Some(self.socket().await?)))
     }
@@ -189,10 +189,11 @@ impl Dialer {
         timeout(self.connect_max, (self.open)(self.host.clone(), self.port)).await?
     }
 
-    /// Opens a plain link. Returns `None` if the other side answers in any other way, for gRPC to try and to explain.
+    /// Opens a plain link. Returns `None` if the peer answers with anything else, so that the caller can fall back to
+    /// gRPC, which reports the cause.
     ///
     /// # Errors
-    /// Nothing listens there, or it does not answer in time.
+    /// If nothing listens at the address, or it does not answer in time.
     pub fn link(&self) -> Pin<Box<dyn Future<Output = io::Result<Option<Socket>>> + Send + '_>> {
         Box::pin(async move {
             let io = self.socket().await?;
@@ -242,7 +243,7 @@ impl Dialer {
 
     async fn greet(&self, io: Box<dyn Io>) -> Result<Socket, String> {
         let mut socket = self.secure(io, false).await?;
-        // If the other side has closed already, what it sent before says more than the failed write.
+        // If the peer has already closed, the bytes that it sent explain more than the failed write.
         let _ = socket.write_all(&greeting::opening(self.from_server)).await;
         let _ = socket.flush().await;
         let frames = until_acknowledged(&mut socket).await;
@@ -289,7 +290,7 @@ async fn until_acknowledged(socket: &mut Socket) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Says why `wanted` could not be spoken over `socket`, and what to do.
+/// Explains why the protocol `wanted` failed on `socket`, and what to do.
 fn why(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
     let spoken = Protocol::of(&socket.first);
     if socket.first.is_empty() || spoken == wanted {
@@ -309,7 +310,7 @@ fn why(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
     }
 }
 
-/// What tonic calls for each connection of a channel.
+/// The connector that tonic calls for each connection of a channel.
 struct Connector {
     dialer: Arc<Dialer>,
     /// A socket that is already connected.
@@ -327,8 +328,8 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let (dialer, first) = (Arc::clone(&self.dialer), self.first.take());
-        // In a task of its own: tonic stops polling when a call is given up, and the next call should find the
-        // connection made rather than its time used up.
+        // Use a separate task: tonic stops polling when a call is abandoned, and the next call should find the
+        // connection established rather than timed out.
         let connecting = tokio::spawn(async move {
             let io = match first {
                 Some(io) => io,

@@ -26,7 +26,7 @@ pub(crate) fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Says that the process takes no more connections from this party.
+/// Builds the message that the process accepts no more connections from this party.
 pub(crate) fn shortage(party: Party) -> String {
     format!(
         "too many connections from {party} for a limit of {} open files; close some, or raise it (LimitNOFILE, ulimit -n)",
@@ -34,22 +34,22 @@ pub(crate) fn shortage(party: Party) -> String {
     )
 }
 
-/// A part of the process's files. What is in no part stays free for its disk and the connections that it dials.
+/// A share of the process's file descriptors. The rest stays free for its disk and its outgoing connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Share {
     /// Connections to a lock server or an HTTP port.
     Clients,
     /// Connections to a node or a fence agent, which need most files for other things.
     Orders,
-    /// For a party without room: connections that have yet to say whether they come from a server.
+    /// For a party over its limit: connections that have not yet shown whether they come from a server.
     Unknown,
-    /// For a party without room: connections from other servers.
+    /// For a party over its limit: connections from other servers.
     Servers,
-    /// For a party without room: connections to an HTTP port, so that the process can still be monitored.
+    /// For a party over its limit: connections to an HTTP port, so that the process can still be monitored.
     Http,
 }
 
-/// Who uses the files of each [`Share`].
+/// The usage of each [`Share`], by party.
 static USED: LazyLock<[Places; 5]> = LazyLock::new(Default::default);
 
 impl Share {
@@ -84,7 +84,7 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Makes it hold a place at a port with a limit of its own, too.
+    /// Makes the permit also hold a place at a port that has its own limit.
     pub(crate) fn with(self, at_port: Place) -> Self {
         let _at_port = Some(at_port);
         Self { _at_port, ..self }

@@ -22,16 +22,16 @@ use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
 use crate::turns::Turns;
 
-/// How many new connections get a turn at once. Few, so that clients that are in already are served first.
+/// How many new connections get a turn at once. Kept small, so that established clients are served first.
 const OPENINGS_AT_ONCE: usize = 2;
 
 /// How long a caller may take to open its protocol if the process is full: a server may be waiting behind it.
 const OPENING_IF_FULL_MAX: Duration = Duration::from_millis(500);
 
-/// What a request's extensions say about its connection.
+/// Information about a connection, stored in the extensions of its requests.
 #[derive(Clone, Debug)]
 pub struct ConnectInfo<T> {
-    /// What the socket under TLS says.
+    /// The connection information of the socket below TLS.
     pub socket: T,
     /// The caller's verified certificate, if the port has TLS.
     pub certificate: Option<Arc<CertificateDer<'static>>>,
@@ -105,7 +105,7 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
         let (openings, reads) = (self.openings.clone(), self.reads.clone());
         let links = self.links.clone();
         self.opening.spawn(async move {
-            // A handshake costs much, and comes before the caller says whether it is a server.
+            // A handshake is expensive, and happens before the caller shows whether it is a server.
             if tls.is_some() {
                 openings.wait().await;
             }
@@ -164,7 +164,7 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Stream for Incoming<S> {
 }
 
 enum Failure {
-    /// The caller left without a word, as a check for an open port does. That is not worth a line.
+    /// The caller closed the connection before opening a protocol, as a port check does. This is not logged.
     Left,
     Refused {
         why: String,
@@ -174,7 +174,7 @@ enum Failure {
     },
 }
 
-/// Takes a connection as far as HTTP/2, and returns it with what was read of that.
+/// Runs the TLS handshake if there is one, and reads the preface. Returns the connection and the bytes read ahead.
 async fn open<S: Connected + Io>(
     socket: S,
     tls: Option<Credentials>,

@@ -1,6 +1,6 @@
-//! Accepting sockets without using up the process's files, and without spinning if they run out anyway.
+//! Accepts sockets without exhausting the process's file descriptors, and without spinning if they run out anyway.
 //!
-//! A caller without room is accepted and closed at once. In the kernel's queue it would hold up all callers behind it.
+//! A caller over its limit is accepted and closed at once. In the kernel's queue it would block all callers behind it.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -20,13 +20,13 @@ use crate::places::{Party, Places};
 use crate::socket::dismiss;
 use crate::user;
 
-/// How long nothing is accepted when there is no file for it.
+/// How long accepting pauses if there is no free file descriptor.
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// How long a caller may take to open its protocol.
 pub(crate) const OPENING_MAX: Duration = Duration::from_secs(10);
 
-/// What is served at a port, which decides how many files its connections get.
+/// The kind of service at a port, which decides how many file descriptors its connections get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// gRPC of a lock server.
@@ -93,7 +93,7 @@ impl Listener {
         }
     }
 
-    /// Limits an HTTP port to so many connections at once, and to an eighth of the process's files.
+    /// Limits an HTTP port to `connections` at once, and to an eighth of the process's file descriptors.
     #[must_use]
     pub fn at_most(mut self, connections: u64) -> Self {
         self.bound = Some((connections, Places::default()));
@@ -193,8 +193,8 @@ impl Listener {
 }
 
 impl Arrival {
-    /// Returns the socket unless the caller is silent or has mistaken an HTTP port for another; then both the caller
-    /// and the log are told. Keep the permit as long as the socket.
+    /// Returns the socket, unless the caller is silent or uses another protocol than HTTP. In that case, reports the
+    /// reason to the caller and the log. Keep the permit as long as the socket.
     pub async fn http(mut self) -> Option<(TcpStream, Permit)> {
         let mut first = [0; Protocol::BYTES];
         let peeked = timeout(OPENING_MAX, self.socket.peek(&mut first)).await;

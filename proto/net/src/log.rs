@@ -1,4 +1,4 @@
-//! What the operator is told about connections and certificates, and how often.
+//! Logs warnings about connections and certificates, at a limited rate.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -30,7 +30,7 @@ pub fn warn(line: &str) {
     }
 }
 
-/// The warnings of one port, which strangers can cause at any rate. Clones share the bound.
+/// The warnings of one port, which any remote host can cause at any rate. Clones share the rate limit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bounded(Arc<Mutex<Recent>>);
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_bounded_and_counted_and_hides_no_other_reason() {
+    fn repeated_warnings_are_suppressed_and_counted_but_new_ones_are_logged() {
         let (mut recent, now) = (Recent::default(), Instant::now());
         assert_eq!(recent.admit(now, None, "a"), Some(0));
         assert!((0..99).all(|_| recent.admit(now, None, "a").is_none()));

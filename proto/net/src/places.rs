@@ -1,11 +1,11 @@
 //! Divides a number of connections among users and hosts, so that none of them can shut out the others.
 //!
-//! A fixed quota would be too small for a benchmark, or too large for several strangers. So a party's limit follows
-//! what is still free:
+//! A fixed quota would be too small for a benchmark, or too large for several untrusted parties. So a party's limit
+//! depends on how many places are still free:
 //!
 //! | places | go to |
 //! |---|---|
-//! | seven eighths | any party, but a stranger leaves an eighth of what the others have left it |
+//! | seven eighths | any party, but an untrusted one gets at most seven eighths of what the others have left |
 //! | the next sixteenth | parties that have only a few |
 //! | the last sixteenth | root and the process's own user, if they have only a few |
 
@@ -18,14 +18,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const FEW_MIN: u64 = 4;
 const FEW_MAX: u64 = 32;
 
-/// Those whose connections are counted together.
+/// A user or host whose connections are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Party {
     /// Root or the process's own user, at one of the machine's addresses.
     Trusted(IpAddr),
     /// Another user of this machine, who could choose among millions of addresses.
     User(u32),
-    /// The users of this machine whom the kernel does not name.
+    /// Local users whom the kernel does not identify.
     Unnamed,
     Host(IpAddr),
 }
@@ -51,7 +51,7 @@ struct Taken {
 }
 
 impl Places {
-    /// Takes one of `size` places, unless the party has its part of them.
+    /// Takes one of `size` places, unless the party has reached its limit.
     pub(crate) fn take(&self, party: Party, size: u64) -> Option<Place> {
         let mut taken = self.taken();
         let has = taken.by.get(&party).copied().unwrap_or(0);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_strangers_leave_room_for_another_and_any_number_for_root() {
+    fn a_hundred_users_leave_room_for_another_and_root_always_gets_in() {
         let (places, size) = (Places::default(), 63_488);
         let all: Vec<_> = (1..1000)
             .map(|user| grab(&places, Party::User(user), size))

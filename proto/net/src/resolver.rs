@@ -1,4 +1,4 @@
-//! Host names, and the addresses that they had last.
+//! Resolves host names, and caches their last known addresses.
 //!
 //! If the first name server is silent, each lookup takes five seconds, which is a whole lease. So a connection waits
 //! for the resolver only if the process has never had an answer for that name.
@@ -22,7 +22,7 @@ static HOSTS: Mutex<BTreeMap<String, watch::Sender<Host>>> = Mutex::new(BTreeMap
 
 #[derive(Default)]
 struct Host {
-    /// The last answer that had any, with port 0. A failed lookup keeps it.
+    /// The last non-empty answer, with port 0. A failed lookup does not change it.
     addresses: Vec<SocketAddr>,
     failure: String,
     is_looking: bool,

@@ -19,8 +19,8 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// Sends last words and waits for the other side to close. Closing with unread bytes would reset the connection,
-/// which can destroy the words.
+/// Sends a final message and waits for the peer to close. Closing with unread bytes would reset the connection, which
+/// can destroy the message.
 pub(crate) async fn dismiss(io: &mut impl Io, words: &[u8]) {
     let leave = async {
         io.write_all(words).await?;
@@ -40,7 +40,7 @@ pub struct Socket<T = ()> {
     pub(crate) written_ahead: usize,
     /// The first bytes that arrived: they tell the protocol if the library fails.
     pub(crate) first: Vec<u8>,
-    /// Set if what arrives has to wait for its turn.
+    /// Set if reads have to wait for their turn.
     pub(crate) paced: Option<Paced<()>>,
     pub(crate) attached: T,
 }

@@ -1,4 +1,4 @@
-//! Tells systemd how a service is.
+//! Reports a service's state to systemd.
 
 use std::env;
 use std::os::linux::net::SocketAddrExt;

@@ -24,7 +24,7 @@ const STATE_AT: usize = 16 + 1;
 const USER_AT: usize = 16 + 64;
 const INODE_AT: usize = 16 + 68;
 
-/// What the kernel says about one socket.
+/// The kernel's information about one socket.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     state: u8,
@@ -54,7 +54,7 @@ pub fn is_trusted(user: u32) -> bool {
 }
 
 /// Finds the user who has connected from `remote` to `local`, if that socket is on this machine and still open. This
-/// blocks: if the kernel or a sandbox allows no direct question, it reads the list of all sockets.
+/// blocks: if the kernel or a sandbox does not allow a direct query, it reads the list of all sockets.
 #[must_use]
 pub fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let listed = || {
@@ -64,13 +64,13 @@ pub fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     find_quickly(local, remote).or_else(listed)
 }
 
-/// Does the same with one question to the kernel, which takes microseconds.
+/// Finds the user with a single netlink query, which takes microseconds.
 pub(crate) fn find_quickly(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     ask(remote, local)?.user()
 }
 
-/// Returns whether the kernel answers such questions, by asking about our own listener. A kernel without the module
-/// `tcp_diag` would try to load it for each.
+/// Returns whether the kernel answers such queries, by asking about our own listener. A kernel without the module
+/// `tcp_diag` would try to load it for each query.
 pub(crate) fn can_find_quickly(listener: SocketAddr) -> bool {
     let mut nobody = listener;
     nobody.set_port(0);
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways_find_a_caller_and_neither_takes_one_that_has_left_for_root() {
+    fn both_lookups_find_the_user_and_do_not_mistake_a_closed_socket_for_root() {
         let ends = [
             ("127.0.0.1:0", "127.0.0.1", "tcp"),
             ("[::1]:0", "::1", "tcp6"),

@@ -1,4 +1,4 @@
-//! What a client reads of a server's journal.
+//! Decodes a server's lock history.
 
 use dlm_core::{Epoch, LockId, Owner, ServerId, SessionId, Status, Token};
 
@@ -8,7 +8,7 @@ use crate::error::WireError;
 use crate::events::{Event, EventKind, History};
 use crate::wire;
 
-/// Events. Those of a kind that is not known here are a newer server's, and are left out.
+/// Decodes events. Skips those of an unknown kind, which come from a newer server.
 ///
 /// # Errors
 /// [`WireError::ResourceNameLength`], [`WireError::Slot`] or [`WireError::Enumeration`].
@@ -20,7 +20,7 @@ pub fn events(events: Vec<wire::Event>) -> Result<Vec<Event>, WireError> {
     known.collect()
 }
 
-/// The last events of a resource.
+/// Decodes a resource's recent events.
 ///
 /// # Errors
 /// As [`events`].
@@ -36,7 +36,7 @@ pub fn history(wire: wire::HistoryReply) -> Result<History, WireError> {
     })
 }
 
-/// A kind of event.
+/// Decodes an event's kind.
 ///
 /// # Errors
 /// [`WireError::Enumeration`], for "unspecified" too.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_server_tells_is_left_out() {
+    fn events_of_unknown_kinds_are_skipped() {
         let newer = wire::Event {
             kind: 99,
             ..render::event(denied())
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn invalid_fields_are_refused() {
         let slot = wire::Event {
             slot: 256,
             ..render::event(denied())

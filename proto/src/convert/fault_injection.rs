@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_arrives_as_it_was_meant() {
+    fn fault_requests_round_trip() {
         for fault in [
             Fault::Cut,
             Fault::Drop,
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn invalid_fields_are_refused() {
         let good = render::inject_fault(&injection("1", "2"));
         let refused = |wire| inject_fault(wire).unwrap_err().to_string();
         for (from, to) in [("1", "1"), ("a", "b"), ("client", "a")] {

@@ -1,4 +1,4 @@
-//! What a fence agent is asked and answers.
+//! Decodes requests to a fence agent, and its replies.
 
 use dlm_core::SessionId;
 
@@ -9,10 +9,10 @@ use crate::fence::{FENCE_CONTAINERS_MAX, FenceAnswer, FenceOrder, FenceOutcome};
 use crate::name::Name;
 use crate::wire;
 
-/// Somebody to fence.
+/// Decodes a request to fence a session.
 ///
 /// # Errors
-/// [`WireError::Missing`] without a session, [`WireError::IdentityLength`], or what is wrong with its name.
+/// [`WireError::Missing`] without a session, [`WireError::IdentityLength`], or the error of an invalid name.
 pub fn fence_order(wire: wire::FenceRequest) -> Result<FenceOrder, WireError> {
     if wire.session == 0 {
         let what = "a session's number";
@@ -29,7 +29,7 @@ pub fn fence_order(wire: wire::FenceRequest) -> Result<FenceOrder, WireError> {
     })
 }
 
-/// That somebody is fenced. Containers beyond [`FENCE_CONTAINERS_MAX`] are left out.
+/// Decodes the confirmation of a fence. Drops containers beyond [`FENCE_CONTAINERS_MAX`].
 ///
 /// # Errors
 /// [`WireError::Enumeration`].
@@ -57,7 +57,7 @@ mod tests {
     use crate::render;
 
     #[test]
-    fn what_is_asked_and_answered_comes_back() {
+    fn fence_requests_and_replies_round_trip() {
         let order = FenceOrder {
             session: SessionId(7),
             name: Name::new("node1").expect("a name"),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn invalid_fields_are_refused() {
         let good = wire::FenceRequest {
             session: 1,
             name: "node1".into(),

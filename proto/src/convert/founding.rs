@@ -1,4 +1,4 @@
-//! Servers that introduce themselves.
+//! Decodes the introductions that servers exchange to find their cluster.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::error::WireError;
 use crate::founding::{Introduction, Standing};
 use crate::wire;
 
-/// A random number in 16 bytes.
+/// Decodes a 16-byte random identity.
 pub(super) fn identity(what: &'static str, bytes: &[u8]) -> Result<u128, WireError> {
     let taken: Result<[u8; 16], _> = bytes.try_into();
     let bytes = bytes.len();
@@ -18,7 +18,7 @@ pub(super) fn identity(what: &'static str, bytes: &[u8]) -> Result<u128, WireErr
         .map_err(|_| WireError::IdentityLength { what, bytes })
 }
 
-/// A server's number: 0 is none.
+/// Decodes a server's id, which must not be 0.
 pub(super) const fn server(number: u64) -> Result<ServerId, WireError> {
     if number == 0 {
         let what = "a server's number";
@@ -27,10 +27,10 @@ pub(super) const fn server(number: u64) -> Result<ServerId, WireError> {
     Ok(ServerId(number))
 }
 
-/// A server that introduces itself.
+/// Decodes a server's introduction.
 ///
 /// # Errors
-/// [`WireError::IdentityLength`], [`WireError::Missing`] where it or a founder has no number, or
+/// [`WireError::IdentityLength`], [`WireError::Missing`] if the server or a founder has no id, or
 /// [`WireError::Enumeration`].
 pub fn introduction(wire: wire::Introduction) -> Result<Introduction, WireError> {
     let cluster = wire.cluster.as_deref();
@@ -85,13 +85,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_introduction_arrives_as_it_was_said(said in introductions()) {
+        fn an_introduction_round_trips(said in introductions()) {
             prop_assert_eq!(introduction(render::introduction(&said)), Ok(said));
         }
     }
 
     #[test]
-    fn who_says_nothing_of_itself_is_refused() {
+    fn an_invalid_introduction_is_refused() {
         let good = wire::Introduction {
             server: 1,
             identity: vec![7; 16].into(),

@@ -9,8 +9,8 @@ use crate::coverage::{Coverage, Unreachable};
 use crate::error::WireError;
 use crate::wire;
 
-/// The resources of a reply, each with the epoch of its slot. Times are counted back from `now`, by the clock
-/// of whoever reads this: no two servers' clocks are compared.
+/// Decodes a reply's resources, each with its slot's epoch. Ages are subtracted from the receiver's `now`, so the
+/// clocks of two servers are never compared.
 ///
 /// # Errors
 /// [`WireError::ResourceNameLength`] or [`WireError::Enumeration`].
@@ -44,7 +44,7 @@ fn lock(now: Tick, wire: &wire::GraphLock) -> Result<LockView, WireError> {
     })
 }
 
-/// What a view lacks. One that does not say lacks everything: its server is older than this.
+/// Decodes a view's coverage. An older server omits the field, which decodes as covering no slots.
 ///
 /// # Errors
 /// [`WireError::Slot`].
@@ -69,7 +69,7 @@ mod tests {
     use crate::render;
 
     #[test]
-    fn it_comes_back_as_it_was_and_is_whole_with_all_slots_only() {
+    fn coverage_round_trips_and_is_whole_only_with_all_slots() {
         let mut whole = Coverage::of(SlotId::all());
         assert!(whole.is_whole());
         let mut half = Coverage::of(SlotId::all().take(128));

@@ -1,4 +1,4 @@
-//! What a client reads of a server's listings.
+//! Decodes listings of locks and lockspaces.
 
 use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId};
 use dlm_core::{StatusFlags, Token};
@@ -8,7 +8,7 @@ use crate::error::WireError;
 use crate::listing::{LockedLock, LockedResource, LockspaceListing};
 use crate::wire;
 
-/// A page of locks.
+/// Decodes a page of locks.
 ///
 /// # Errors
 /// [`WireError::ResourceNameLength`], [`WireError::ValueLength`] or [`WireError::Enumeration`].
@@ -16,7 +16,7 @@ pub fn locks_page(page: wire::LocksPage) -> Result<Vec<LockedResource>, WireErro
     page.resources.into_iter().map(resource).collect()
 }
 
-/// The lockspaces.
+/// Decodes the list of lockspaces.
 ///
 /// # Errors
 /// [`WireError::LockspaceOptions`].
@@ -46,7 +46,7 @@ fn lock(wire: wire::LockedLock) -> Result<LockedLock, WireError> {
         granted: mode_or_none(wire.granted)?,
         requested: mode_or_none(wire.requested)?,
         flags: RequestFlags::from_bits_retain(wire.flags),
-        // Bits without a name here are a newer server's.
+        // Ignore unknown bits: they come from a newer server.
         status: StatusFlags::from_bits_truncate(wire.status_flags as u8),
         token: Token(wire.token),
         told: mode_or_none(wire.told)?,

@@ -99,7 +99,7 @@ fn counters(wire: wire::NodeCounters) -> NodeCounters {
     }
 }
 
-/// Some of a node's quotas.
+/// Decodes a page of a node's quotas.
 #[must_use]
 pub fn quotas(wire: wire::QuotasReply) -> QuotaPage {
     let quotas = wire.quotas.into_iter().map(|quota| Quota {
@@ -113,7 +113,7 @@ pub fn quotas(wire: wire::QuotasReply) -> QuotaPage {
     (quotas.collect(), wire.next)
 }
 
-/// What somebody is to have at most.
+/// Decodes a request to set a user's or group's limits.
 #[must_use]
 pub const fn quota_limits(wire: &wire::SetQuotaRequest) -> (QuotaOwner, QuotaLimits) {
     let limits = QuotaLimits {
@@ -136,7 +136,7 @@ mod tests {
     use crate::render;
 
     #[test]
-    fn a_status_arrives_as_it_was_meant() {
+    fn a_node_status_round_trips() {
         let status = NodeStatus {
             name: Name::new("node1").unwrap(),
             version: "0.1.0".into(),
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_arrive_as_they_were_meant() {
+    fn quotas_round_trip() {
         let limits = QuotaLimits {
             bytes_max: Some(0),
             bytes_warn: None,

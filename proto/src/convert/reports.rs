@@ -13,10 +13,10 @@ use crate::limits::{CACHES_PER_REPORT_MAX, GLOCKS_PER_PAGE_MAX, REPORT_ENTRIES_M
 use crate::name::Name;
 use crate::wire;
 
-/// A page of a dump.
+/// Decodes a page of a glock dump.
 ///
 /// # Errors
-/// As a report.
+/// The same errors as for a session's report of its glocks.
 pub fn glocks_page(page: wire::GlocksPage) -> Result<GlocksPage, WireError> {
     Ok(GlocksPage {
         lockspace: page.lockspace,
@@ -118,7 +118,7 @@ fn local_holder(wire: wire::LocalHolder) -> Result<HolderReport, WireError> {
     })
 }
 
-/// The caches of a cluster.
+/// Decodes the cache statistics of a cluster.
 #[must_use]
 pub fn caches_reply(wire: wire::CachesReply) -> Caches {
     let caches = wire.caches.into_iter().map(|one| SessionCache {
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_has_so_many_lockspaces_and_no_more() {
+    fn a_report_with_too_many_caches_is_refused() {
         let many = |count| vec![wire::Cache::default(); count];
         assert!(caches(many(CACHES_PER_REPORT_MAX)).is_ok());
         let count = CACHES_PER_REPORT_MAX + 1;

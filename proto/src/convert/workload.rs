@@ -188,7 +188,7 @@ mod tests {
     };
 
     #[test]
-    fn a_workload_arrives_as_it_was_meant() {
+    fn a_workload_round_trips() {
         for group in Group::ALL {
             for policy in Policy::ALL {
                 let one = Workload {
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_that_cannot_be_is_refused_by_name() {
+    fn an_invalid_workload_is_refused_with_the_parameters_name() {
         let refused = |change: fn(&mut wire::Workload)| {
             let mut wire = render::workload(&WORKLOAD);
             change(&mut wire);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_arrives_whole_and_nonsense_does_not() {
+    fn a_result_round_trips_and_an_invalid_one_is_refused() {
         let legal = Legal {
             certain: 3,
             attempted: 4,

@@ -1,4 +1,4 @@
-//! Frames for tonic.
+//! The tonic codec for frames.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! Both ways say the same, of the same bytes.
+//! Tests that the fast and the fallback codecs agree, also on damaged bytes.
 
 use dlm_core::link::{Event, FromServer, ToServer};
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::strategies;
 
-/// As prost and [`convert`] read it.
+/// Decodes with prost and [`convert`].
 fn plainly_to_server(bytes: &[u8]) -> Result<ToServerFrame, FrameError> {
     let message = wire::ToServerFrame::decode(bytes)?;
     Ok(convert::to_server_frame(message)?)
@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_sessions_frame_is_the_same_either_way(
+    fn both_codecs_agree_on_a_sessions_frames(
         frame in strategies::link::to_server_frame(),
         operations in strategies::link::operations(),
         damage in prop::collection::vec((any::<usize>(), any::<u8>()), 0..4),
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn a_servers_frame_is_the_same_either_way(
+    fn both_codecs_agree_on_a_servers_frames(
         frame in strategies::link::from_server_frame(),
         damage in prop::collection::vec((any::<usize>(), any::<u8>()), 0..4),
         keep in any::<prop::sample::Index>(),
@@ -67,9 +67,9 @@ proptest! {
         }
     }
 
-    /// Otherwise nothing would be gained, and nobody would notice.
+    /// If lock traffic fell back to the slow codec, no other test would notice.
     #[test]
-    fn what_locks_take_goes_the_short_way(
+    fn lock_traffic_takes_the_fast_path(
         mut messages in strategies::link::operations(),
         sequence in any::<u64>(),
         event in strategies::link::event(),

@@ -1,6 +1,6 @@
 //! Encodes a message back to front, so that each part's length is known when its prefix is written.
 
-/// More than an operation or an event takes with the longest name or value in it.
+/// An upper bound on an encoded operation or event with the longest name or value.
 const BYTES_MAX: usize = 512;
 
 pub(super) struct Writer {
@@ -13,7 +13,7 @@ pub(super) struct Writer {
 pub(super) struct End(usize);
 
 const WORD_BYTES: usize = 8;
-/// The bit that says of each byte of a number that another follows.
+/// The varint continuation bit, in each of eight bytes.
 const CONTINUED: u64 = 0x8080_8080_8080_8080;
 
 const VARINT: u8 = 0;
@@ -81,7 +81,7 @@ impl Writer {
         self.long_varint(value);
     }
 
-    /// Writes eight bytes at once. Those before the number are free, and are overwritten next.
+    /// Writes eight bytes at once. The bytes before the varint are unused, so later writes may overwrite them.
     #[inline(never)]
     fn long_varint(&mut self, value: u64) {
         let groups = (u64::BITS - value.leading_zeros()).div_ceil(7) as usize;

@@ -1,6 +1,6 @@
 //! A histogram of latencies: logarithmic, linear within each power of two, mergeable.
 //!
-//! A value is kept to one part in 32, its count exactly; the largest value is kept as it is.
+//! Values have a precision of one part in 32. Counts and the maximum are exact.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::error::WireError;
 /// Buckets in each power of two.
 const PER_OCTAVE: u64 = 32;
 const OCTAVE_BITS: u32 = PER_OCTAVE.ilog2();
-/// The last bucket: that of the largest number.
+/// The bucket of `u64::MAX`.
 const BUCKET_MAX: u32 = bucket(u64::MAX);
 
 /// Counts by bucket.
@@ -21,7 +21,8 @@ pub struct Latencies {
     max: u64,
 }
 
-/// The bucket of a value: below 64 the value itself, above that the five bits after the leading one.
+/// Returns a value's bucket: below 64 the value itself, above that its magnitude and the five bits after the leading
+/// one.
 const fn bucket(value: u64) -> u32 {
     if value < 2 * PER_OCTAVE {
         return value as u32;
@@ -30,22 +31,22 @@ const fn bucket(value: u64) -> u32 {
     (shift << OCTAVE_BITS) + (value >> shift) as u32
 }
 
-/// The largest value in a bucket.
+/// Returns the largest value in a bucket.
 const fn upper(bucket: u32) -> u64 {
     if bucket < 2 * PER_OCTAVE as u32 {
         return bucket as u64;
     }
     let shift = (bucket >> OCTAVE_BITS) - 1;
     let top = (bucket as u64 & (PER_OCTAVE - 1)) + PER_OCTAVE;
-    // In this order, since the first value of the next bucket may not fit.
+    // Subtract before adding, because the first value of the next bucket may overflow.
     (top << shift) + ((1 << shift) - 1)
 }
 
 impl Latencies {
-    /// Puts together what [`Self::buckets`] takes apart.
+    /// Rebuilds a histogram from the output of [`Self::buckets`].
     ///
     /// # Errors
-    /// [`WireError::Latencies`]: a bucket that no number is in, or one that is there twice.
+    /// [`WireError::Latencies`] if a bucket is out of range or repeated.
     pub fn of_buckets(
         buckets: impl IntoIterator<Item = (u32, u64)>,
         max: u64,
@@ -59,12 +60,12 @@ impl Latencies {
         Ok(Self { counts, max })
     }
 
-    /// The buckets with something in them, in order: the number of each, and how many values are there.
+    /// Returns the number and count of each non-empty bucket, in order.
     pub fn buckets(&self) -> impl Iterator<Item = (u32, u64)> {
         self.counts.iter().map(|(&bucket, &count)| (bucket, count))
     }
 
-    /// The buckets as a curve: the largest value of each, and how many values do not exceed it.
+    /// Returns the cumulative distribution: each bucket's largest value, and how many values do not exceed it.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut seen = 0;
         self.counts.iter().map(move |(&bucket, &count)| {
@@ -73,7 +74,7 @@ impl Latencies {
         })
     }
 
-    /// How many values there are.
+    /// Returns the number of recorded values.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.values().sum()
@@ -85,7 +86,7 @@ impl Latencies {
         self.max = self.max.max(value);
     }
 
-    /// Adds another one's counts.
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (&bucket, &count) in &other.counts {
             *self.counts.entry(bucket).or_default() += count;
@@ -93,14 +94,14 @@ impl Latencies {
         self.max = self.max.max(other.max);
     }
 
-    /// The largest value, 0 where there is none.
+    /// Returns the largest value, or 0 if the histogram is empty.
     #[must_use]
     pub const fn max(&self) -> u64 {
         self.max
     }
 
-    /// The value that `percent` of all values do not exceed; at most a 32nd above the true one, 0 where
-    /// there is none.
+    /// Returns the value that `percent` of all values do not exceed, at most a 32nd too high. Returns 0 if the
+    /// histogram is empty.
     #[must_use]
     pub fn percentile(&self, percent: f64) -> u64 {
         let total = self.count();
@@ -116,7 +117,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn buckets_are_in_order_and_touch() {
+    fn buckets_are_ordered_and_contiguous() {
         let mut last = 0;
         for value in 1..100_000_u64 {
             let here = bucket(value);

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_counts_all_and_describes_a_few() {
+    fn all_errors_are_counted_and_the_first_few_described() {
         let mut log = Errors::default();
         for i in 0..7 {
             log.note(|| format!("error {i}"));

@@ -1,7 +1,7 @@
-//! How many bytes a message between servers may take.
+//! Upper bounds on the encoded size of messages between servers, in bytes.
 //!
-//! A number takes up to ten bytes, four where it has 32 bits at most five, and its tag one. What is written
-//! here is more than that, and is checked against the messages as they are encoded.
+//! A number takes up to ten bytes, or five if it has 32 bits, and its tag takes one. The constants here are larger than
+//! necessary, and a test checks them against encoded messages.
 
 use dlm_core::ValueBlock;
 use dlm_core::call::CallAnswer;
@@ -24,19 +24,19 @@ const ENDED: usize = 320;
 /// A session's name, and two numbers.
 const REPLAY: usize = 96;
 
-/// A slot of a map, its master with it.
+/// A slot map entry, including its master.
 const PLACE: usize = 384;
 
 /// The number of a slot, and an epoch.
 const SLOT: usize = 24;
 
-/// All of a lock but its value.
+/// A lock without its value.
 const LOCK: usize = 144;
 
-/// All of a resource but its name and its value.
+/// A resource without its name and value.
 const RESOURCE: usize = 96;
 
-/// An event without a value, the operation with it.
+/// An event and its operation id, without a value.
 const EVENT: usize = 128;
 
 pub(super) fn of_message(message: &PeerMessage) -> usize {

@@ -27,7 +27,7 @@ pub const fn options(options: ClusterOptions) -> wire::ClusterOptions {
 }
 
 pub(super) fn slot_map(map: SlotMap) -> wire::SlotMap {
-    // A handful of servers master all slots: looking through them costs less than an index of them.
+    // A handful of servers master all slots, so a linear search is cheaper than an index.
     let mut servers: Vec<MasterPlace> = Vec::new();
     let mut index_of = |master: MasterPlace| {
         let known = servers.iter().position(|server| *server == master);

@@ -224,7 +224,7 @@ fn graph_edge(edge: &Edge, behind: &Behind<'_>, names: &Names) -> wire::GraphEdg
     }
 }
 
-/// What a view lacks.
+/// Encodes a view's coverage.
 #[must_use]
 pub fn coverage(coverage: Coverage) -> wire::Coverage {
     let unreachable = coverage.unreachable.into_iter();

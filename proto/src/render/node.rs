@@ -76,7 +76,7 @@ fn store_fault(fault: StoreFault) -> (i32, u64) {
     (kind.into(), us)
 }
 
-/// Some of a node's quotas.
+/// Encodes a page of a node's quotas.
 #[must_use]
 pub fn quotas((quotas, next): QuotaPage) -> wire::QuotasReply {
     let quotas = quotas.into_iter().map(|quota| {
@@ -95,7 +95,7 @@ pub fn quotas((quotas, next): QuotaPage) -> wire::QuotasReply {
     }
 }
 
-/// Says what somebody is to have at most.
+/// Encodes a request to set a user's or group's limits.
 #[must_use]
 pub const fn quota_limits(of: QuotaOwner, limits: QuotaLimits) -> wire::SetQuotaRequest {
     let (id, is_group) = owner(of);

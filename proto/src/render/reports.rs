@@ -119,7 +119,7 @@ fn local_holder(holder: &HolderReport) -> wire::LocalHolder {
     }
 }
 
-/// The caches of a cluster.
+/// Encodes the cache statistics of a cluster.
 #[must_use]
 pub fn caches_reply(all: Caches) -> wire::CachesReply {
     let caches = all.caches.into_iter().map(|one| wire::SessionCache {

@@ -1,4 +1,4 @@
-//! What goes over the streams of a cluster.
+//! Arbitrary messages between a session and a server.
 
 use dlm_core::cluster::{Endpoint, Versions};
 use dlm_core::link::{
@@ -165,12 +165,12 @@ fn operation() -> impl Strategy<Value = ToServer> {
     })
 }
 
-/// What most frames of sessions have in them.
+/// Generates lock operations, which make up most frames of sessions.
 pub(crate) fn operations() -> impl Strategy<Value = Vec<ToServer>> {
     vec(operation(), 0..8)
 }
 
-/// What is numbered.
+/// Generates a message that has a sequence number.
 fn numbered() -> impl Strategy<Value = ToServer> {
     prop_oneof![
         operation(),
@@ -215,7 +215,7 @@ fn of_messages() -> impl Strategy<Value = ToServerFrame> {
         })
 }
 
-/// Any frame of a session.
+/// Generates a frame from a session.
 pub(crate) fn to_server_frame() -> impl Strategy<Value = ToServerFrame> {
     let hello = hello().prop_map(|hello| ToServerFrame {
         messages: vec![ToServer::Hello(Box::new(hello))],
@@ -255,7 +255,7 @@ fn done() -> impl Strategy<Value = Done> {
         })
 }
 
-/// Anything that may happen to a session's locks.
+/// Generates an event about a session's locks.
 pub(crate) fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         3 => done().prop_map(Event::Done),
@@ -273,7 +273,7 @@ pub(crate) fn event() -> impl Strategy<Value = Event> {
 }
 
 fn master() -> impl Strategy<Value = MasterPlace> {
-    // Few, so that slots share them.
+    // Use few distinct masters, so that slots share them.
     (0u64..3, 0u64..2, name()).prop_map(|(server, incarnation, name)| MasterPlace {
         server: ServerId(server),
         incarnation: Incarnation(incarnation),
@@ -281,7 +281,6 @@ fn master() -> impl Strategy<Value = MasterPlace> {
     })
 }
 
-/// Any slot map.
 pub(crate) fn slot_map() -> impl Strategy<Value = SlotMap> {
     let place = (
         any::<(u64, bool, bool)>(),
@@ -324,7 +323,7 @@ fn stream_refusal() -> impl Strategy<Value = StreamRefusal> {
     ])
 }
 
-/// Any frame of a server.
+/// Generates a frame from a server.
 pub(crate) fn from_server_frame() -> impl Strategy<Value = FromServerFrame> {
     let welcome = (any::<(u32, u64, u64)>(), slot_map()).prop_map(
         |((version, incarnation, last_number), map)| {

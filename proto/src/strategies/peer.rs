@@ -1,4 +1,4 @@
-//! What servers say to each other.
+//! Arbitrary messages between servers.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{
@@ -26,7 +26,7 @@ use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::version::VersionRange;
 
 fn text<const BYTES_MAX: usize>() -> impl Strategy<Value = Text<BYTES_MAX>> {
-    // The longest too: what a message may take is checked with them.
+    // Include the longest texts, which test the bounds on message sizes.
     let long = any::<char>().prop_map(|one| one.to_string().repeat(BYTES_MAX));
     prop_oneof![3 => any::<String>(), 1 => long].prop_map(|text| Text::lossy(&text))
 }
@@ -58,7 +58,6 @@ fn cluster_options() -> impl Strategy<Value = ClusterOptions> {
     })
 }
 
-/// Any call.
 pub(crate) fn call() -> impl Strategy<Value = Call> {
     let attest = (session(), any::<u128>()).prop_map(|(session, nonce)| Attest { session, nonce });
     let join = (any::<u128>(), text(), versions(), option::of(attest));
@@ -100,7 +99,7 @@ pub(crate) fn call() -> impl Strategy<Value = Call> {
     ]
 }
 
-/// All slots, with masters of an arbitrary map.
+/// Generates a map of all slots, with the masters of an arbitrary map.
 fn whole_map() -> impl Strategy<Value = SlotMap> {
     (slot_map(), at()).prop_map(|(map, (_, epoch))| {
         let place = |slot: SlotId| {
@@ -141,7 +140,6 @@ fn replay_order() -> impl Strategy<Value = ReplayOrder> {
     })
 }
 
-/// Any answer to a call.
 pub(crate) fn call_answer() -> impl Strategy<Value = CallAnswer> {
     let opened = (lockspace(), cluster_options(), vec(session(), 0..4));
     prop_oneof![
@@ -296,7 +294,6 @@ fn ledger() -> impl Strategy<Value = HandedLedger> {
     vec(part, 0..3).prop_map(|sessions| HandedLedger { sessions })
 }
 
-/// Anything that a server says to another.
 pub(crate) fn message() -> impl Strategy<Value = PeerMessage> {
     let lease = || any::<(u64, u64)>().prop_map(|(by, sent)| (Incarnation(by), Tick(sent)));
     let id = || any::<u64>().prop_map(CallId);
@@ -340,7 +337,6 @@ fn hello() -> impl Strategy<Value = PeerHello> {
     )
 }
 
-/// Any frame of a server.
 pub(crate) fn frame() -> impl Strategy<Value = PeerFrame> {
     let messages = vec(message(), 0..6).prop_map(|messages| PeerFrame {
         hello: None,
@@ -349,7 +345,6 @@ pub(crate) fn frame() -> impl Strategy<Value = PeerFrame> {
     prop_oneof![1 => hello().prop_map(PeerFrame::from), 6 => messages]
 }
 
-/// Any answer to a hello.
 pub(crate) fn welcome() -> impl Strategy<Value = PeerWelcome> {
     (any::<(u128, u128, u32)>(), server()).prop_map(|((cluster, identity, version), server)| {
         PeerWelcome {

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_what_is_put_together() {
+    fn the_status_combines_servers_slots_and_sessions() {
         let status = read(reply(), Coverage::default());
         let [first, second] = &status.servers[..] else {
             panic!("two servers: {status:?}");

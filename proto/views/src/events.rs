@@ -255,7 +255,7 @@ mod tests {
     const READ: Duration = Duration::from_millis(86_400_000 + 3_723_004);
 
     #[test]
-    fn a_line_says_when_what_whose_on_what_and_how() {
+    fn a_line_has_time_kind_session_resource_and_details() {
         let mut denied = event(EventKind::Denied);
         denied.status = Some(Status::TryFailed);
         denied.waited_us = None;
@@ -274,7 +274,7 @@ TIME (UTC)    EVENT      SESSION           RESOURCE                      WHAT
     }
 
     #[test]
-    fn each_kind_says_something() {
+    fn every_event_kind_is_rendered() {
         for kind in EventKind::ALL {
             assert!(line(&event(kind), UNIX_EPOCH).contains(kind.name()));
         }
@@ -287,7 +287,7 @@ TIME (UTC)    EVENT      SESSION           RESOURCE                      WHAT
     }
 
     #[test]
-    fn the_document_has_what_a_program_needs() {
+    fn the_json_document_has_the_expected_fields() {
         let mut event = event(EventKind::Denied);
         event.status = Some(Status::Deadlock);
         event.by = Some((dlm_core::SessionId(4), "node4".into()));

@@ -1,11 +1,11 @@
-//! What people may mean when they write a resource's name.
+//! The possible meanings of a resource name that a user typed.
 
 use dlm_core::ResourceName;
 use glock_core::{GlockName, GlockType};
 
-/// The resources that a text may stand for, the likelier first: as listings show names, a glock as
-/// `inode 0x102ab` or `2/102ab` and a byte as `\xNN`; and a name that merely looks like a glock's. None where it
-/// is no name at all.
+/// Returns the resources that a text may stand for, the most likely first. It is read as listings show names: a glock
+/// as `inode 0x102ab` or `2/102ab`, and a byte as `\xNN`. A text that looks like a glock may also be a plain name. The
+/// result is empty if the text is not a valid name.
 #[must_use]
 pub fn names(text: &[u8]) -> Vec<ResourceName> {
     let glock = std::str::from_utf8(text).ok().and_then(glock);
@@ -15,7 +15,7 @@ pub fn names(text: &[u8]) -> Vec<ResourceName> {
     names
 }
 
-/// `2/102ab`, or `inode 0x102ab`.
+/// Parses `2/102ab` or `inode 0x102ab`.
 fn glock(text: &str) -> Option<GlockName> {
     if let Some((kind, number)) = text.split_once('/') {
         let kind: u64 = kind.parse().ok()?;
@@ -45,7 +45,7 @@ fn glock(text: &str) -> Option<GlockName> {
     Some(GlockName { kind, number })
 }
 
-/// With the bytes that `\xNN` stands for. A backslash before anything else is one.
+/// Replaces each `\xNN` with its byte. Any other backslash is literal.
 fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -72,7 +72,7 @@ mod tests {
     use crate::graph::Object;
 
     #[test]
-    fn what_listings_show_comes_back() {
+    fn names_from_listings_are_parsed_back() {
         for kind in GlockType::ALL {
             let number = if kind == GlockType::Journal {
                 3
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_like_a_glock_may_be_another_name() {
+    fn a_glock_name_may_also_be_a_plain_name() {
         let both = names(b"2/102ab");
         assert_eq!(both[0], GlockName::inode(0x102ab).resource());
         assert_eq!(both[1].as_bytes(), b"2/102ab");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_no_name() {
+    fn an_overlong_text_matches_no_resource() {
         assert_eq!(names(&[b'a'; 65]), []);
     }
 }

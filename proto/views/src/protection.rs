@@ -1,11 +1,11 @@
-//! What has to happen in each lockspace before a dead session's locks go to others, and what that leaves open.
+//! How each lockspace fences a dead session before its locks go to others, and which risks remain.
 
 use glockwork_proto::wire;
 use serde::Serialize;
 
-/// The metadata of a cluster's status that says that the server has fence agents.
+/// The metadata key in a cluster status that shows that the server has fence agents.
 pub const AGENTS_KEY: &str = "glockwork-fence-agents";
-/// Its value if the server has no fence command beside them.
+/// That key's value if the server has agents but no fence command.
 pub const AGENTS_ALONE: &str = "alone";
 
 /// The length of value blocks in the lockspace of a volume that uses reservations. It differs from the default only so

@@ -1,4 +1,4 @@
-//! Standard error for lines that may hold names which others have chosen.
+//! Standard error for lines that may contain untrusted names.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! Why a handshake failed, in the words of either side.
+//! Explains why a handshake failed, for the client and for the server.
 
 use std::io::{self, ErrorKind};
 
@@ -60,7 +60,7 @@ fn of_tls(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Says what we found wrong with the other side's certificate, and what to do.
+/// Describes what is wrong with the peer's certificate, and what to do.
 fn flaw(error: &CertificateError) -> (String, &'static str) {
     use CertificateError as E;
     let (flaw, advice) = match error {
@@ -88,7 +88,7 @@ fn flaw(error: &CertificateError) -> (String, &'static str) {
     (flaw.into(), advice)
 }
 
-/// Says what the other side's alert tells of our certificate, and what to do.
+/// Describes what the peer's alert reveals about our certificate, and what to do.
 const fn reported_flaw(error: &Error) -> Option<(&'static str, &'static str)> {
     use AlertDescription as A;
     let Error::AlertReceived(alert) = error else {

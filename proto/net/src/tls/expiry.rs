@@ -21,7 +21,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Returns `None` if `chain` is empty. Other authorities than its own do not count: a file may keep old ones.
+    /// Returns `None` if `chain` is empty. Ignores authorities that did not issue it, because a file may keep old ones.
     pub(super) fn of(
         chain: &[CertificateDer<'_>],
         authorities: &[CertificateDer<'_>],

@@ -17,7 +17,7 @@ use super::{Expiry, TlsError, TlsFile, TlsWhy, cause};
 
 const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 
-/// What connections are made with.
+/// The certificates and configurations for new connections.
 pub struct Material {
     /// Our certificate and those between it and its authority; empty if we have none.
     pub chain: Vec<CertificateDer<'static>>,
@@ -27,11 +27,11 @@ pub struct Material {
     /// None without a certificate.
     pub(crate) server: Option<Arc<ServerConfig>>,
     expiry: Option<Expiry>,
-    /// By [`TlsFile`].
+    /// The files' contents, indexed by [`TlsFile`].
     pem: [String; 3],
 }
 
-/// A file, and what came of reading it.
+/// A file's role, its path, and the result of reading it.
 pub(super) type Content = (TlsFile, PathBuf, std::io::Result<Vec<u8>>);
 
 impl Material {
@@ -130,7 +130,7 @@ impl Material {
         self.expiry()?.warning(SystemTime::now())
     }
 
-    /// Says what is wrong if our certificate is not valid now.
+    /// Returns the error if our certificate has expired or is not yet valid.
     #[must_use]
     pub fn out_of_date(&self) -> Option<TlsWhy> {
         let (_, own) = X509Certificate::from_der(self.chain.first()?).ok()?;

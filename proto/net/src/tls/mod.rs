@@ -1,4 +1,4 @@
-//! Certificates that follow their files.
+//! TLS credentials that are reloaded when their files change.
 //!
 //! The files are read again for every new connection, so a library needs no task and no signal to pick up a renewal.
 //! Contents are compared rather than dates, which a swapped link or a copy can keep. New files replace the old only
@@ -32,10 +32,10 @@ use material::Content;
 /// Many times the size of all public authorities together.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// How long a connection waits for the files. If their disk hangs, it goes on with what was read before.
+/// How long a connection waits for the files. If their disk hangs, it uses the previous contents.
 const READ_WAIT_MAX: Duration = Duration::from_millis(200);
 
-/// How often a service looks at the files unasked, so that its log reports a bad renewal at once.
+/// How often a service polls the files, so that its log reports a bad renewal at once.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// How often a service repeats the warning that its certificate expires.
@@ -43,7 +43,7 @@ const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 type Check = dyn Fn(&Material) -> Result<(), String> + Send + Sync;
 
-/// Whom a program trusts and what it shows. Clones are renewed together.
+/// The authorities that a program trusts, and the certificate that it presents. Clones are renewed together.
 #[derive(Clone)]
 pub struct Credentials(Arc<Shared>);
 
@@ -64,7 +64,7 @@ struct Files {
 struct Source {
     file: TlsFile,
     path: PathBuf,
-    /// Not so for text from memory or a pipe.
+    /// False for text from memory or a pipe.
     can_change: bool,
     in_use: Vec<u8>,
 }
@@ -79,7 +79,7 @@ impl Credentials {
         Self::of(contents.collect(), Path::is_file)
     }
 
-    /// Takes the same as text, which is never renewed.
+    /// Creates credentials from PEM text. They are never renewed.
     ///
     /// # Errors
     /// Everything that is wrong with the texts.
@@ -135,20 +135,20 @@ impl Credentials {
         self.0.check.get_or_init(|| Box::new(check));
     }
 
-    /// Returns what is in use, without a look at the files.
+    /// Returns the current material, without checking the files.
     #[must_use]
     pub fn current(&self) -> Arc<Material> {
         Arc::clone(&self.0.current.borrow())
     }
 
-    /// Returns what is in use after a look at the files.
+    /// Checks the files for changes, and returns the current material.
     pub(crate) async fn fresh(&self) -> Arc<Material> {
         // A read that takes longer still counts for later connections.
         let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;
         self.current()
     }
 
-    /// Looks at the files and logs what is new. If an operator has `asked`, it logs the result in any case.
+    /// Rereads the files and logs any change. If an operator has `asked`, logs the result in any case.
     async fn renew(&self, asked: bool) {
         let mut files = Arc::clone(&self.0.files).lock_owned().await;
         let shared = Arc::clone(&self.0);
@@ -172,7 +172,7 @@ impl Credentials {
 }
 
 impl Shared {
-    /// Puts the files in use if they have changed, and says whether they had.
+    /// Switches to the files' contents if they have changed, and returns whether they had.
     fn replace(&self, sources: &mut [Source]) -> Result<bool, String> {
         let newest: Vec<_> = sources
             .iter()
@@ -213,7 +213,7 @@ impl Source {
 /// and warns before it expires.
 ///
 /// # Errors
-/// The system does not let the process listen for signals.
+/// If the signal handler cannot be installed.
 pub fn renew_on_hangup(tls: Option<Credentials>) -> io::Result<impl Future<Output = ()> + Send> {
     let mut hangups = signal(SignalKind::hangup())?;
     Ok(async move {
@@ -238,7 +238,7 @@ pub fn renew_on_hangup(tls: Option<Credentials>) -> io::Result<impl Future<Outpu
     })
 }
 
-/// Pairs each with its role, our certificate first.
+/// Pairs each item with its role, our certificate first.
 fn each<T>(ca: T, identity: Option<(T, T)>) -> impl Iterator<Item = (TlsFile, T)> {
     let own = identity.map(|(cert, key)| [(TlsFile::Certificate, cert), (TlsFile::Key, key)]);
     own.into_iter().flatten().chain([(TlsFile::Authority, ca)])

@@ -1,4 +1,4 @@
-//! PEM as editors, shells and web pages leave it.
+//! A PEM reader that tolerates what editors, shells and web pages do to a file.
 //!
 //! rustls decodes the blocks. Finding them is done here, because its reader names no line, and silently skips a block
 //! whose first line has anything before it: a byte order mark, an indent, or the end of the block before.
@@ -13,17 +13,17 @@ const DASHES: &str = "-----";
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 
-/// What stands between a BEGIN and its END.
+/// The contents between a BEGIN marker and its END marker.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Block {
-    /// Where it begins, counted from 1.
+    /// The line of the BEGIN marker, counted from 1.
     pub(super) line: usize,
     pub(super) label: String,
     base64: String,
 }
 
 impl Block {
-    /// Writes it in the form that rustls reads.
+    /// Formats the block in the form that rustls reads.
     pub(super) fn text(&self) -> String {
         let Self { label, base64, .. } = self;
         format!("{BEGIN}{label}{DASHES}\n{base64}\n{END}{label}{DASHES}\n")
@@ -50,7 +50,7 @@ impl Block {
     }
 
     fn extend(&mut self, text: &str, line: usize) -> Result<(), TlsWhy> {
-        // Nobody decodes other blocks, and they may have headers.
+        // Other kinds of block are never decoded, and may have headers.
         if self.label != "CERTIFICATE" && !self.label.ends_with("PRIVATE KEY") {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Calls come back as they were, and one that means nothing is refused.
+//! Round-trip tests for calls and their answers, and tests of invalid calls.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -55,7 +55,7 @@ fn a_join_has_a_nonce_a_name_and_versions() {
 }
 
 #[test]
-fn a_lockspace_has_a_name_and_options_that_can_be() {
+fn a_lockspace_needs_a_valid_name_and_options() {
     let open = |name: &str, value_length| {
         let locks = wire::LockspaceOptions {
             value_length,
@@ -77,9 +77,9 @@ fn a_lockspace_has_a_name_and_options_that_can_be() {
     assert_eq!(open("data", 65), Err(options));
 }
 
-/// Whoever says nothing, or too little, is nobody.
+/// An empty or short nonce is refused.
 #[test]
-fn whoever_speaks_for_a_session_has_its_nonce() {
+fn every_session_call_needs_a_full_nonce() {
     let short = Bytes::from_static(&[1; 15]);
     let refused = |call: Result<Call, WireError>| {
         assert!(matches!(

@@ -162,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_break_the_decoders(bytes in vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic_the_decoders(bytes in vec(any::<u8>(), 0..300)) {
         _ = command(&bytes);
         _ = convert::snapshot(&bytes);
     }
@@ -285,7 +285,7 @@ fn the_map_comes_back_as_it_was_and_has_all_slots() {
 }
 
 #[test]
-fn a_status_tells_no_nonce() {
+fn a_status_omits_nonces() {
     let name = Text::<NAME_BYTES_MAX>::lossy("node");
     let versions = Versions { min: 1, max: 1 };
     let (server, at) = (ServerId(1), Endpoint::lossy("10.0.0.1:7170"));

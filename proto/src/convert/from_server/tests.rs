@@ -1,4 +1,4 @@
-//! What a session takes on a stream, and what it does not.
+//! Tests of which frames from a server a session accepts.
 
 use dlm_core::cluster::Endpoint;
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotMap, SlotPlace};
@@ -11,7 +11,7 @@ use super::*;
 use crate::{FRAME_BYTES_MAX, GLOCKS_PER_PAGE_MAX, OPERATIONS_PER_FRAME_MAX, render, strategies};
 
 proptest! {
-    /// A server that lost its mind does no more to its client than to end the stream.
+    /// The worst that a faulty server can do to its client is to end the stream.
     #[test]
     fn no_damage_breaks_the_decoder(
         frame in strategies::link::from_server_frame(),
@@ -28,7 +28,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_rendered_is_read_back(frame in strategies::link::from_server_frame()) {
+    fn frames_round_trip(frame in strategies::link::from_server_frame()) {
         let bytes = render::from_server_frame(frame.clone()).encode_to_vec();
         let decoded = wire::FromServerFrame::decode(&bytes[..]).unwrap();
         prop_assert_eq!(from_server_frame(decoded), Ok(frame));
@@ -43,7 +43,7 @@ fn read(kind: Option<Kind>) -> Result<FromServerFrame, WireError> {
 }
 
 #[test]
-fn an_item_without_a_meaning_is_an_error() {
+fn a_malformed_item_is_an_error() {
     assert_eq!(read(None), Err(WireError::EventKind));
     let event = wire::StreamEvent::default();
     assert_eq!(read(Some(Kind::Event(event))), Err(WireError::EventKind));

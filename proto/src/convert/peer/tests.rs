@@ -1,4 +1,4 @@
-//! What one server takes of another, and what it does not.
+//! Tests of which messages one server accepts from another.
 
 use dlm_core::ServerId;
 use dlm_core::recovery::IMAGE_ENTRIES_MAX;
@@ -12,7 +12,7 @@ use crate::{render, strategies};
 
 proptest! {
     #[test]
-    fn what_was_rendered_is_read_back(frame in strategies::peer::frame()) {
+    fn frames_round_trip(frame in strategies::peer::frame()) {
         let bytes = render::peer_frame(frame.clone()).encode_to_vec();
         let decoded = wire::PeerFrame::decode(&bytes[..]).unwrap();
         prop_assert_eq!(peer_frame(decoded), Ok(frame));
@@ -26,13 +26,13 @@ proptest! {
     }
 
     #[test]
-    fn no_message_takes_more_than_is_counted_for_it(message in strategies::peer::message()) {
+    fn no_message_exceeds_its_size_bound(message in strategies::peer::message()) {
         let counted = PeerFrame::bytes_of(&message);
         let frame = render::peer_frame(PeerFrame { hello: None, messages: vec![message] });
         prop_assert!(frame.encoded_len() <= counted, "{} of {counted}", frame.encoded_len());
     }
 
-    /// Whatever comes is read or refused; what is read means the same when it is written again.
+    /// Any input is either decoded or refused. A decoded frame survives another round trip.
     #[test]
     fn no_damage_breaks_the_decoder(
         frame in strategies::peer::frame(),
@@ -77,7 +77,7 @@ fn hello_of(change: impl FnOnce(&mut wire::PeerFrame)) -> Result<PeerFrame, Wire
 }
 
 #[test]
-fn a_hello_stands_alone_and_says_who_it_is() {
+fn a_hello_must_be_alone_and_identify_its_server() {
     let hello = |change: fn(&mut wire::PeerHello)| {
         hello_of(|frame| change(frame.hello.as_mut().expect("a hello")))
     };
@@ -151,7 +151,7 @@ fn a_message_without_a_part_is_refused() {
 }
 
 #[test]
-fn there_are_so_many_messages_entries_slots_and_bits() {
+fn limits_on_messages_entries_slots_and_bits_are_enforced() {
     let items = vec![wire::PeerItem::default(); PEER_MESSAGES_MAX + 1];
     let hello = None;
     let crowded = peer_frame(wire::PeerFrame { hello, items });

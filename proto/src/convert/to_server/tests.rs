@@ -1,4 +1,4 @@
-//! What a server takes on a stream, and what it does not.
+//! Tests of which frames from a session a server accepts.
 
 use dlm_core::recovery::{Claim, KnownValue, Stands};
 use dlm_core::{Mode, SlotId, Token};
@@ -11,7 +11,7 @@ use super::*;
 use crate::{CLAIMS_PER_FRAME_MAX, FRAME_BYTES_MAX, REPORT_ENTRIES_MAX, render, strategies};
 
 proptest! {
-    /// Whatever comes is read or refused; what is read means the same when it is written again.
+    /// Any input is either decoded or refused. A decoded frame survives another round trip.
     #[test]
     fn no_damage_breaks_the_decoder(
         frame in strategies::link::to_server_frame(),
@@ -26,7 +26,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_rendered_is_read_back(frame in strategies::link::to_server_frame()) {
+    fn frames_round_trip(frame in strategies::link::to_server_frame()) {
         let bytes = render::to_server_frame(frame.clone()).encode_to_vec();
         let decoded = wire::ToServerFrame::decode(&bytes[..]).unwrap();
         prop_assert_eq!(to_server_frame(decoded), Ok(frame));
@@ -78,7 +78,7 @@ fn request(name: &'static [u8], mode: i32) -> Option<Op> {
 }
 
 #[test]
-fn what_nobody_may_have_is_unreadable_under_its_numbers() {
+fn an_oversized_name_or_value_is_unreadable_but_keeps_its_numbers() {
     let long = Some(Bytes::from_static(&[1; 257]));
     let unlock = Op::Unlock(wire::Unlock {
         lock: 8,
@@ -107,7 +107,7 @@ fn what_nobody_may_have_is_unreadable_under_its_numbers() {
         why,
     };
     let [first, second, third, fourth] = &frame.messages[..] else {
-        panic!("each stands where it was");
+        panic!("expected four messages");
     };
     assert_eq!(first, &unreadable(1, 11, 8, Refusal::ValueLength));
     assert_eq!(second, &unreadable(2, 12, 9, Refusal::NameLength));
@@ -120,7 +120,7 @@ fn what_nobody_may_have_is_unreadable_under_its_numbers() {
         panic!("a request");
     };
     assert_eq!(flags.bits(), 0x8000_0000, "bits without a name do nothing");
-    // Whoever passes one on does not make something else of it.
+    // Encoding an unreadable operation must not turn it into a valid one.
     let again = render::to_server_frame(frame);
     let op = 11;
     assert_eq!(to_server_frame(again), Err(WireError::OperationKind { op }));
@@ -156,7 +156,7 @@ fn a_malformed_item_ends_the_stream() {
 }
 
 #[test]
-fn a_claim_that_means_nothing_ends_the_stream() {
+fn a_malformed_claim_ends_the_stream() {
     let read = |claim: wire::Claim| {
         to_server_frame(items(vec![Some(Kind::Claims(wire::SlotClaims {
             claims: vec![claim],
@@ -188,7 +188,7 @@ fn a_claim_that_means_nothing_ends_the_stream() {
 }
 
 #[test]
-fn a_hello_stands_alone_and_has_16_bytes_for_a_nonce() {
+fn a_hello_must_be_alone_and_have_a_16_byte_nonce() {
     let hello = Some(wire::StreamHello {
         nonce: Bytes::from_static(&[1; 16]),
         ..wire::StreamHello::default()
@@ -214,7 +214,7 @@ fn a_hello_stands_alone_and_has_16_bytes_for_a_nonce() {
 }
 
 #[test]
-fn a_trace_of_nothing_is_an_error() {
+fn an_invalid_trace_context_is_an_error() {
     let with = |trace: &[u8], span| {
         to_server_frame(wire::ToServerFrame {
             traces: vec![wire::OperationTrace {
@@ -291,7 +291,7 @@ fn largest_claim() -> Claim {
     }
 }
 
-/// The room that a report leaves in a frame is enough for whatever may be in it.
+/// The largest report and the largest operations fit into one frame together.
 #[test]
 fn the_fullest_frames_fit_and_one_more_is_too_many() {
     let slot = SlotId::new(255).unwrap();

@@ -1,4 +1,4 @@
-//! One lock held by a node, one wanted by a client that does not report.
+//! Tests the graph encoding with one lock that a node holds, and one wanted by a client that does not report.
 
 use dlm_core::deadlock::{GlockReport, Queue, Reason, Role};
 use dlm_core::{LockId, Mode, RequestFlags};
@@ -75,7 +75,7 @@ fn edge(name: &ResourceName) -> Edge {
 }
 
 #[test]
-fn numbers_become_names_and_holders_stand_at_their_lock() {
+fn ids_are_resolved_to_names_and_holders_are_attached_to_their_lock() {
     let name = ResourceName::new(b"r").unwrap();
     let reply = graph_reply(GraphParts {
         resources: &[resource(&name)],

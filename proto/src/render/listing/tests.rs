@@ -1,4 +1,4 @@
-//! Listings come back as they were, whatever the pages are.
+//! Round-trip tests for listings, across page boundaries.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{
@@ -80,7 +80,7 @@ fn a_page_has_a_limit_and_no_lock_is_lost_or_listed_twice() {
 }
 
 #[test]
-fn all_that_is_known_of_a_lock_is_listed() {
+fn every_field_of_a_lock_is_listed() {
     let page = LocksPages::new(vec![resource(b"r", 1)], names(), HERE).next();
     let listed = convert::locks_page(page.unwrap()).unwrap().remove(0);
     assert_eq!(listed.value.unwrap().as_bytes(), b"value");

@@ -61,8 +61,8 @@ fn holder(task: u64, mode: Mode, granted: bool, role: Role) -> Holder {
     }
 }
 
-/// Two nodes, each with direct I/O into a mapping of the other's file, one of them with pages pinned
-/// already; and somebody who uses the locks for something else.
+/// Builds a graph of two nodes, each with direct I/O into a mapping of the other's file. One has already pinned pages.
+/// Another client uses locks for something else.
 pub(crate) fn cross() -> GraphSnapshot {
     let mut held = lock(2, Queue::Granted, (Some(Mode::Cw), None));
     held.holders = vec![holder(4, Mode::Cw, true, Role::Operation)];

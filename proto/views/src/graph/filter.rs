@@ -1,29 +1,29 @@
-//! A part of the lock graph: of a node, of some resources, of whoever waits for long.
+//! Filters the lock graph by node, resource or waiting time.
 
 use std::collections::BTreeSet;
 
 use super::{Edge, GraphSnapshot, Lock, Object, Resource};
 use crate::pattern::fits_object;
 
-/// What of a graph is wanted. By default all of it.
+/// Selects a part of a graph. The default selects everything.
 ///
-/// What is wanted is shown with what it takes to understand it: of a resource all locks, of a deadlock all edges.
+/// A match is shown with its context: a resource with all its locks, and a deadlock with all its edges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GraphFilter {
     /// Only this lockspace.
     pub lockspace: Option<String>,
-    /// Only resources with names like this ([`fits_object`]).
+    /// Only resources whose names match this pattern ([`fits_object`]).
     pub resource: Option<String>,
-    /// Only what the session of this name or number holds, waits for, or is in the way of.
+    /// Only what the session with this name or id holds, waits for or blocks.
     pub node: Option<String>,
     /// Only deadlocks.
     pub cycles_only: bool,
-    /// Only what somebody has waited for longer than this, in microseconds.
+    /// Only waits longer than this, in microseconds.
     pub waits_longer_than_us: Option<u64>,
 }
 
 impl GraphFilter {
-    /// What is wanted of a graph. Its coverage stays, and those who did not report.
+    /// Returns the selected part of a graph. Keeps its coverage and its silent sessions.
     #[must_use]
     pub fn apply(&self, snapshot: GraphSnapshot) -> GraphSnapshot {
         if *self == Self::default() {
@@ -75,7 +75,7 @@ impl GraphFilter {
                 .any(|task| self.wants_session(task.session, &task.session_name))
     }
 
-    /// One that nobody waits for, or that an edge of it which is wanted does not show.
+    /// Returns whether a resource matches by itself, even if none of its edges is selected.
     fn wants_resource(&self, resource: &Resource) -> bool {
         let of_node = |lock: &Lock| self.wants_session(lock.session, &lock.session_name);
         let waits = |lock: &Lock, us| {
@@ -128,7 +128,7 @@ mod tests {
     const IDLE: &str = "\"nightly\"";
 
     #[test]
-    fn without_any_wish_everything_is_shown() {
+    fn the_default_filter_keeps_everything() {
         let all = examples::cross();
         assert_eq!(GraphFilter::default().apply(all.clone()), all);
         let everything = GraphFilter {
@@ -139,12 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_a_deadlock_is_shown_with_all_of_it() {
+    fn a_match_in_a_deadlock_keeps_the_whole_deadlock() {
         let only = |resource: &str| GraphFilter {
             resource: Some(resource.into()),
             ..GraphFilter::default()
         };
-        // Each of the two is waited for in the one cycle; node5 waits for the second, outside of it.
+        // Both resources are in the one cycle. node5 also waits for the second, outside the cycle.
         assert_eq!(shown(only("2/102ab")), (names(&[ONE, TWO]), 2, 1));
         assert_eq!(shown(only("inode 0x2")), (names(&[ONE, TWO]), 3, 1));
         assert_eq!(shown(only("night*")), (names(&[IDLE]), 0, 0));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_called_by_its_name_or_its_number() {
+    fn a_node_is_selected_by_name_or_id() {
         let node = |node: &str| GraphFilter {
             node: Some(node.into()),
             ..GraphFilter::default()

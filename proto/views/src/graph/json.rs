@@ -88,7 +88,7 @@ mod tests {
     use crate::graph::examples;
 
     #[test]
-    fn the_document_has_what_a_program_needs() {
+    fn the_json_document_has_the_expected_fields() {
         let text = render(&examples::cross());
         let document: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(document["cycles"], json!([[0, 1]]));

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn modes_of_glocks_are_said_in_gfs2s_words_too() {
+    fn glock_modes_also_show_their_gfs2_state() {
         let glock = object(b"       2           102ab");
         let said: Vec<_> = Mode::ALL.map(|mode| glock.mode(mode)).into();
         assert_eq!(said, ["NL (UN)", "CR", "CW (DF)", "PR (SH)", "PW", "EX"]);

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cycle_through_who_says_nothing_is_not_proven() {
+    fn a_cycle_through_a_silent_session_is_not_proven() {
         let mut graph = examples::cross();
         assert_eq!(graph.proven().collect::<Vec<_>>(), [0]);
         graph.silent = vec!["node2".into()];

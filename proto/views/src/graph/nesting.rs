@@ -1,6 +1,6 @@
-//! How a `dlm lock` that runs within the command of another one says so: in the name of its task.
+//! The task name by which a `dlm lock` reports that it runs within the command of another `dlm lock`.
 
-/// Makes the task name of a session that runs within this one. The number comes first, since a long name is cut.
+/// Builds the task name for a session that runs within `session`. The id comes first, because a long name is truncated.
 #[must_use]
 pub fn within(session: u64, session_name: &str) -> String {
     format!("within session {session} ({session_name})")

@@ -1,7 +1,7 @@
-//! Asking for a part of a large graph, and what an answer leaves out. Both travel as gRPC metadata of
+//! Requests for a part of a large graph, and a reply's note of what it omits. Both are sent as gRPC metadata of
 //! `Inspect.Graph`, which older servers and clients ignore.
 
-/// In a request: a pattern in UTF-8. Only resources whose names fit it are looked at.
+/// In a request: a pattern in UTF-8. The graph has only the resources whose names match it.
 pub const RESOURCE_KEY: &str = "glockwork-resource-bin";
 
 /// In a request for one lockspace: a resource's name. The reply has only its locks, without names, tasks or edges.
@@ -13,14 +13,14 @@ pub const SUMMARY_KEY: &str = "glockwork-summary";
 /// In a reply: the [`LeftOut::name`].
 pub const LEFT_OUT_KEY: &str = "glockwork-left-out";
 
-/// What a graph lacks because of its size. Each includes those before it.
+/// What a graph omits because of its size. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum LeftOut {
     /// The graph is whole.
     #[default]
     Nothing,
-    /// Locks that are in nobody's way.
+    /// Locks that block no request.
     Idle,
     /// The shorter waits. The server has searched them for deadlocks.
     Waits,
@@ -29,7 +29,7 @@ pub enum LeftOut {
 }
 
 impl LeftOut {
-    /// Gives its word on the wire and in JSON.
+    /// Returns the name used on the wire and in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,7 +40,7 @@ impl LeftOut {
         }
     }
 
-    /// Reads that word. One that is not known counts as the worst.
+    /// Parses that name. An unknown one counts as the worst case.
     #[must_use]
     pub fn read(name: Option<impl AsRef<[u8]>>) -> Self {
         let Some(name) = name else {
@@ -52,7 +52,7 @@ impl LeftOut {
             .unwrap_or(Self::Unsearched)
     }
 
-    /// Tells a person what is missing, and where to find it.
+    /// Returns a message that explains what is missing and where to find it.
     #[must_use]
     pub const fn complaint(self) -> Option<&'static str> {
         Some(match self {

@@ -1,4 +1,4 @@
-//! A server's answer as a [`GraphSnapshot`].
+//! Decodes a server's reply into a [`GraphSnapshot`].
 
 use glockwork_proto::{WireError, convert, wire};
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cycle_of_edges_that_are_not_there_is_an_error() {
+    fn a_cycle_with_an_edge_out_of_range_is_an_error() {
         let reply = wire::GraphReply {
             cycles: vec![wire::GraphCycle { edges: vec![4] }],
             ..wire::GraphReply::default()

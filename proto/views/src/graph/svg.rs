@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_draw_is_a_picture_too() {
+    fn an_empty_graph_is_rendered() {
         assert!(render(&GraphSnapshot::default()).contains("no deadlock, nobody waits"));
     }
 

@@ -124,7 +124,7 @@ mod tests {
     use crate::graph::examples;
 
     #[test]
-    fn people_see_the_queues_the_tasks_behind_them_and_the_deadlock() {
+    fn the_text_shows_queues_tasks_and_the_deadlock() {
         let expected = "\
 volume inode 0x102ab
   granted     node2             CW (DF)                 1.2 s
@@ -146,7 +146,7 @@ DEADLOCK of 2 tasks:
     }
 
     #[test]
-    fn what_nobody_waits_for_is_only_counted_when_there_is_much_of_it() {
+    fn many_uncontended_resources_are_only_counted() {
         let mut snapshot = examples::cross();
         let idle = snapshot.resources.pop().unwrap();
         let many = std::iter::repeat_n(idle, IDLE_RESOURCES_MAX + 1);
@@ -165,13 +165,13 @@ DEADLOCK of 2 tasks:
     }
 
     #[test]
-    fn nothing_is_said_as_such() {
+    fn an_empty_graph_prints_no_locks() {
         let text = render(&GraphSnapshot::default());
         assert_eq!(text, "no locks\n\nno deadlock\n");
     }
 
     #[test]
-    fn a_place_in_the_queue_is_told_from_a_lock() {
+    fn a_wait_behind_another_waiter_is_shown_as_queued() {
         let line = examples::cross().edges[2].to_string();
         assert!(
             line.ends_with("queued behind node2/dio 4, which wants EX"),
