@@ -7,7 +7,7 @@
 //! | a voter, and the other running voters are no majority | the fence waits |
 //! | the leader | another voter takes the lead, and fences it |
 //! | another voter | it is fenced exclusively |
-//! | perhaps a voter whose machine is unknown | it is fenced exclusively, once servers that a fence took down are back |
+//! | perhaps a voter whose machine is unknown | it is fenced exclusively, once servers lost to a fence are back |
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
