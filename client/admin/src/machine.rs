@@ -1,4 +1,4 @@
-//! This machine's settings for all programs, and what the commands need that set it up.
+//! This machine's settings for all programs, and helpers for the commands that set the machine up.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -112,7 +112,7 @@ pub enum Readers {
     All,
 }
 
-/// Gives a file this text, unless it has it. A crash leaves the old file or the new one.
+/// Replaces a file unless it already has this text and these readers. A crash leaves the old file or the new one.
 ///
 /// # Errors
 /// A line for the user.
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_read_as_people_write_them() {
+    fn settings_parser_accepts_shell_syntax_and_reports_bad_lines() {
         let text = "\u{feff}# ours\nexport glockwork_endpoints = \"a:1,b:1,\" # two\n\nGLOCKWORK_TLS_CA=\n";
         assert_eq!(
             parse(text).unwrap(),

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_engines_write() {
+    fn engine_timestamps_are_parsed() {
         let at = SystemTime::UNIX_EPOCH + Duration::new(1_796_098_140, 123_456_789);
         assert_eq!(parse_timestamp("2026-12-01T04:09:00.123456789Z"), Some(at));
         assert_eq!(

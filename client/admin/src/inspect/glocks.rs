@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_are_gfs2s() {
+    fn text_dump_has_the_gfs2_format() {
         let mut text = String::new();
         NodeGlock::try_from(glock())
             .unwrap()
@@ -257,7 +257,7 @@ G:  s:SH n:2/102ab f:lDq t:EX d:UN/71 a:0 v:0 r:3 m:2 p:0
     }
 
     #[test]
-    fn the_document_has_the_same() {
+    fn json_dump_has_the_same_fields() {
         let document = serde_json::to_value(NodeGlock::try_from(glock()).unwrap()).unwrap();
         assert_eq!(document["glock"], "2/102ab");
         assert_eq!(
@@ -270,7 +270,7 @@ G:  s:SH n:2/102ab f:lDq t:EX d:UN/71 a:0 v:0 r:3 m:2 p:0
     }
 
     #[test]
-    fn what_is_no_glock_is_not_taken_for_one() {
+    fn invalid_glock_names_and_states_are_rejected() {
         let mut named = glock();
         named.name = dlm_core::ResourceName::new(b"nightly").unwrap();
         assert!(matches!(

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_count_by_their_value() {
+    fn node_names_sort_numerically() {
         let mut names = ["node10", "node2", "other", "node", "a7", "node02"];
         names.sort_by_key(|name| order(name));
         assert_eq!(names, ["a7", "node", "node02", "node2", "node10", "other"]);

@@ -34,7 +34,7 @@ pub struct Published {
 pub struct Trouble {
     /// The mount point.
     pub directory: String,
-    /// The daemon's own words.
+    /// The daemon's error message.
     pub state: String,
 }
 

@@ -4,13 +4,13 @@ use std::fs;
 
 use serde::{Deserialize, Serialize};
 
-/// Where the firmware or the hypervisor names the machine. A copy of its disks carries neither.
+/// The files with the machine's id from the firmware or hypervisor. A copy of its disks does not include this id.
 const HARDWARE: [&str; 2] = [
     "/sys/class/dmi/id/product_uuid",
     "/sys/firmware/devicetree/base/serial-number",
 ];
 
-/// What vendors leave in a whole series of boards, without dashes.
+/// Prefixes of the ids that vendors leave in a whole series of boards, without dashes.
 const PLACEHOLDERS: [&str; 6] = [
     "03000200040005000006000700080009",
     "00020003000400050006000700080009",
@@ -26,7 +26,7 @@ const DIGITS_MIN: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Machine {
     pub(super) boot: Option<String>,
-    /// The hardware's and the installation's numbers, if both are known.
+    /// The hardware id and the installation's `/etc/machine-id`, if both are known.
     pub(super) identity: Option<(String, String)>,
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_placeholder_names_no_machine() {
+    fn placeholder_ids_are_rejected() {
         for text in [
             "",
             "uninitialized\n",

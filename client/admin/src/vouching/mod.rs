@@ -1,7 +1,9 @@
-//! Spares sessions their fence if they have provably stopped writing. docs/restarts.md lists the proofs.
+//! Vouches for sessions that have provably stopped writing, so that they need no fence. docs/restarts.md lists the
+//! proofs.
 //!
-//! The cluster takes the word of whoever knows a session's nonce, and releases its locks. **A wrong word corrupts
-//! data**, whereas a missing one only costs the fence. So every doubt and every error ends in silence.
+//! The cluster trusts an attestation from any client that knows the session's nonce, and releases the session's locks.
+//! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
+//! error or if there is any doubt.
 
 mod machine;
 mod record;
@@ -22,18 +24,18 @@ use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
 use crate::nodes::nodes_lockspace;
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// The same while a cluster has no leader. Its first one gives old sessions a lease.
+/// The polling interval while a cluster has no leader. Its first leader gives old sessions a new lease.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
 /// A session is silent once it has missed its keepalives for a third of its lease, or for this long. That leaves the
 /// rest of the lease for vouching before a fence begins.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A session lives if one leader has prolonged its lease this often. An election does so once.
+/// A session counts as alive if one leader has extended its lease this many times. An election alone extends it once.
 const RENEWALS_MIN: u32 = 2;
-/// How long the leader has to show one or the other.
+/// How long to watch a session before giving up on whether it is alive or silent.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 
-/// A node holds this in its nodes' lockspace if it has vouched for a predecessor.
+/// The name of the lock that a node holds in the nodes' lockspace if it has vouched for a predecessor.
 const MARK: &str = "vouched";
 
 /// Vouches for the recorded sessions of this name that have stopped writing, and returns them. The caller has just
@@ -48,8 +50,8 @@ pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
     all.join_all().await.into_iter().flatten().collect()
 }
 
-/// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a line
-/// for each, as an error if no leader has answered within `patience`.
+/// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
+/// message for each session, which is an error if no leader has answered within `patience`.
 pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
     let found = spawn_blocking(record::former).await.unwrap_or_default();
     let all = JoinSet::from_iter(found.into_iter().map(|former| async move {
@@ -77,13 +79,13 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
 
 async fn for_recorded(options: &ConnectOptions, former: &Former) -> Option<SessionId> {
     let session = former.attest.session;
-    // A clone that was given the hardware's number too looks like a later boot.
+    // A cloned machine with the same hardware id looks like a later boot, so check that the session is silent.
     let is_alive = match former.before_boot {
         Some(lease) => is_renewing(&options.servers, session, lease).await?,
         None => false,
     };
     let is_accepted = !is_alive && attest(options, former.attest).await.ok()?;
-    // A refusal means another cluster, or another certificate, whose holder needs the record.
+    // A refusal means that the session belongs to another cluster or certificate, whose owner still needs the record.
     if is_accepted || is_alive || options.servers.tls().is_none() {
         let _ = fs::remove_file(&former.path);
     }
@@ -139,7 +141,7 @@ fn find(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
     status.sessions.iter().find(|one| one.session == session.0)
 }
 
-/// Returns whether a session renews its `lease`, or `None` if no leader says.
+/// Returns whether a session renews its `lease`, or `None` if that is still unknown after `WATCH_MAX`.
 async fn is_renewing(servers: &Servers, session: SessionId, lease: Duration) -> Option<bool> {
     let silent_below = lease - (lease / 3).min(SILENCE_MAX);
     let watching = async {
@@ -173,8 +175,8 @@ pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
     nodes.lock(MARK, Mode::Nl).await.ok()
 }
 
-/// Returns whether a node is running, and has vouched for a predecessor. An operator who was about to confirm that
-/// one's fence is then too late, and not mistaken.
+/// Returns whether a node is running and has vouched for a predecessor. An operator who tries to confirm the
+/// predecessor's fence has then named the right node, but the fence is no longer needed.
 pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
     let Some(status) = leaders_status(servers).await else {
         return false;

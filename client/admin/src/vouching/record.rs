@@ -47,7 +47,7 @@ struct Content {
     lease: Duration,
     writer: Writer,
     machine: Machine,
-    /// The record's own device and inode, since the lock of a copy says nothing.
+    /// The record's own device and inode. They identify the original file: a free lock on a copy proves nothing.
     file: (u64, u64),
 }
 
@@ -64,7 +64,7 @@ pub struct Record {
 pub(super) struct Former {
     pub(super) path: PathBuf,
     pub(super) attest: Attest,
-    /// Its lease, if the only proof is that the machine has booted.
+    /// The session's lease, if the only proof is that the machine has rebooted.
     pub(super) before_boot: Option<Duration>,
     content: Content,
 }
@@ -74,14 +74,14 @@ impl Former {
         &self.content.name
     }
 
-    /// Returns whether it had this name and one of these servers.
+    /// Returns whether the session had this name and one of these servers.
     pub(super) fn belongs_to(&self, options: &ConnectOptions) -> bool {
         let mut servers = options.servers.endpoints().iter();
         stem(self.name()) == stem(&options.name)
             && servers.any(|one| self.content.servers.contains(&one.to_string()))
     }
 
-    /// Returns how its owner has connected, or why that cannot be repeated.
+    /// Returns the options with which the session connected, or why they cannot be used again.
     pub(super) fn options(&self) -> Result<ConnectOptions, String> {
         let servers = Servers::parse(&self.content.servers.join(","));
         let mut servers = servers.map_err(|error| error.to_string())?;
@@ -152,7 +152,7 @@ impl Record {
             .recursive(true)
             .mode(0o700)
             .create(folder)?;
-        // Other clusters have the same numbers.
+        // Session ids repeat across clusters, so the name includes part of the nonce.
         let name = format!(
             "{}-{:08x}.{EXTENSION}",
             content.session, content.nonce as u32
@@ -184,7 +184,7 @@ impl Record {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let Some(mut file) = file {
-            // Without the line, the other proofs remain.
+            // If this write fails, the other proofs still apply.
             let _ = file
                 .write_all(OVER.as_bytes())
                 .and_then(|()| file.sync_data());
@@ -245,7 +245,7 @@ fn former_in(folder: &Path, here: &Machine) -> Vec<Former> {
             || content.writer == Writer::Process
                 && here.is_same_boot(&content.machine)
                 && content.file == (found.dev(), found.ino());
-        // A boot may number the devices anew.
+        // Device numbers may change across a reboot.
         let has_booted = here.is_other_boot(&content.machine) && content.file.1 == found.ino();
         let (session, nonce) = (SessionId(content.session), content.nonce);
         (has_ended || has_booted).then_some(Former {

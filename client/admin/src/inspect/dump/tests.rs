@@ -80,7 +80,7 @@ fn dump(file: DlmFile, view: View) -> String {
 }
 
 #[test]
-fn the_rows_of_locks() {
+fn locks_file_has_the_kernel_format() {
     let header =
         "id nodeid remid pid xid exflags flags sts grmode rqmode time_ms r_nodeid r_len r_name\n";
     assert_eq!(
@@ -106,7 +106,7 @@ fn the_rows_of_locks() {
 }
 
 #[test]
-fn the_rows_of_everything() {
+fn all_file_has_the_kernel_format() {
     assert_eq!(
         dump(DlmFile::All, View::Cluster),
         "\
@@ -123,7 +123,7 @@ lkb 100000005 1 5 0 0 80 10002 2 0 -1 -1 0 0 0 2000000000 0
 }
 
 #[test]
-fn the_rows_of_what_waits() {
+fn waiters_file_has_the_kernel_format() {
     assert_eq!(
         dump(DlmFile::Waiters, View::Cluster),
         "\
@@ -136,7 +136,7 @@ fn the_rows_of_what_waits() {
 }
 
 #[test]
-fn the_file_for_people() {
+fn human_readable_file_has_the_kernel_format() {
     let cluster = dump(DlmFile::Human, View::Cluster);
     let converts = "\nConversion Queue\n200000003 PR (EX) Remote:   2 00000003 wait_type: 2\n";
     assert!(cluster.contains(converts), "{cluster}");
