@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_counts_whole_or_not_at_all() {
+    fn a_partly_written_change_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let (mut journal, _) = Journal::read(path.clone(), "boot").unwrap();

@@ -537,6 +537,6 @@ fn a_conversion_whose_program_has_died_leaves_no_phantom_and_no_waiting_orphan()
 }
 
 #[test]
-fn an_agent_that_acts_before_it_journals_is_found() {
+fn simulation_detects_an_agent_that_acts_before_it_journals() {
     assert!((0..10).any(|seed| catch_unwind(|| run(seed, true)).is_err()));
 }
