@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found_in_what_servers_say() {
+    fn versions_are_parsed_from_server_output() {
         for (said, version) in [
             (
                 "Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0",
