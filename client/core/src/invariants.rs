@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_one_and_a_held_one_are_fine() {
+    fn idle_and_held_glocks_satisfy_the_invariants() {
         let mut held = glock(State::Ex);
         assert_eq!(check(&held), Ok(()));
         add(&mut held, 1, State::Sh, true);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_holders_are_found() {
+    fn invalid_holders_are_detected() {
         let mut bad = glock(State::Sh);
         add(&mut bad, 1, State::Sh, false);
         add(&mut bad, 2, State::Sh, true);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_changes_are_found() {
+    fn invalid_transitions_are_detected() {
         let mut bad = glock(State::Ex);
         add(&mut bad, 1, State::Ex, true);
         bad.phase = asking(State::Un, Why::Demote, false);

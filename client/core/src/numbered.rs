@@ -34,11 +34,12 @@ pub struct InRows;
 #[derive(Clone, Copy, Debug)]
 pub struct RowHasher(u64);
 
-/// Rows are this long at most; where the next one begins does not depend on where this one did. A search that
-/// starts in another row has to get past it: rows of 2^16 made a table of a million three times as slow.
+/// A row is a run of 2^`ROW_BITS` consecutive ids. Each row starts at an independent position in the table. A probe
+/// that starts inside another row must skip past it, so rows of 2^16 made a table of a million entries three times as
+/// slow.
 const ROW_BITS: u32 = 10;
 
-/// The table tells entries apart by the highest seven bits, and finds their place by the lowest.
+/// The hash table uses the highest seven bits of a hash as the entry's tag, and the lowest bits as its bucket.
 const TAG_BITS: u32 = 7;
 
 impl BuildHasher for InRows {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_stay_neighbours_and_no_stride_meets_itself_for_long() {
+    fn consecutive_ids_stay_adjacent_and_strided_ids_spread_out() {
         for first in [0, 1 << 20, u64::MAX - 4095] {
             assert_eq!(places(first..first + 1024).len(), 1024);
             let hash = |number: u64| InRows.hash_one(number);

@@ -1,5 +1,5 @@
-//! One node alone: whatever its tasks do, who holds is what a reader-writer queue says that fits on a
-//! page. The lock manager grants everything, and every hook returns at once.
+//! Compares the glock of a single node with a simple model of a reader-writer queue. The lock manager grants every
+//! request, and every hook returns at once.
 
 use dlm_core::{Mode, Owner, Status, Tick, Token};
 use glock_core::glock::HoldTime;
@@ -65,7 +65,7 @@ impl Model {
     }
 }
 
-/// The real one, run until nothing is under way.
+/// The real glock. Each step runs until no message or hook is pending.
 struct Real {
     glock: Glock,
     mode: Option<Mode>,
@@ -175,7 +175,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn who_holds_is_what_the_model_says(actions in prop::collection::vec(action(), 1..60)) {
+    fn holders_and_waiters_match_the_model(actions in prop::collection::vec(action(), 1..60)) {
         run(actions);
     }
 }

@@ -70,7 +70,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn what_went_is_forgotten_in_time_and_the_rest_keeps_its_order() {
+    fn compaction_drops_stale_entries_and_keeps_the_order() {
         let slot = SlotId::new(7).expect("a slot");
         let mut by_slot = BySlot::default();
         let mut there = BTreeSet::new();

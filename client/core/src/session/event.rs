@@ -215,11 +215,11 @@ impl core::error::Error for Failure {}
 /// Why a session was lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its lease ran out: the cluster did not answer in time, or this machine stood still.
+    /// Its lease expired: the cluster did not answer in time, or this machine was stalled.
     Lease,
     /// The cluster has declared it dead.
     Dead,
-    /// The cluster does not let it join, or go on under its nonce.
+    /// The cluster refused to let it join, or to continue with its nonce.
     Join(CommandRefusal),
     /// A server's message numbers disagree with the client's: another process uses the session, or one side has a bug.
     Numbers,

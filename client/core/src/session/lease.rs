@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_counted_from_when_the_call_was_sent() {
+    fn lease_counts_from_the_send_time_of_the_call() {
         let timing = Timing::DEFAULT;
         let mut lease = Lease::new(&timing, Tick(1000));
         let held_us = 5_000_000 - 500_000 - 5_000;

@@ -14,8 +14,8 @@ use super::link::{Done, OperationKind};
 use crate::numbered::{IdMap, fit};
 use dlm_core::recovery::KnownValue;
 
-/// The most locks of a session, held or waited for: as a lock table's default for one session, so that the
-/// table of a single server takes them all.
+/// The most locks of a session, held or requested. It equals a lock table's default limit per session, so that a single
+/// server can hold them all.
 pub const LOCKS_MAX: usize = dlm_core::limits::LOCKS_PER_SESSION_MAX_DEFAULT;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_wins_and_nothing_from_before_the_session_counts() {
+    fn newest_map_wins_and_maps_from_before_the_join_are_ignored() {
         let mut map = Map::new(LogIndex(10));
         let slot = SlotId::new(3).expect("a slot");
         assert_eq!(take(&mut map, 9, place(4, 9, PlaceOrigin::Lost)), 0);

@@ -12,8 +12,8 @@ use super::locks::{LOCKS_MAX, Lock, Pending};
 use super::{SessionMachine, report_gone};
 use crate::numbered::fit;
 
-/// The most operations in progress at once, those that wait for a lock included. A node queues once for
-/// each glock it waits for, and has a few thousand tasks.
+/// The most operations in progress at once, those that wait for a lock included. A node has one operation for each
+/// glock that it waits for, and has a few thousand tasks.
 pub const OPERATIONS_MAX: usize = 1 << 17;
 
 /// An operation that is not answered.

@@ -17,11 +17,11 @@ use super::operations::Op;
 use super::{SessionMachine, report_gone};
 use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
 
-/// The most claims in a message: with names and values of the largest size some 400 kilobytes.
+/// The most claims in a message. With the longest names and values, they take about 400 kilobytes.
 pub const CLAIMS_PER_MESSAGE_MAX: usize = 1024;
 
-/// The most slots whose claims are on their way to one server at once: a session with a million locks has
-/// four thousand in each, and does not build them all up in memory.
+/// The most slots whose claims are in flight to one server. A session with a million locks has four thousand in each
+/// slot, and this limit keeps it from building all their claims in memory at once.
 pub const CLAIMED_SLOTS_MAX: usize = 16;
 
 /// One lock's claim and its consequences.

@@ -1,4 +1,4 @@
-//! Scripts for the session: what it is told, and what it has to say.
+//! Helpers for scripted tests, which feed inputs to a session and check its outputs.
 
 mod broken;
 mod cluster;
@@ -125,7 +125,7 @@ pub(super) fn alive(index: u64) -> CallAnswer {
     }
 }
 
-/// All slots at one server's process.
+/// Builds a map that assigns all slots to one server process.
 pub(super) fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> SlotMap {
     let place = |slot| SlotPlace {
         slot,
@@ -145,12 +145,12 @@ pub(super) fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> S
     }
 }
 
-/// A session and its script.
+/// A session under test, with its clock and its outputs.
 pub(super) struct Stage {
     pub(super) now: Tick,
     pub(super) session: Session,
     pub(super) out: Vec<Output>,
-    /// Everything that was ever said.
+    /// All outputs so far. `out` has only those of the last step.
     pub(super) log: Vec<Output>,
     sequence: u64,
 }
@@ -181,7 +181,7 @@ impl Stage {
         self
     }
 
-    /// The call of this kind that was just made, and where.
+    /// Returns the id and endpoint of the first matching call of the last step.
     pub(super) fn call(&self, is_it: impl Fn(&Call) -> bool) -> (CallId, Endpoint) {
         let mut calls = self.out.iter().filter_map(|output| match output {
             Output::Call {
@@ -205,7 +205,7 @@ impl Stage {
         self.answer(call, joined())
     }
 
-    /// Joined, with all slots at server 1.
+    /// Creates a session that has joined and opened a lockspace, with all slots at server 1.
     pub(super) fn ready() -> Self {
         let mut stage = Self::new();
         stage.joined();
@@ -218,7 +218,7 @@ impl Stage {
         stage
     }
 
-    /// The stream that was just asked for is opened.
+    /// Sends the server's welcome on the stream that the last step opened.
     pub(super) fn welcome(&mut self, server: u64, last_number: u64, map: SlotMap) -> &mut Self {
         let mut opened = self.out.iter().filter_map(|output| match output {
             Output::Open { stream, hello, .. } => Some((*stream, hello.after)),
@@ -243,7 +243,7 @@ impl Stage {
         self.input(Input::Received { stream, message })
     }
 
-    /// An event of a resource's slot, from the next number on.
+    /// Delivers an event for a resource's slot, with the next sequence number.
     pub(super) fn event(&mut self, stream: u64, at: (&str, u32), event: Event) -> &mut Self {
         self.sequence += 1;
         let sequence = self.sequence;
@@ -283,7 +283,7 @@ impl Stage {
         self.session.claims_of(slot, &mut Vec::new())
     }
 
-    /// Everything that was just sent, acknowledgements left out.
+    /// Returns the messages that the last step sent, without acknowledgements.
     pub(super) fn sent(&self) -> Vec<ToServer> {
         let sent = self.out.iter().filter_map(|output| match output {
             Output::Send { message, .. } => Some(message.clone()),
@@ -293,7 +293,7 @@ impl Stage {
             .collect()
     }
 
-    /// The operations that were just sent: number and operation.
+    /// Returns the message number and operation id of each operation that the last step sent.
     pub(super) fn operations(&self) -> Vec<(u64, u64)> {
         let sent = self.sent();
         let operations = sent.iter().filter_map(|message| match message {
@@ -303,7 +303,7 @@ impl Stage {
         operations.collect()
     }
 
-    /// How tickets were just answered.
+    /// Returns the answers of the last step, with their tickets.
     pub(super) fn answers(&self) -> Vec<(u64, Answer)> {
         let answers = self.out.iter().filter_map(|output| match output {
             Output::Answer { ticket, answer } => Some((ticket.0, answer.clone())),
@@ -312,7 +312,7 @@ impl Stage {
         answers.collect()
     }
 
-    /// The status of each lock operation that was just answered.
+    /// Returns the ticket and status of each lock operation that the last step answered.
     pub(super) fn statuses(&self) -> Vec<(u64, Status)> {
         let answers = self.answers().into_iter();
         let statuses = answers.filter_map(|(ticket, answer)| match answer {

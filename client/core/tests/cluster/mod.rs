@@ -1,4 +1,4 @@
-//! Nodes against each other over a real lock table: exclusion, coherence, and that everyone is served.
+//! Runs competing nodes against a real lock table, and checks exclusion, cache coherence and liveness.
 
 mod world;
 
@@ -107,8 +107,8 @@ fn act(world: &mut World, action: Action) {
     }
 }
 
-/// When everything has happened that happens without a holder letting go, no try waits, and whoever
-/// waits has somebody to wait for.
+/// Runs until only a release can make progress. Then checks that no try waits, and that each waiter's glock has a
+/// holder.
 fn settle(world: &mut World) {
     world.settle();
     for id in world.having(Fate::Waits) {
@@ -174,7 +174,7 @@ proptest! {
     }
 }
 
-/// A node whose tasks come without end cannot keep the glock from another one.
+/// A node with an endless series of local holders must not keep the glock from another node.
 #[test]
 fn a_stream_of_local_holders_does_not_starve_another_node() {
     for flags in [HolderFlags::empty(), HolderFlags::FAULT] {
@@ -205,7 +205,7 @@ fn a_stream_of_local_holders_does_not_starve_another_node() {
     }
 }
 
-/// Two nodes that upgrade from SH at once: one conversion is refused, lets go, and both are served.
+/// Two nodes upgrade from SH at once. One conversion is refused, that node gives up SH, and both get EX in turn.
 #[test]
 fn two_upgrades_at_once_are_both_served() {
     let mut world = World::new();

@@ -1,9 +1,9 @@
-//! Several nodes with their glocks over one real lock table, with every message, hook and timer an
-//! entry of a queue that the test empties in whatever order it likes.
+//! Several nodes with their glocks over one real lock table. Messages, hooks and timers are queued, so the test chooses
+//! their order.
 //!
-//! Under each glock lies one word of data on a shared disk, with a copy in each node's cache. Whoever
-//! holds SH or EX must see the last value that anybody wrote, whoever holds DF must find it on the disk.
-//! The lock's own value goes along: whoever holds EX sets it, and everybody finds what was set last.
+//! Each glock protects one word on a shared disk, which each node may cache. A holder in SH or EX must see the last
+//! write of any node, and a holder in DF must find it on the disk. Each holder in EX also sets the lock's value block,
+//! and every holder must read the value that was set last.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -128,7 +128,7 @@ impl World {
         self.next
     }
 
-    // What tasks do.
+    // Actions of tasks.
 
     pub(crate) fn enqueue(&mut self, node: usize, glock: usize, state: State, flags: HolderFlags) {
         let id = self.number();
@@ -165,7 +165,7 @@ impl World {
         assert_eq!(self.tasks[&id].fate, Fate::Failed(Failure::Interrupted));
     }
 
-    /// Tasks that wait, or hold.
+    /// Returns the ids of the tasks with this fate.
     pub(crate) fn having(&self, fate: Fate) -> Vec<u64> {
         self.tasks
             .iter()
@@ -174,7 +174,7 @@ impl World {
             .collect()
     }
 
-    // What the world does. Each says whether there was something to do.
+    // Actions of the network, the hooks and the clock. A returned `bool` says whether anything was queued.
 
     pub(crate) fn deliver_to_table(&mut self, node: usize) -> bool {
         let Some(input) = self.nodes[node].to_table.pop_front() else {
@@ -276,7 +276,7 @@ impl World {
         }
     }
 
-    /// Lets everything happen that happens by itself.
+    /// Delivers messages, completes hooks and fires timers until none is left.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             let mut busy = false;
@@ -292,7 +292,7 @@ impl World {
             let Some(first) = timers.min() else { return };
             self.advance(first.since(self.now));
         }
-        panic!("the nodes go round in circles");
+        panic!("the nodes never settle");
     }
 
     pub(crate) fn step(&mut self, node: usize, glock: usize, input: Input) {
@@ -378,8 +378,8 @@ impl World {
         });
     }
 
-    /// What a task does at the moment of its grant: read through the cache, write into it, or write to
-    /// the disk.
+    /// Does a task's I/O at its grant: reads through the cache (SH), also writes to it (EX), or writes to the disk
+    /// (DF).
     fn use_it(&mut self, node: usize, glock: usize, id: u64) {
         let Task { state, .. } = self.tasks[&id];
         let here = &mut self.nodes[node].glocks[glock];
@@ -398,7 +398,7 @@ impl World {
         let (disk, written) = (&mut self.disk[glock], &mut self.written[glock]);
         let cache = &mut self.nodes[node].cache[glock];
         if state == State::Df {
-            // Under a cached EX the node's own cache goes first, as any direct I/O does it.
+            // Under a cached EX, direct I/O first writes back and drops the node's own cache.
             if let Some(cached) = cache.take().filter(|cached| cached.dirty) {
                 *disk = cached.value;
             }
@@ -421,7 +421,7 @@ impl World {
         }
     }
 
-    /// No two holders on different nodes, of one glock, that exclude each other.
+    /// Checks that all holders of a glock, on all nodes, have compatible modes.
     fn check_exclusion(&self, glock: usize) {
         let holds: Vec<&Task> = self
             .tasks
@@ -440,7 +440,7 @@ impl World {
         }
     }
 
-    /// An operation has all that the node has, and needs that together.
+    /// Keeps all of a node's glocks until the same time, as for an operation that needs them together.
     pub(crate) fn keep(&mut self, node: usize) {
         let until = self.nodes[node].glocks.iter();
         let until = until.map(|glock| glock.useful_until(self.now)).min();

@@ -1,8 +1,8 @@
-//! The invariants on sessions that were broken on purpose.
+//! Checks that the invariants detect deliberately corrupted sessions.
 
 use super::*;
 
-/// A session with one lock held and one operation under way.
+/// Builds a session with one held lock and one pending operation.
 fn busy() -> Session {
     let mut stage = Stage::ready();
     stage.hold(1, Mode::Ex, RequestFlags::empty());
@@ -11,7 +11,7 @@ fn busy() -> Session {
 }
 
 #[test]
-fn each_invariant_notices_what_it_is_about() {
+fn each_invariant_detects_its_violation() {
     type Break = fn(&mut Session);
     let breaks: [(&str, Break); 9] = [
         ("silent-when-over", |session| {

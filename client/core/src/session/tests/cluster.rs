@@ -1,7 +1,7 @@
-//! A cluster in small: servers that die, slots that move, streams that break, and one session.
+//! A model of a cluster for one session, in which servers die, slots move and streams break.
 //!
-//! Of each slot there is one table, which is what its master has; when that dies the table stays, to be
-//! compared with what the session claims.
+//! Each slot has one lock table: that of its current master. If the master dies, the model keeps the table to check the
+//! session's claims against it.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +11,7 @@ use dlm_core::recovery::Stands;
 
 pub(super) type Server = u64;
 
-/// Numbers from a seed (xorshift).
+/// A seeded random number generator (xorshift).
 pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
@@ -36,11 +36,11 @@ pub(super) struct Held {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) locks: BTreeMap<LockId, Held>,
-    /// The epoch in which it serves.
+    /// The epoch in which the table is served.
     epoch: Epoch,
     /// The last answer to each operation since the table was made.
     recorded: BTreeMap<OpId, Event>,
-    /// What came in each epoch: nothing may come twice.
+    /// The operations received in each epoch. None may arrive twice.
     seen: BTreeSet<(Epoch, OpId)>,
     waiting: Vec<(Epoch, OpId, OperationKind)>,
     claims: Vec<Claim>,
@@ -60,7 +60,7 @@ struct Process {
 pub(super) struct Cluster {
     pub(super) dice: Dice,
     servers: BTreeMap<Server, Process>,
-    /// The log: each entry gives one slot a new place.
+    /// The cluster's log. Each entry assigns one slot to a master.
     log: Vec<SlotPlace>,
     pub(super) tables: BTreeMap<SlotId, Table>,
     next_token: u64,
@@ -72,7 +72,7 @@ pub(super) struct Cluster {
     pub(super) moves: u64,
 }
 
-/// The entry before the first that the log here has: the session's own.
+/// The log index of the session's join. The entries of `Cluster::log` follow it.
 const JOINED: u64 = 10;
 
 impl Cluster {
@@ -139,7 +139,7 @@ impl Cluster {
         (server + self.dice.below(2)) % 3 + 1
     }
 
-    /// A server's process dies, and another one takes its place: its slots are lost.
+    /// Replaces a server's process with a new one. The tables of its slots are lost.
     pub(super) fn kill(&mut self, server: Server) {
         let dead = Incarnation(self.servers[&server].incarnation);
         self.break_streams(server);
@@ -147,7 +147,7 @@ impl Cluster {
         for slot in self.tables.keys().copied().collect::<Vec<_>>() {
             let place = self.current(slot).expect("a place").clone();
             let master = place.master.expect("a master");
-            // Its own slots; and those of which the table had not left it.
+            // A slot is lost if the dead process was its master, or had not yet handed its table over.
             let previous = self.log.iter().rev().filter(|one| one.slot == slot).nth(1);
             let from = previous.and_then(|one| one.master.as_ref());
             let leaves = place.origin == PlaceOrigin::Planned
@@ -163,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// A slot's table is told to move.
+    /// Starts a planned move of a slot with its table.
     pub(super) fn move_slot(&mut self, slot: SlotId) {
         let place = self.current(slot).expect("a place").clone();
         if self.tables[&slot].epoch == place.epoch {
@@ -174,7 +174,7 @@ impl Cluster {
         }
     }
 
-    /// A slot is given to another server though its master lives, which hears of it later than others.
+    /// Gives a slot to another server without its table, although its master is alive and may learn of that late.
     pub(super) fn recover_slot(&mut self, slot: SlotId) {
         let place = self.current(slot).expect("a place").clone();
         let to = self.other(place.master.expect("a master").server.0);
@@ -184,7 +184,7 @@ impl Cluster {
         self.place(slot, to, PlaceOrigin::Lost);
     }
 
-    /// A server applies one entry more.
+    /// Makes a server apply the next log entry.
     pub(super) fn apply(&mut self, server: Server) {
         let process = self.servers.get_mut(&server).expect("a server");
         let Some(place) = self.log.get(process.applied) else {
@@ -202,7 +202,7 @@ impl Cluster {
         self.hand_over();
     }
 
-    /// Tables arrive whose old and new masters know that they move.
+    /// Completes each planned move whose log entry both the old and the new master have applied.
     fn hand_over(&mut self) {
         for slot in self.tables.keys().copied().collect::<Vec<_>>() {
             let mut places = self.log.iter().rev().filter(|place| place.slot == slot);
@@ -257,7 +257,7 @@ impl Cluster {
         }
     }
 
-    /// What is on its way is lost, in both directions.
+    /// Breaks a stream. Messages in flight are lost in both directions.
     pub(super) fn break_stream(&mut self, stream: StreamId) {
         self.to_server.remove(&stream);
         self.to_client.remove(&stream);
@@ -269,7 +269,7 @@ impl Cluster {
         }
     }
 
-    /// A stream reaches a server.
+    /// Opens a stream at a server, which sends its welcome and all unacknowledged events.
     pub(super) fn hello(&mut self, server: Server, stream: StreamId, hello: &Hello) {
         let process = &self.servers[&server];
         assert!(hello.generation > process.generation, "generations grow");
@@ -318,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// A server takes the next message of a stream.
+    /// Makes the server process the next message of a stream.
     pub(super) fn take(&mut self, stream: StreamId) {
         let queue = self.to_server.get_mut(&stream).expect("a queue");
         let Some(message) = queue.pop_front() else {
@@ -400,7 +400,7 @@ impl Cluster {
             "{op:?} came twice in {epoch:?}"
         );
         if table.epoch > epoch {
-            // A stale master: what it does to a table of its own counts nowhere.
+            // The master is stale, so the operation does not affect the slot's real table.
             self.stale(server, (slot, epoch), op, kind.lock());
         } else if table.epoch == epoch {
             self.operation(server, op, slot, kind);
@@ -409,7 +409,7 @@ impl Cluster {
         }
     }
 
-    /// A master that does not know yet that it is none answers what it likes.
+    /// Answers for a master that does not know yet that it was replaced. It grants every operation in EX.
     fn stale(&mut self, server: Server, at: (SlotId, Epoch), op: OpId, lock: LockId) {
         self.next_token += 1;
         let event = granted(op.0, lock.0, Mode::Ex, self.next_token);
@@ -501,7 +501,7 @@ impl Cluster {
         }
     }
 
-    /// Something that waits is granted, where its slot is served.
+    /// Grants one waiting operation, if the slot's table is being served.
     pub(super) fn grant(&mut self, slot: SlotId) {
         let place = self.current(slot).expect("a place").clone();
         let server = place.master.expect("a master").server.0;
@@ -531,7 +531,7 @@ impl Cluster {
         }
         let table = self.tables.get_mut(&slot).expect("a table");
         if table.epoch > epoch {
-            // A stale master recovers a table of its own.
+            // The master is stale, so the claims do not affect the slot's real table.
             return self.emit(server, slot, epoch, Event::ClaimsTaken { slot, epoch });
         }
         table.claims.extend(claims);
@@ -550,7 +550,7 @@ impl Cluster {
             let granted = truth.get(&lock).and_then(|held| held.granted);
             if let Some(held) = claim.held() {
                 let all = granted.is_some_and(|granted| granted.is_down_to(held));
-                // A conversion down that the old master never saw has been done by its holder.
+                // The claim may be weaker than the grant: a down-conversion counts even if the old master never saw it.
                 assert!(
                     all,
                     "{lock:?} is claimed in {held:?}, granted was {granted:?}"

@@ -46,7 +46,7 @@ fn leaving_a_lockspace_asks_the_masters_and_then_the_cluster() {
 
 /// The cluster's answer was lost, and the call is repeated.
 #[test]
-fn a_lockspace_that_was_left_before_is_left() {
+fn repeated_leave_call_succeeds_if_the_lockspace_is_already_left() {
     let mut stage = Stage::ready();
     let lockspace = SPACE;
     let (ticket, kind) = (Ticket(1), EverywhereKind::LeaveLockspace { lockspace });
@@ -62,7 +62,7 @@ fn a_lockspace_that_was_left_before_is_left() {
 }
 
 #[test]
-fn a_slot_that_moves_meanwhile_gets_it_from_its_new_master() {
+fn bulk_operation_is_resent_to_the_new_master_of_a_moved_slot() {
     let mut stage = Stage::ready();
     stage.hold(1, Mode::Ex, RequestFlags::empty());
     owner_ends(&mut stage, 2);
@@ -78,7 +78,7 @@ fn a_slot_that_moves_meanwhile_gets_it_from_its_new_master() {
     assert_eq!(
         stage.answers(),
         vec![],
-        "that was before or after the table went"
+        "the old master may have answered after the table moved"
     );
     stage.numbered(2, 1, ("a", 2), purged(2, 1));
     assert_eq!(stage.answers(), vec![(2, Answer::Purged { locks: 1 })]);
@@ -86,7 +86,7 @@ fn a_slot_that_moves_meanwhile_gets_it_from_its_new_master() {
 }
 
 #[test]
-fn what_it_may_have_taken_is_not_claimed_as_held() {
+fn locks_that_a_bulk_operation_may_have_removed_are_claimed_as_unlocked() {
     let mut stage = Stage::ready();
     stage.hold(1, Mode::Ex, RequestFlags::empty());
     stage.hold(2, Mode::Ex, RequestFlags::PERSISTENT);
@@ -123,7 +123,7 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
 }
 
 #[test]
-fn where_no_lock_was_ever_asked_for_nothing_is_asked() {
+fn bulk_operation_without_locks_sends_no_message() {
     let mut stage = Stage::ready();
     owner_ends(&mut stage, 1);
     assert_eq!(everywhere(&stage), 0);

@@ -1,4 +1,4 @@
-//! The first lease: a `Join` that is repeated renews nothing at the cluster.
+//! Tests of the first lease. The cluster does not renew it for a repeated `Join`.
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::joining`.
 
@@ -21,7 +21,7 @@ fn begun(stage: &Stage) -> bool {
 
 const HELD_US: u64 = 5_000_000 - 500_000 - 5_000;
 
-/// The first one may have been executed, and its answer lost.
+/// The cluster may have executed the first `Join`, and its answer may have been lost.
 #[test]
 fn a_lease_is_counted_from_the_first_join() {
     let mut stage = Stage::new();
@@ -64,10 +64,10 @@ fn a_session_that_died_before_it_began_does_not_begin() {
     assert_eq!(stage.out, vec![Output::Lost { why }]);
 }
 
-/// The cluster, and what is on its way to it: calls are executed late or never, and so come their answers.
+/// A model of the leader and its network. Calls and answers are delayed, reordered or lost.
 struct Leader {
     dice: Dice,
-    /// When it may declare the session dead.
+    /// When the leader may declare the session dead.
     expires: Option<Tick>,
     calls: Vec<(CallId, Call)>,
     answers: Vec<(CallId, CallAnswer)>,
@@ -122,7 +122,7 @@ impl Leader {
     }
 }
 
-/// Whether the session began, and whether that was long after its first Join.
+/// Runs one seed. Returns whether the session began, and whether that was more than a lease after its first `Join`.
 fn run(seed: u64) -> (bool, bool) {
     let mut leader = Leader {
         dice: Dice(seed * 2 + 1),
@@ -136,7 +136,7 @@ fn run(seed: u64) -> (bool, bool) {
     let loses = 1 + leader.dice.below(4);
     for _ in 0..400 {
         now = now.plus(leader.dice.below(150_000));
-        // The network heals, or nobody ever joins where everything is lost.
+        // The network improves after 6 s. Otherwise a run that loses every message would never join.
         let loses = if now < Tick(6_000_000) { loses } else { 20 };
         leader.happen(now, &mut session, loses);
         if let (Phase::Live, Some(ends)) = (session.phase(), session.lease_ends()) {
@@ -150,7 +150,7 @@ fn run(seed: u64) -> (bool, bool) {
 }
 
 #[test]
-fn no_session_lives_longer_than_the_cluster_lets_it_however_often_it_asked() {
+fn session_never_outlives_its_lease_at_the_cluster_despite_repeated_joins() {
     let only: Option<u64> = std::env::var("GLOCKWORK_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());

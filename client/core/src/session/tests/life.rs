@@ -19,7 +19,7 @@ fn lost(stage: &Stage) -> Vec<Loss> {
 }
 
 #[test]
-fn joining_goes_where_the_leader_is_and_elsewhere_after_a_failure() {
+fn join_follows_redirects_and_tries_another_server_after_a_failure() {
     let mut stage = Stage::new();
     let (call, at) = stage.call(|call| matches!(call, Call::Join { nonce: 7, .. }));
     assert_eq!(at, endpoint(1));
@@ -98,7 +98,7 @@ fn a_refusal_without_a_slot_completes_the_pending_operation() {
 }
 
 #[test]
-fn the_cluster_may_say_that_it_is_dead() {
+fn keepalive_refused_as_dead_ends_the_session() {
     let mut stage = Stage::ready();
     stage.at(1000).input(Input::Clock);
     let (call, _) = stage.call(is_keepalive);
@@ -144,7 +144,7 @@ fn a_renewal_after_the_longest_pause_comes_too_late() {
 }
 
 #[test]
-fn an_operation_waits_for_a_master_that_knows_of_it() {
+fn operation_waits_until_the_new_master_has_the_slot_map() {
     let mut stage = Stage::ready();
     let none = RequestFlags::empty();
     // The map is newer than what the server has.
@@ -182,7 +182,7 @@ fn a_new_stream_resends_the_operations_that_the_server_missed() {
         stream: StreamId(1),
     });
     stage.event(1, ("a", 1), granted(2, 2, Mode::Pr, 9));
-    assert_eq!(stage.out, vec![], "that stream is no more");
+    assert_eq!(stage.out, vec![], "the stream is closed");
     stage.at(20).input(Input::Clock);
     let hellos = stage.out.iter().filter_map(|output| match output {
         Output::Open { hello, .. } => Some((hello.after, hello.incarnation, hello.generation)),
@@ -194,7 +194,7 @@ fn a_new_stream_resends_the_operations_that_the_server_missed() {
     assert_eq!(stage.operations(), vec![(3, 3)]);
     let again = granted(1, 1, Mode::Pr, 9);
     stage.numbered(2, 1, ("a", 1), again);
-    assert_eq!(stage.answers(), vec![], "heard before");
+    assert_eq!(stage.answers(), vec![], "a duplicate");
     stage.numbered(2, 3, ("a", 1), granted(3, 3, Mode::Pr, 9));
     assert!(
         stage.out.contains(&Output::Close {
@@ -205,7 +205,7 @@ fn a_new_stream_resends_the_operations_that_the_server_missed() {
 }
 
 #[test]
-fn a_server_that_counts_further_is_somebody_elses() {
+fn welcome_with_an_unsent_message_number_ends_the_session() {
     let mut stage = Stage::ready();
     stage.input(Input::Closed {
         stream: StreamId(1),
@@ -216,7 +216,7 @@ fn a_server_that_counts_further_is_somebody_elses() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_here() {
+fn invalid_operations_are_refused_locally() {
     let mut stage = Stage::ready();
     let none = RequestFlags::empty();
     stage.operate(1, request(1, "a", Mode::Ex, none));
@@ -234,7 +234,7 @@ fn what_cannot_be_is_refused_here() {
 }
 
 #[test]
-fn an_answer_to_something_else_is_none() {
+fn answer_of_the_wrong_kind_causes_a_retry() {
     let mut stage = Stage::ready();
     stage.input(open_space(1));
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
@@ -261,7 +261,7 @@ fn events_are_acknowledged_together() {
 }
 
 #[test]
-fn goodbye_ends_it() {
+fn goodbye_ends_the_session() {
     let mut stage = Stage::ready();
     stage.input(Input::Goodbye);
     let (call, _) = stage.call(|call| matches!(call, Call::Goodbye { .. }));

@@ -1,4 +1,4 @@
-//! A session in a cluster where everything goes wrong that can, from random numbers.
+//! Runs a session against a model cluster with random operations and failures.
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::random`.
 
@@ -9,7 +9,7 @@ use super::*;
 
 const RESOURCES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// A session, its cluster, and what is on its way between the two.
+/// A session, its cluster, and the messages in flight between them.
 struct World {
     now: Tick,
     cluster: Cluster,
@@ -17,13 +17,13 @@ struct World {
     calls: Vec<(CallId, Call, Tick)>,
     /// When the cluster may declare the session dead.
     expires: Tick,
-    /// Streams that were asked for.
+    /// Streams that the session is opening.
     opening: Vec<(StreamId, u64, link::Hello)>,
     /// Tickets that are not answered.
     asked: BTreeSet<u64>,
     next_ticket: u64,
     answered: u64,
-    /// No call is answered any more.
+    /// Whether all calls fail from now on.
     silent: bool,
     over: bool,
 }
@@ -70,7 +70,7 @@ impl World {
         let lives = self.session.phase() == Phase::Live;
         assert!(
             !lives || self.now < self.expires,
-            "it lives longer than it may"
+            "the session has outlived its lease"
         );
     }
 
@@ -116,7 +116,7 @@ impl World {
         };
         let joins = matches!(answer, CallAnswer::Joined { .. });
         if matches!(answer, CallAnswer::Joined { .. } | CallAnswer::Alive { .. }) {
-            // At the earliest the cluster's lease begins when the call was sent.
+            // The cluster's lease begins no earlier than the call's send time.
             self.expires = self.expires.max(Timing::DEFAULT.session_expires(sent));
         }
         self.input(Input::Answered { call, answer });
@@ -131,7 +131,7 @@ impl World {
         if fails {
             self.input(Input::Closed { stream });
         } else {
-            // An older one that comes late is refused.
+            // The server would refuse the hello of an older stream that arrives late.
             self.opening.retain(|&(_, other, _)| other != server);
             self.cluster.hello(server, stream, &hello);
         }
@@ -179,7 +179,7 @@ impl World {
         self.input(Input::Operate { ticket, kind });
     }
 
-    /// One thing happens.
+    /// Performs one random step. With `trouble`, that may be a new operation, a slot move or a failure.
     fn happen(&mut self, trouble: bool) {
         self.now = self.now.plus(self.cluster.dice.below(2000));
         let wrong = trouble && self.cluster.dice.one_in(6);
@@ -215,7 +215,7 @@ impl World {
             90 if wrong => {
                 let server = self.cluster.dice.below(3) + 1;
                 self.cluster.kill(server);
-                // Who talked to it hears of it, sooner or later.
+                // `hear_of_the_dead` reports the server's broken streams to the session.
             }
             91 if trouble => {
                 let slot = self.any_slot();
@@ -236,7 +236,7 @@ impl World {
         self.hear_of_the_dead();
     }
 
-    /// Streams whose server is gone are reported as broken.
+    /// Reports to the session that its streams to dead servers are closed.
     fn hear_of_the_dead(&mut self) {
         for stream in self.session.streams_open() {
             let opening = self.opening.iter().any(|&(one, ..)| one == stream);
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    /// What the session believes of its locks is what their masters have.
+    /// Checks that the session and the masters agree on all locks.
     fn compare(&self) {
         for (id, lock) in self.session.book.iter() {
             let table = &self.cluster.tables[&lock.slot];
@@ -258,7 +258,7 @@ impl World {
     }
 }
 
-/// Of so many runs one has a cluster that answers no calls from some time on.
+/// In one of this many runs, the cluster stops answering calls halfway.
 const ONE_FALLS_SILENT_IN: u64 = 6;
 
 fn run(seed: u64) -> [u64; 4] {
@@ -277,7 +277,7 @@ fn run(seed: u64) -> [u64; 4] {
     assert!(world.asked.is_empty(), "{:?} are not answered", world.asked);
     assert_eq!(
         world.over, world.silent,
-        "it is lost when the cluster is silent"
+        "the session is lost exactly if the cluster is silent"
     );
     if !world.over {
         world.compare();

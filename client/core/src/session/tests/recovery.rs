@@ -124,7 +124,7 @@ fn unanswered_operations_are_claimed_according_to_their_kind() {
 }
 
 #[test]
-fn a_lock_that_may_have_been_demoted_says_so() {
+fn lock_weakened_by_its_claim_is_reported() {
     let (_, _, said) = claimed(Mode::Pr, convert(1, Mode::Cw, NONE));
     let (lock, mode) = (LockId(1), Mode::Cr);
     assert_eq!(said, vec![Output::Weakened { lock, mode }]);
@@ -246,7 +246,7 @@ fn value_claimed(
 /// The claim follows the master's rules: the flags of the last accepted request or conversion count too, and only a
 /// lock that has used `VALBLK` stores a value.
 #[test]
-fn an_unlock_is_claimed_to_have_stored_what_it_would_have() {
+fn claim_of_an_unlock_has_the_value_that_the_master_would_store() {
     let (valblk, invalid) = (RequestFlags::VALBLK, RequestFlags::IVVALBLK);
     let last = (1, Some(b"last".to_vec()));
     assert_eq!(value_claimed(valblk, None, None, valblk), last);
@@ -258,7 +258,7 @@ fn an_unlock_is_claimed_to_have_stored_what_it_would_have() {
     assert_eq!(value_claimed(valblk, marked, None, valblk), (1, None));
     let plain = Some((NONE, Status::Granted));
     let asked = value_claimed(valblk | invalid, plain, None, NONE);
-    assert_eq!(asked, (0, None), "nothing was said to be stored");
+    assert_eq!(asked, (0, None), "neither operation has VALBLK");
     assert_eq!(value_claimed(valblk | invalid, plain, None, valblk), last);
     // A refused conversion does not affect the next operation.
     let refused = Some((valblk, Status::Refused(dlm_core::Refusal::Flags)));
@@ -266,7 +266,7 @@ fn an_unlock_is_claimed_to_have_stored_what_it_would_have() {
 }
 
 #[test]
-fn an_unlock_behind_a_conversion_down_stores_nothing_more() {
+fn unlock_after_a_pending_down_conversion_stores_no_value() {
     let valblk = RequestFlags::VALBLK;
     let down = (1, Some(b"down".to_vec()));
     assert_eq!(value_claimed(valblk, None, Some(valblk), valblk), down);
@@ -295,7 +295,7 @@ fn a_planned_move_resends_operations_with_the_same_id() {
     assert_eq!(
         stage.out.last(),
         Some(&Output::Blocking { lock, mode }),
-        "said again"
+        "repeated"
     );
     stage.event(2, ("a", 2), granted(1, 1, Mode::Ex, 9));
     assert_eq!(stage.answers(), vec![]);
@@ -303,7 +303,7 @@ fn a_planned_move_resends_operations_with_the_same_id() {
 
 /// A recovering master answers a try without looking at the lock.
 #[test]
-fn a_try_that_fails_says_what_is_left_of_the_lock() {
+fn failed_try_during_recovery_reports_the_weakened_mode() {
     let mut stage = Stage::ready();
     stage.hold(1, Mode::Pr, NONE);
     stage.operate(2, convert(1, Mode::Cw, RequestFlags::NOQUEUE));

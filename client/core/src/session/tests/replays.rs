@@ -1,4 +1,4 @@
-//! A dead session's journal is to be replayed by this one.
+//! Tests of the orders to replay a dead session's journal.
 
 use dlm_core::cluster::{CommandRefusal, NamedReplay, ReplayOrder};
 
@@ -26,7 +26,7 @@ impl Stage {
         self.call(|call| matches!(call, Call::KeepAlive { .. })).0
     }
 
-    /// What was just wanted to be replayed.
+    /// Returns the replay orders that the last step emitted.
     fn wanted(&self) -> Vec<ReplayOrder> {
         let wanted = self.out.iter().filter_map(|output| match output {
             Output::ReplayWanted(order) => Some(order.clone()),
@@ -54,7 +54,7 @@ impl Stage {
 }
 
 #[test]
-fn a_word_on_a_stream_makes_it_ask_at_once_and_an_order_is_told_once() {
+fn stream_hint_triggers_a_keepalive_and_each_order_is_emitted_once() {
     let mut stage = Stage::ready();
     stage
         .at(300)
@@ -72,7 +72,7 @@ fn a_word_on_a_stream_makes_it_ask_at_once_and_an_order_is_told_once() {
 }
 
 #[test]
-fn without_a_word_it_hears_of_it_with_the_next_keepalive() {
+fn without_a_hint_the_order_arrives_with_the_next_keepalive() {
     let mut stage = Stage::ready();
     stage.at(1000).input(Input::Clock);
     let call = stage.keepalive();
@@ -80,9 +80,9 @@ fn without_a_word_it_hears_of_it_with_the_next_keepalive() {
     assert_eq!(stage.wanted(), vec![order()]);
 }
 
-/// The one that was sent before the word may have been answered before there was anything to say.
+/// The leader may have answered the earlier keepalive before the order existed.
 #[test]
-fn a_keepalive_that_was_under_way_is_sent_again() {
+fn hint_during_a_keepalive_triggers_another_keepalive() {
     let mut stage = Stage::ready();
     stage.at(1000).input(Input::Clock);
     let before = stage.keepalive();
@@ -94,7 +94,7 @@ fn a_keepalive_that_was_under_way_is_sent_again() {
     assert_eq!(stage.wanted(), vec![order()]);
 }
 
-/// What was replayed is not replayed again: its locks are others' by then.
+/// A journal must not be replayed twice, because other sessions may hold the dead session's locks by then.
 #[test]
 fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
     let mut stage = Stage::ready();
@@ -113,7 +113,7 @@ fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
 }
 
 #[test]
-fn a_report_whose_answer_was_lost_is_done_and_one_of_nobodys_order_is_refused() {
+fn retried_report_succeeds_and_a_report_without_an_order_is_refused() {
     let refused = || CallAnswer::Refused(CommandRefusal::NoSuchReplay);
     let mut stage = Stage::ready();
     stage.at(1000).input(Input::Clock);
@@ -131,9 +131,9 @@ fn a_report_whose_answer_was_lost_is_done_and_one_of_nobodys_order_is_refused() 
     assert_eq!(stage.answers(), vec![(2, Answer::Failed(failure))]);
 }
 
-/// Who opens a lockspace is told only whose journals there are; the orders follow at once.
+/// The answer to opening a lockspace only names the dead sessions. An immediate keepalive fetches the orders.
 #[test]
-fn who_is_named_when_it_opens_the_lockspace_gets_its_orders_too() {
+fn opening_a_lockspace_with_pending_replays_fetches_the_orders() {
     let mut stage = Stage::ready();
     stage.input(open_space(1));
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
