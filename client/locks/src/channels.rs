@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_that_has_stopped_answering_is_replaced_once() {
+    async fn unresponsive_connection_is_replaced_once() {
         let (mut channels, endpoint) = (Channels::new(None), Endpoint::lossy("127.0.0.1:1"));
         let mut last = channels.to(&endpoint).unwrap();
         channels.called(Tick(0), &endpoint, &Ok(()));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn they_are_kept_and_never_more_than_so_many() {
+    async fn kept_connections_are_limited() {
         let mut channels = Channels::new(None);
         for port in 1..=3 * CHANNELS_MAX {
             let endpoint = Endpoint::lossy(&format!("127.0.0.1:{port}"));

@@ -126,9 +126,9 @@ pub fn name_only_task(client: &Client, name: &str) {
 }
 
 impl Client {
-    /// Joins the cluster. The session's driver runs on the tokio runtime that this is called in, and
-    /// stops with it: call [`Client::close`] before the runtime ends, or the cluster takes the session for dead.
-    /// If this future is dropped, a session that the cluster has let in meanwhile is closed.
+    /// Joins the cluster. The session's driver runs on the tokio runtime that this is called in, and stops with it:
+    /// call [`Client::close`] before the runtime ends, or the cluster declares the session dead. If this future is
+    /// dropped, a session that the cluster has admitted meanwhile is closed.
     ///
     /// # Errors
     /// [`ConnectError`].

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_rings_when_the_time_has_come_and_not_before() {
+    async fn alarm_does_not_ring_early() {
         let mut alarm = Alarm::new().unwrap();
         let begun = now();
         for after_us in [0, 20_000] {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_earliest_time_counts_until_it_has_rung() {
+    async fn alarm_keeps_its_earliest_deadline_until_it_rings() {
         let mut alarm = Alarm::new().unwrap();
         alarm.ring_by(Tick(u64::MAX)).unwrap();
         alarm.ring_by(now()).unwrap();

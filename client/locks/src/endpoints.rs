@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write() {
+    fn valid_addresses_parse_and_invalid_ones_fail() {
         for good in [
             "127.0.0.1:7170",
             "http://127.0.0.1:7170",
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn several_have_commas_between_them_and_a_limit() {
+    fn endpoint_lists_are_comma_separated_and_limited() {
         let servers = Servers::parse("a:1, b:2,a:1").unwrap();
         assert_eq!(servers.to_string(), "a:1,b:2");
         for bad in ["a:1,", ",a:1", "a:1 b:2"] {

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_given_up_when_nobody_can_be_reached_and_all_are_named() {
+    fn join_fails_and_names_all_servers_if_none_is_reachable() {
         let (mut joining, joined) = joining("a:1,b:2");
         let (a, b) = (Endpoint::lossy("a:1"), Endpoint::lossy("b:2"));
         joining.tried(&a, &refused());
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_stays_full_has_refused() {
+    fn full_cluster_is_reported_as_a_refusal() {
         let (mut joining, joined) = joining("a:1");
         let full = Ok(CallAnswer::Refused(CommandRefusal::Sessions));
         joining.tried(&Endpoint::lossy("a:1"), &full);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_sessions_are_one() {
+    fn sessions_get_distinct_nonces_and_seeds() {
         let (one, other) = (draw().unwrap(), draw().unwrap());
         assert!(one.nonce != other.nonce && one.nonce != 0);
         assert_ne!(one.seed, other.seed);

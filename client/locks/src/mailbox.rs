@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_asked_comes_in_order_and_the_last_handle_ends_it() {
+    async fn commands_arrive_in_order_before_the_drop_of_the_last_handle() {
         let (commands, mut mailbox) = Mailbox::new();
         let asks = async {
             for why in ["a", "b"] {
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn after_the_end_a_command_comes_back() {
+    fn closed_mailbox_returns_commands() {
         let (commands, mut mailbox) = Mailbox::new();
         assert!(commands.send(abort("late")).is_ok());
         assert_eq!(reasons(mailbox.close()), ["late"]);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_happens_waits_for_room_and_hears_of_the_end() {
+    async fn stream_event_waits_for_room_and_fails_if_the_mailbox_is_dropped() {
         let (_commands, mut mailbox) = Mailbox::new();
         let sender = mailbox.sender();
         let stream = StreamId(1);

@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ran_out_is_found_by_whoever_asks_first() {
+    fn any_caller_detects_an_expired_lease() {
         let (session, _commands) = Session::new("a:1,b:2".into());
         let now = clock::now();
         let publish_lease = |ends| session.shared.publish_lease(ends, 5_000_000, ends);
@@ -478,7 +478,7 @@ mod tests {
         let error = session.room().map_err(LockError::from).unwrap_err();
         assert!(error.to_string().contains("a:1,b:2"), "{error}");
         assert!(error.to_string().contains("lease"), "{error}");
-        // It does not come back.
+        // A late renewal does not revive the session.
         publish_lease(now.plus(1_000_000_000));
         assert!(session.room().is_err());
     }

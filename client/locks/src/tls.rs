@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_certificate_is_said_in_one_line() {
+    fn invalid_certificates_give_one_line_errors() {
         let missing = Path::new("/nowhere/ca.pem");
         let read = Tls::read(missing, None);
         for (bad, named) in [

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_at_most() {
+    fn oldest_trace_is_dropped_at_the_limit() {
         let traces = Traces::default();
         let trace = TraceContext::new(7, 9).expect("a trace");
         for lock in 0..=TRACES_MAX as u64 {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_records_nothing_pays() {
+    fn there_is_no_trace_context_without_a_span() {
         assert_eq!(current(), None);
     }
 }

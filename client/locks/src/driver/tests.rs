@@ -91,7 +91,7 @@ fn frame(messages: usize) -> StreamEvent {
 }
 
 #[tokio::test]
-async fn an_answer_to_a_call_goes_past_all_frames() {
+async fn answer_to_a_call_overtakes_queued_frames() {
     let (mut driver, call, _session) = driver();
     let sender = driver.sender.clone();
     for _ in 0..HAPPENED_MAX {
@@ -139,7 +139,7 @@ async fn a_long_frame_is_read_in_pieces_and_others_have_their_turns() {
 
 /// A program that requests thousands of locks at once must not lose its lease over them.
 #[tokio::test]
-async fn a_long_queue_of_commands_is_asked_in_pieces() {
+async fn long_command_queue_is_submitted_in_pieces() {
     let (mut driver, _, session) = driver();
     let count = 4 * STEPS_AT_ONCE_MAX;
     for lock in 1..=count as u64 {
@@ -168,7 +168,7 @@ const fn unlock(lock: u64) -> OperationKind {
 }
 
 #[tokio::test]
-async fn what_happens_while_it_sleeps_is_heard_at_once_unless_something_waits() {
+async fn sleeping_driver_handles_a_frame_inline_unless_a_command_is_queued() {
     let (driver, _, session) = driver();
     let sender = driver.sender.clone();
     let mut running = pin!(driver.run());
@@ -191,7 +191,7 @@ async fn a_stream_or_call_that_panics_ends_the_session() {
     let sender = driver.sender.clone();
     tokio::spawn(async move {
         let _telling = sender;
-        panic!("as the test wants it");
+        panic!("a deliberate panic");
     })
     .await
     .unwrap_err();

@@ -170,7 +170,7 @@ async fn events_that_nobody_reads_end_the_session() {
 }
 
 #[tokio::test]
-async fn nothing_is_remembered_of_what_is_gone() {
+async fn bulk_operations_drop_the_state_of_removed_locks() {
     let leave = Request::Bulk(EverywhereKind::LeaveLockspace { lockspace: SPACE });
     for end in [TASK_ENDS, leave] {
         let mut stage = Stage::new();
@@ -185,7 +185,7 @@ async fn nothing_is_remembered_of_what_is_gone() {
 }
 
 #[tokio::test]
-async fn what_was_asked_for_after_a_task_ended_does_not_go_with_it() {
+async fn lock_requested_after_its_task_ended_is_kept() {
     let mut stage = Stage::new();
     let before = stage.hold(LOCK, RequestFlags::empty());
     let op = stage.submit(TASK_ENDS, ReplyTo::Ignore);
@@ -197,7 +197,7 @@ async fn what_was_asked_for_after_a_task_ended_does_not_go_with_it() {
 }
 
 #[tokio::test]
-async fn what_is_asked_of_a_lock_waits_for_its_cancel() {
+async fn operation_on_a_lock_waits_for_its_pending_cancel() {
     let mut stage = Stage::new();
     stage.hold(LOCK, RequestFlags::empty());
     let converts = stage.operate(convert());
