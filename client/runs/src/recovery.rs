@@ -1,4 +1,4 @@
-//! How long nodes did nothing after something was done to the cluster.
+//! Measures how long each node paused after an injected fault.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,25 +7,25 @@ use crate::node::NodeRun;
 use crate::timeline::{Quiet, quiet};
 use crate::trouble::{Member, Trouble};
 
-/// What one node did after one event that hurts, to the length of an interval.
+/// One node's recovery from one fault. Times are accurate to an interval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Which of the run's events.
+    /// The fault's index in the run's events.
     pub event: usize,
     /// The node's name.
     pub node: String,
     /// Whether the event was aimed at this node.
     pub touched: bool,
-    /// The longest time without an operation that the node had between this event and the next that hurts, in
-    /// microseconds; it may end later. 0: there was an operation in every interval.
+    /// The node's longest pause between this fault and the next, in microseconds. The pause may end after the next
+    /// fault. It is 0 if every interval had an operation.
     pub pause_us: u64,
-    /// From the event to the first operation after that time; `None`: there was no more.
+    /// The time from the fault to the first operation after the pause, or `None` if the node never resumed.
     pub back_us: Option<u64>,
-    /// From when the event was undone to that operation, where it was undone before.
+    /// The time from undoing the fault to that operation, if the fault was undone first.
     pub back_after_undone_us: Option<u64>,
 }
 
-/// Of each event that hurts and each node; the events are in the order of time.
+/// Returns a recovery for each fault and each node. The events must be sorted by time.
 pub(crate) fn recoveries(
     events: &[Event],
     troubles: &[Trouble],
@@ -59,7 +59,7 @@ pub(crate) fn recoveries(
     found
 }
 
-/// A node that did not end well is missed to the end of the run.
+/// Returns until when to look for pauses. A node that was lost counts as paused until the end of the run.
 fn end_us(node: &NodeRun, elapsed_us: u64) -> u64 {
     if node.ended_well() {
         node.to_us().min(elapsed_us)
@@ -68,7 +68,7 @@ fn end_us(node: &NodeRun, elapsed_us: u64) -> u64 {
     }
 }
 
-/// The longest of the times, as much of each as comes after `from_us`.
+/// Returns the longest quiet period that begins before `until_us`, counting only its part after `from_us`.
 fn pause(quiets: &[Quiet], from_us: u64, until_us: u64) -> Option<Quiet> {
     let after = quiets
         .iter()
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_nothing_more_is_not_back() {
+    fn node_without_further_operations_has_not_recovered() {
         let events = [Event::of_server(200, EventKind::Kill, 1, "")];
         let nodes = [
             node("a", "1100000000", false),

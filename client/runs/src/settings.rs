@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_first_counts_and_the_rest_has_defaults() {
+    fn flags_override_the_file_and_defaults_fill_the_rest() {
         let line = Settings {
             seconds: Some(7),
             ..Settings::default()
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_room_for_all_tasks_and_not_for_more_than_they_can_keep() {
+    fn file_size_must_fit_all_tasks_and_has_an_upper_limit() {
         let config = |file_bytes| {
             let settings = Settings {
                 file_bytes: Some(file_bytes),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_named() {
+    fn out_of_range_settings_are_reported() {
         let wrong = [
             (
                 Settings {

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_counts_what_is_untold_among_the_operations_only() {
+    fn operations_without_statistics_count_only_in_the_total_and_the_rate() {
         let mut tally = Tally {
             ops: 4,
             lock_messages: 10,

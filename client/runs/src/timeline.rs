@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_again_takes_the_place_of_what_was_said() {
+    fn repeated_progress_report_overwrites_known_intervals() {
         let mut life = life(0, &[5, 1]);
         assert_eq!(life.next_interval(), 1);
         life.progress(&Progress {

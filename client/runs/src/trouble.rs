@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_ends_when_it_is_undone() {
+    fn a_fault_ends_when_it_is_undone() {
         let events = [
             Event::of_node(1, EventKind::Cut, "a", ""),
             Event::of_server(2, EventKind::Kill, 1, ""),

@@ -3,12 +3,12 @@
 //! ```text
 //! runs/20261201-053000-ordered-cross-seed1/
 //!   run.json       the document
-//!   report.txt     what it says to people
-//!   config.toml    a scenario that is this run again, with everything that was left open filled in
-//!   scenario.toml  the scenario as it was written, where there was one
+//!   report.txt     the human-readable report
+//!   config.toml    a scenario that repeats this run, with all defaults filled in
+//!   scenario.toml  the scenario as it was written, if there was one
 //!   ops.svg latency.svg costs.svg, and each as .png
 //! runs/20261201-053000-compare-cross-seed1/
-//!   compare.json   which runs, in their order
+//!   compare.json   the list of the runs, in order
 //!   report.txt and pictures, as above
 //!   block/ nofault/ try-cycle/ ordered/    each as above
 //! runs/20261201-053000-exec/
@@ -137,7 +137,7 @@ fn stamp(unix_s: u64) -> String {
 /// The most directories of one name.
 const SAME_NAME_MAX: u32 = 1_000;
 
-/// A directory that is not what it will be. Dropped, it is gone.
+/// A run's directory under its temporary name. Dropping it before it is finished deletes it.
 struct Unfinished<'p> {
     parent: &'p Path,
     path: PathBuf,
@@ -151,7 +151,7 @@ impl<'p> Unfinished<'p> {
             let path = parent.join(name(number));
             match fs::create_dir(&path) {
                 Ok(()) => return Ok(Self { parent, path }),
-                // Of another thread, or of a process that had this number and was killed.
+                // It belongs to another thread, or to a killed process that had the same id.
                 Err(why) if why.kind() == ErrorKind::AlreadyExists => {}
                 Err(why) => return Err(cannot(&path, why)),
             }
@@ -159,7 +159,7 @@ impl<'p> Unfinished<'p> {
         Err(taken(parent.join(name(0))))
     }
 
-    /// Writes a file, and the directories in which it is, down to the disk.
+    /// Writes and syncs a file. Creates its parent directories if they are missing.
     fn write(&self, name: &Path, data: &[u8]) -> Result<(), DirectoryError> {
         let path = self.path.join(name);
         let write = || -> io::Result<()> {
@@ -173,7 +173,7 @@ impl<'p> Unfinished<'p> {
         write().map_err(|why| cannot(&path, why))
     }
 
-    /// Gives it its name, with a number where that exists, and says what it is called now.
+    /// Renames the directory to `name`, plus a number if that is taken, and returns the new path.
     fn finish(self, name: &str) -> Result<PathBuf, DirectoryError> {
         let first = self.parent.join(name);
         for number in 1..=SAME_NAME_MAX {
@@ -181,10 +181,10 @@ impl<'p> Unfinished<'p> {
                 1 => first.clone(),
                 number => self.parent.join(format!("{name}-{number}")),
             };
-            // A directory takes the place of an empty one only; ours never are.
+            // A rename replaces only an empty directory, and a saved run's is never empty.
             match fs::rename(&self.path, &path) {
                 Ok(()) => {
-                    // It is there; that it is after a power cut is not worth an error.
+                    // The run is saved. A failure to make the rename durable is not worth an error.
                     let _ = File::open(self.parent).and_then(|parent| parent.sync_all());
                     return Ok(path);
                 }
@@ -198,12 +198,12 @@ impl<'p> Unfinished<'p> {
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        // Finished, it is not there any more.
+        // After `finish`, this path no longer exists.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// Whether something of that name is there, be it a directory or not.
+/// Returns whether a rename failed because a file or directory has the new name.
 fn is_taken(why: &io::Error) -> bool {
     matches!(
         why.kind(),

@@ -20,7 +20,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_run_is_read_back_and_is_a_scenario() {
+fn saved_run_loads_and_its_config_is_a_scenario() {
     let dir = tempfile::tempdir().unwrap();
     let runs = dir.path().join("a/runs");
     let written = "# as it was written\n[[at]]\ntime = \"5s\"\ndo = \"cut\"\ntarget = \"node2\"\nfor = \"8s\"\n";
@@ -58,7 +58,7 @@ fn a_run_is_read_back_and_is_a_scenario() {
 }
 
 #[test]
-fn a_comparison_has_its_runs_below_it() {
+fn comparison_has_a_subdirectory_for_each_run() {
     let dir = tempfile::tempdir().unwrap();
     let mut runs = sample::policies();
     runs.push(runs[3].clone());
@@ -89,7 +89,7 @@ fn a_comparison_has_its_runs_below_it() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named() {
+fn load_errors_name_the_file_and_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let said = |path: &Path| load(path).unwrap_err().to_string();
     let missing = dir.path().join("missing");
@@ -126,7 +126,7 @@ fn what_cannot_be_read_is_named() {
 }
 
 #[test]
-fn what_cannot_be_written_leaves_nothing() {
+fn failed_save_leaves_no_directory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();

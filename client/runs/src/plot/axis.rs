@@ -1,4 +1,4 @@
-//! From numbers to pixels, and where the axis has marks.
+//! Maps values to pixels, and chooses an axis's tick marks.
 
 /// A linear or logarithmic axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -11,7 +11,7 @@ pub(super) struct Axis {
 }
 
 impl Axis {
-    /// Numbers between `from` and `to` are put between the pixels `start` and `end`.
+    /// Creates an axis that maps the values `from` to `to` onto the pixels `start` to `end`.
     pub(super) fn linear((from, to): (f64, f64), (start, end): (f64, f64)) -> Self {
         Self {
             from,
@@ -22,7 +22,7 @@ impl Axis {
         }
     }
 
-    /// From the power of ten below `from` to the one above `to`.
+    /// Creates an axis from the power of ten below `from` to the one above `to`.
     pub(super) fn logarithmic((from, to): (f64, f64), (start, end): (f64, f64)) -> Self {
         let low = from.max(1.).log10().floor();
         let high = to.max(1.).log10().ceil().max(low + 1.);
@@ -35,7 +35,7 @@ impl Axis {
         }
     }
 
-    /// The pixel of a number; one that is beyond an end is there.
+    /// Returns a value's pixel, clamped to the ends of the axis.
     pub(super) fn at(&self, value: f64) -> f64 {
         let value = if self.logarithmic {
             value.max(f64::MIN_POSITIVE).log10()
@@ -46,7 +46,7 @@ impl Axis {
         self.start + part.clamp(0., 1.) * (self.end - self.start)
     }
 
-    /// At most about so many numbers for marks, all of them round.
+    /// Returns round values for tick marks, at most about `most` of them.
     pub(super) fn marks(&self, most: usize) -> Vec<f64> {
         if self.logarithmic {
             let each = ((self.to - self.from) / most as f64).ceil().max(1.);
@@ -69,7 +69,7 @@ fn steps(from: f64, to: f64, each: f64) -> impl Iterator<Item = f64> {
     (first..=last).map(move |number| number as f64 * each)
 }
 
-/// The next of 1, 2 and 5 times a power of ten.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn round_step(least: f64) -> f64 {
     let power = 10_f64.powf(least.max(1e-9).log10().floor());
     let step = [1., 2., 5.]
@@ -78,7 +78,7 @@ fn round_step(least: f64) -> f64 {
     step.unwrap_or(10.) * power
 }
 
-/// The next round number, for the end of an axis that begins at 0.
+/// Rounds a value up, for the end of an axis that begins at 0.
 pub(super) fn round_up(value: f64) -> f64 {
     let step = round_step(value / 8.);
     (value / step - 1e-9).ceil().max(1.) * step

@@ -1,4 +1,4 @@
-//! Lines over a number that is no time: how something grows with the size of a cluster.
+//! Line charts of a metric against a size, such as the number of nodes.
 
 use super::Picture;
 use super::axis::{Axis, round_up};
@@ -7,20 +7,19 @@ use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, numbe
 use super::style::{GRID, INK, Look, PALE_INK, TEXT};
 
 const HEIGHT: f64 = 420.;
-/// For the names of the lines.
+/// The legend's width.
 const LEGEND: f64 = 170.;
 const LEGEND_LINE: f64 = 20.;
 
-/// A picture of lines that have both axes in common. The horizontal axis is logarithmic.
+/// A chart of lines that share both axes. The horizontal axis is logarithmic.
 #[derive(Clone, Debug)]
 pub struct Curves {
-    /// What its files are called.
+    /// The file name, without an extension.
     pub name: &'static str,
-    /// What it shows.
     pub title: String,
-    /// What was done for it, and what its height is.
+    /// The subtitle, which describes the workload and the vertical axis.
     pub below: String,
-    /// What is along the horizontal axis.
+    /// The title of the horizontal axis.
     pub along: String,
     /// Whether the vertical axis is logarithmic, too. Otherwise it begins at 0.
     pub logarithmic: bool,
@@ -29,7 +28,7 @@ pub struct Curves {
 }
 
 impl Curves {
-    /// Draws it.
+    /// Draws the chart.
     #[must_use]
     pub fn picture(&self) -> Picture {
         let (left, right) = (MARGIN + 48., WIDTH - MARGIN - LEGEND);

@@ -1,22 +1,22 @@
-//! Colours and sizes. The colours are those of Okabe and Ito, which people tell apart who see fewer of them, without
-//! the yellow, which is nothing on white.
+//! Colours and sizes. The colours follow Okabe and Ito's palette for colour-blind readers, without its yellow, which is
+//! invisible on white.
 
 use glockwork_proto::node::Policy;
 use plotters::style::RGBColor;
 
 use crate::event::EventKind;
 
-/// Behind everything: a picture is legible on a dark page as well.
+/// The background. It keeps a picture legible on a dark page.
 pub(super) const PAPER: RGBColor = RGBColor(255, 255, 255);
-/// What is written first.
+/// Primary text.
 pub(super) const INK: RGBColor = RGBColor(34, 34, 34);
-/// What is written beside it.
+/// Secondary text.
 pub(super) const PALE_INK: RGBColor = RGBColor(102, 102, 102);
-/// Lines to read off numbers.
+/// Grid lines.
 pub(super) const GRID: RGBColor = RGBColor(224, 224, 224);
 /// Axes.
 pub(super) const AXIS: RGBColor = RGBColor(150, 150, 150);
-/// Where there is nothing to show.
+/// Areas without data.
 pub(super) const NOTHING: RGBColor = RGBColor(238, 238, 238);
 
 const BLUE: RGBColor = RGBColor(0, 114, 178);
@@ -26,22 +26,22 @@ const PURPLE: RGBColor = RGBColor(180, 90, 140);
 const ORANGE: RGBColor = RGBColor(215, 145, 0);
 const SKY: RGBColor = RGBColor(60, 160, 215);
 
-/// What is done to a member.
+/// Injected faults.
 pub(super) const HARM: RGBColor = VERMILION;
 
-/// Of the members of a row, one after the other; those after the fifth begin again, and are dashed.
+/// The colours of the series, in order. After the fifth they repeat with dashed lines.
 pub(super) const SERIES: [RGBColor; 5] = [BLUE, GREEN, ORANGE, PURPLE, SKY];
 
-/// How a line of a series is drawn.
+/// The line style of a series.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Look {
     pub(super) color: RGBColor,
-    /// Lengths of dashes and of what is between them; `None`: a solid line.
+    /// The lengths of dashes and gaps, or `None` for a solid line.
     pub(super) dash: Option<(f64, f64)>,
 }
 
 impl Look {
-    /// Of the series with this number.
+    /// Returns the style of the series with this index.
     pub(super) const fn of(number: usize) -> Self {
         const DASHES: [Option<(f64, f64)>; 4] =
             [None, Some((7., 4.)), Some((2., 3.)), Some((14., 4.))];
@@ -51,7 +51,7 @@ impl Look {
         }
     }
 
-    /// Of a policy: the same in all pictures.
+    /// Returns a policy's style, which is the same in all pictures.
     pub(super) const fn of_policy(policy: Policy) -> Self {
         let color = match policy {
             Policy::Block => INK,
@@ -63,7 +63,7 @@ impl Look {
     }
 }
 
-/// Of what is written of an event.
+/// Returns the colour of an event's label.
 pub(super) const fn of_event(kind: EventKind) -> RGBColor {
     if kind.hurts() && !matches!(kind, EventKind::Restart) {
         VERMILION
@@ -79,7 +79,7 @@ pub(super) const TITLE: f64 = 16.;
 pub(super) const TEXT: f64 = 12.;
 pub(super) const SMALL: f64 = 10.5;
 
-/// The most that so many characters of that height take: wide fonts take less.
+/// Estimates an upper bound on a text's width in pixels, at the font height `size`.
 pub(super) fn width(text: &str, size: f64) -> f64 {
     text.chars().count() as f64 * size * 0.62
 }

@@ -113,7 +113,7 @@ fn a_comparison_has_a_row_for_each_policy() {
 }
 
 #[test]
-fn a_picture_in_pixels_is_the_one_in_svg() {
+fn png_matches_the_svg() {
     let [_, latency, _] = comparison(&sample::policies());
     let pixels = tiny_skia::Pixmap::decode_png(&latency.png()).expect("a PNG");
     let document = Document::parse(latency.svg()).unwrap();

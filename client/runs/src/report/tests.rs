@@ -1,4 +1,4 @@
-//! What reports say.
+//! Tests of the text reports.
 
 use glockwork_proto::node::{Errors, Policy};
 
@@ -111,7 +111,7 @@ fn the_largest_numbers_fit() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn report_lists_the_findings() {
     let mut seen = sample::seen(Policy::Ordered, 2, 10);
     seen.checked = None;
     seen.nodes[1].lives[0].lost(4 * SECOND, "its process ended with 101");

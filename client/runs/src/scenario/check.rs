@@ -209,7 +209,7 @@ fn verb(timed: &Timed, mistakes: &mut Mistakes<'_>) -> Option<Verb> {
     let delay_us = mistakes.read(timed.delay.as_ref(), units::time);
     let name = timed.verb.get_ref().as_str();
     let direction = direction.unwrap_or_default();
-    // A delay that is not needed is refused below.
+    // The default only fills the field: `delay_fits` reports a missing or needless delay.
     let delay = delay_us.unwrap_or(1);
     let verb = match name {
         "cut" => Verb::Cut(direction),
@@ -272,9 +272,9 @@ fn delay_fits(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut M
     }
 }
 
-/// Puts them in order, and says which each of them undoes.
+/// Sorts the actions by time, and records which earlier actions each one undoes.
 fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
-    // Of those of the same time, what undoes comes first, so that the end of one may be the beginning of the next.
+    // At equal times, undoing comes first, so that a fault can begin at the moment when the previous one ends.
     actions.sort_by_key(|action| (action.at_us, action.verb.undone_by().is_some(), action.line));
     let mut open: Vec<usize> = Vec::new();
     for number in 0..actions.len() {
@@ -319,7 +319,7 @@ fn undoes(action: &Action, before: &Action) -> bool {
     (by == Some(action.verb) || rolling) && action.target.covers(&before.target)
 }
 
-/// Whether both do the same to somebody.
+/// Returns whether both actions apply the same verb to a common member.
 fn is_same(one: &Action, other: &Action) -> bool {
     let common = one.target.covers(&other.target) || other.target.covers(&one.target);
     one.verb.name() == other.verb.name() && common

@@ -66,7 +66,7 @@ impl fmt::Display for ScenarioError {
 
 impl std::error::Error for ScenarioError {}
 
-/// What has been found, and the text in which it was.
+/// The mistakes found so far, and the scenario's text.
 pub(super) struct Mistakes<'t> {
     pub(super) shown: &'t str,
     pub(super) text: &'t str,
@@ -112,7 +112,7 @@ impl<'t> Mistakes<'t> {
         Ok(value)
     }
 
-    /// What `read` makes of a text that is there; what it cannot read is a mistake.
+    /// Parses an optional value with `read`. Records a mistake and returns `None` if that fails.
     pub(super) fn read<T, E: ToString>(
         &mut self,
         text: Option<&Spanned<String>>,

@@ -123,7 +123,7 @@ pub(super) struct WrittenTimed<'s> {
 }
 
 impl Scenario {
-    /// That of a run with this configuration, in which this was done.
+    /// Builds the scenario that repeats a run with this configuration and these actions.
     #[must_use]
     pub fn of_run(config: &Config, actions: &[Action]) -> Self {
         Self {
@@ -137,7 +137,7 @@ impl Scenario {
         }
     }
 
-    /// As TOML, which reads as the same scenario. What was given with `for` is there as two actions.
+    /// Formats the scenario as TOML that parses to the same scenario. An action with `for` is written as two actions.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let Settings {
@@ -161,7 +161,7 @@ impl Scenario {
                 file_size: file_bytes.map(units::bytes_shown),
                 io: io_bytes.map(units::bytes_shown),
                 reads_percent,
-                // A larger one is in no configuration that was checked.
+                // TOML has no larger integer, and a checked configuration has no larger seed.
                 seed: seed.map(|seed| seed.min(i64::MAX as u64)),
             },
             expect: WrittenExpected {

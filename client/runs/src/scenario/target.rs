@@ -1,4 +1,4 @@
-//! To whom something is done.
+//! The targets of a scenario's actions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,29 +7,29 @@ use glockwork_proto::Name;
 
 use crate::limits::SERVER_NUMBER_MAX;
 
-/// To whom something is done.
+/// The members that an action applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Target {
     /// A node, by its name.
     Node(String),
     /// A server, by its number.
     Server(u64),
-    /// The server that leads when it is done.
+    /// The server that is the leader when the action runs.
     Leader,
-    /// One of the servers that do not.
+    /// One server that is not the leader.
     Follower,
     /// All nodes.
     Nodes,
     /// All servers.
     Servers,
-    /// All of both.
+    /// All nodes and servers.
     Everything,
 }
 
 const SERVER: &str = "server";
 
 impl Target {
-    /// Those that stand for somebody else.
+    /// The keywords for targets, which cannot be used as node names.
     const WORDS: [(&'static str, Self); 5] = [
         ("leader", Self::Leader),
         ("a-follower", Self::Follower),
@@ -38,19 +38,19 @@ impl Target {
         ("everything", Self::Everything),
     ];
 
-    /// Whether all of them are nodes.
+    /// Returns whether the target contains only nodes.
     #[must_use]
     pub const fn is_of_nodes(&self) -> bool {
         matches!(self, Self::Node(_) | Self::Nodes)
     }
 
-    /// Whether it is several.
+    /// Returns whether the target is a group of members.
     #[must_use]
     pub const fn is_several(&self) -> bool {
         matches!(self, Self::Nodes | Self::Servers | Self::Everything)
     }
 
-    /// Whether whoever undoes something for these undoes it for `other`.
+    /// Returns whether this target includes `other`, so that undoing a fault here also undoes it there.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         match self {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_read_as_they_are_written() {
+    fn targets_round_trip_through_text() {
         let named = [Target::Node("node2".into()), Target::Server(3)];
         let words = Target::WORDS.map(|(_, target)| target);
         for target in named.into_iter().chain(words) {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn several_cover_each_of_them() {
+    fn group_targets_cover_their_members() {
         let node = Target::Node("a".into());
         assert!(Target::Everything.covers(&Target::Servers));
         assert!(Target::Nodes.covers(&node) && !Target::Nodes.covers(&Target::Leader));

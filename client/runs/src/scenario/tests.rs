@@ -22,7 +22,7 @@ fn brief(scenario: &Scenario) -> Vec<String> {
 }
 
 #[test]
-fn all_of_it_is_read() {
+fn every_section_is_parsed() {
     let scenario = parse(
         r#"
         [workload]
@@ -73,7 +73,7 @@ fn all_of_it_is_read() {
 }
 
 #[test]
-fn what_undoes_undoes_all_that_it_covers() {
+fn an_undo_applies_to_all_faults_that_its_target_covers() {
     let scenario = parse(
         r#"
         at = [
@@ -111,7 +111,7 @@ fn wrong(text: &str) -> String {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_line() {
+fn invalid_settings_are_reported_with_their_line() {
     for (text, expected) in [
         ("[workload]\nsecond = 3", "a.toml:2: unknown field `second`"),
         ("[workload\nseconds = 3", "a.toml:1: "),
@@ -219,7 +219,7 @@ const WRONG: [(&str, &str); 19] = [
 ];
 
 #[test]
-fn what_cannot_be_done_is_said_with_its_line() {
+fn invalid_actions_are_reported() {
     for (keys, expected) in WRONG {
         let said = wrong(&format!(
             "[workload]\nseconds = 30\n[[at]]\ntime = \"1s\"\n{}",
@@ -233,7 +233,7 @@ fn what_cannot_be_done_is_said_with_its_line() {
 }
 
 #[test]
-fn what_depends_on_the_order_is_looked_at() {
+fn unmatched_undos_and_duplicate_faults_are_reported() {
     let two = |first: &str, second: &str| {
         wrong(&format!(
             "at = [\n{{ time = \"1s\", {first} }},\n{{ time = \"2s\", {second} }},\n]"
@@ -290,7 +290,7 @@ fn limits_names_and_lengths_are_checked() {
 }
 
 #[test]
-fn a_run_s_configuration_is_a_scenario() {
+fn run_configuration_round_trips_as_a_scenario() {
     let scenario = parse(
         "[[at]]\ntime = \"5s\"\ndo = \"cut\"\ntarget = \"a \\\"b\\\"\"\nfor = \"2s\"\none-way = \"from\"\n[expect]\nstall = \"1500ms\"",
     );
@@ -305,14 +305,14 @@ fn a_run_s_configuration_is_a_scenario() {
 
 proptest! {
     #[test]
-    fn no_text_is_too_strange(text in ".{0,200}") {
+    fn arbitrary_text_does_not_panic_the_parser(text in ".{0,200}") {
         if let Err(error) = Scenario::parse("a.toml", &text) {
             prop_assert!(!error.mistakes.is_empty());
         }
     }
 
     #[test]
-    fn whatever_is_written_is_read_as_the_same(
+    fn scenarios_round_trip_through_toml(
         actions in prop::collection::vec((0_u64..100, 0_usize..6, 1_u64..50), 0..20),
     ) {
         let texts = actions.iter().map(|(at, what, lasts)| {

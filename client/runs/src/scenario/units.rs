@@ -50,7 +50,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn times_and_bytes_need_to_be_such() {
+    fn malformed_durations_and_sizes_are_rejected() {
         assert_eq!(time("1.5s"), Ok(1_500_000));
         assert_eq!(time("200ms"), Ok(200_000));
         assert_eq!(bytes("32k"), Ok(32_768));
@@ -64,7 +64,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_is_read(us in 0_u64..1 << 50, number in 0_u64..1 << 50) {
+        fn durations_and_sizes_round_trip(us in 0_u64..1 << 50, number in 0_u64..1 << 50) {
             prop_assert_eq!(time(&shown(us)), Ok(us));
             prop_assert_eq!(bytes(&bytes_shown(number)), Ok(number));
         }

@@ -1,60 +1,60 @@
-//! What is done.
+//! The kinds of action in a scenario.
 
 use std::fmt;
 
 use crate::event::EventKind;
 
-/// What is done to a target.
+/// The effect of an action on its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
-    /// No link of it to a server carries anything.
+    /// Cuts the target's links to the servers.
     Cut(Direction),
-    /// What its links to servers carry arrives later.
+    /// Delays the traffic on the target's links to the servers.
     Slow {
-        /// Which way.
+        /// The affected direction.
         direction: Direction,
-        /// How much later, in microseconds.
+        /// The added latency in microseconds.
         delay_us: u64,
     },
-    /// Its links are as they were.
+    /// Restores the target's links.
     Heal,
-    /// Its process is killed.
+    /// Kills the target's process.
     Kill,
-    /// It is started; where it runs it is told to end before.
+    /// Starts the target, after a shutdown if it is running.
     Restart,
-    /// All of them one after the other are told to end and started, each when the one before is well.
+    /// Restarts the members one at a time, each after the previous one has recovered.
     RestartRolling,
-    /// Its process is stopped.
+    /// Stops the target's process.
     Pause,
-    /// It goes on.
+    /// Continues the target's process.
     Resume,
-    /// No read or write of its volume ends.
+    /// Makes every read and write of the target's volume hang.
     StallStore,
-    /// Each read and write takes longer.
+    /// Delays every read and write.
     SlowStore {
-        /// How much, in microseconds.
+        /// The added latency in microseconds.
         delay_us: u64,
     },
-    /// Each read and write fails.
+    /// Makes every read and write fail.
     FailStore,
-    /// Its volume works again.
+    /// Makes the target's volume work again.
     ReleaseStore,
 }
 
-/// Which way a link is broken.
+/// The direction in which a link is cut or delayed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Direction {
-    /// Both.
+    /// Both directions.
     #[default]
     Both,
-    /// What the target sends.
+    /// Traffic from the target.
     From,
-    /// What is sent to the target.
+    /// Traffic to the target.
     To,
 }
 
 impl Verb {
-    /// The names that a scenario has for them.
+    /// The verbs' names in scenario files.
     pub(crate) const NAMES: [&'static str; 12] = [
         "cut",
         "slow",
@@ -70,7 +70,7 @@ impl Verb {
         "release-store",
     ];
 
-    /// The name in a scenario.
+    /// Returns the verb's name in scenario files.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -89,7 +89,7 @@ impl Verb {
         }
     }
 
-    /// The event that it is when it is done.
+    /// Returns the kind of event that records this action.
     #[must_use]
     pub const fn event(self) -> EventKind {
         match self {
@@ -107,7 +107,7 @@ impl Verb {
         }
     }
 
-    /// What takes it back.
+    /// Returns the verb that undoes this one, if there is one.
     #[must_use]
     pub const fn undone_by(self) -> Option<Self> {
         match self {
@@ -123,7 +123,7 @@ impl Verb {
         }
     }
 
-    /// What there is to take back, for messages; a restart needs nothing.
+    /// Returns the faults of which one must be active for this verb, for error messages. A restart needs none.
     pub(crate) const fn needs(self) -> Option<&'static str> {
         match self {
             Self::Heal => Some("cut or slow"),
@@ -133,7 +133,7 @@ impl Verb {
         }
     }
 
-    /// Whether only nodes can be its targets.
+    /// Returns whether the verb applies only to nodes.
     pub(crate) const fn is_of_nodes(self) -> bool {
         matches!(
             self,
@@ -149,7 +149,7 @@ impl fmt::Display for Verb {
 }
 
 impl Direction {
-    /// The name in a scenario; none where it is both.
+    /// Returns the value of `one-way` in scenario files, or `None` for both directions.
     #[must_use]
     pub const fn name(self) -> Option<&'static str> {
         match self {

@@ -108,7 +108,7 @@ fn kinds(verdict: &Verdict) -> Vec<FindingKind> {
 }
 
 #[test]
-fn each_rule_finds_what_breaks_it() {
+fn each_rule_detects_its_violation() {
     type Change = fn(&mut Observations);
     let table: [(Change, &[FindingKind]); 8] = [
         (|_| {}, &[]),
@@ -158,7 +158,7 @@ fn each_rule_finds_what_breaks_it() {
 }
 
 #[test]
-fn errors_of_a_node_that_was_touched_are_counted_and_excused() {
+fn io_errors_of_a_node_with_an_injected_fault_are_counted_and_excused() {
     for kind in [Cut, Kill, Pause, Slow, StallStore] {
         let verdict = verdict(|seen| {
             of_node1(seen, |told| told.tally.io_errors = errors(9));
@@ -187,7 +187,7 @@ fn errors_of_a_node_that_was_touched_are_counted_and_excused() {
 }
 
 #[test]
-fn a_session_may_end_for_a_reason_only() {
+fn session_loss_is_excused_only_by_a_fault_that_explains_it() {
     // Columns: the events, when node2 lost its session, and whether that is a finding.
     let table: [(Vec<Event>, u64, bool); 16] = [
         (vec![], 20, true),
@@ -275,7 +275,7 @@ fn without_a_majority_errors_are_excused_too() {
 }
 
 #[test]
-fn who_is_still_away_at_the_end_is_missed_only_if_he_could_be_back() {
+fn missing_node_is_a_finding_only_if_no_fault_keeps_it_away() {
     for (events, fault) in [
         (vec![node(5, Kill, "node2")], false),
         (
@@ -327,7 +327,7 @@ fn stalls_and_recoveries_have_bounds() {
 }
 
 #[test]
-fn a_deadlock_is_a_fault_where_none_is_promised_or_one_is_expected() {
+fn deadlock_is_judged_by_the_policy_and_the_expectation() {
     let ended = |policy: Policy, expect: Expect, found: bool| {
         verdict(move |seen| {
             seen.config.policy = policy;
