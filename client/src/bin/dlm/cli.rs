@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_not_there_are_named() {
+    fn missing_tls_files_are_named_in_the_error() {
         let line = ["dlm", "status", "--tls-ca", "/nowhere/ca.pem"];
         let cli = Cli::try_parse_from(line).unwrap();
         let error = cli.servers().unwrap_err().to_string();

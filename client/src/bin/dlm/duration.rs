@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_and_a_unit() {
+    fn duration_needs_a_number_and_a_unit() {
         for (text, ms) in [
             ("500ms", 500),
             ("5s", 5000),

@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_between_two_and_one_is_a_server() {
+    fn link_needs_two_members_including_a_server() {
         let two = link("1,node1").unwrap();
         assert_eq!(
             (two.from.to_string(), two.to.to_string()),

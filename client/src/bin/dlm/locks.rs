@@ -242,7 +242,7 @@ PR>EX   1.2 s              42       7  node1 (3)           volume inode 0x102ab,
     }
 
     #[test]
-    fn what_is_wanted_is_left() {
+    fn filters_select_by_name_and_by_waiting() {
         let arguments = |name: Option<&str>, waiting| LocksArguments {
             lockspace: None,
             name: name.map(str::to_owned),

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_found_by_name_or_number_and_not_by_chance() {
+    fn session_is_found_by_number_or_unambiguous_name() {
         let session = |session, name: &str| SessionStatus {
             session,
             name: name.into(),

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_list_is_read() {
+    fn mask_of_ignored_signals_is_parsed() {
         let status = "Name:\tdlm\nSigIgn:\t0000000000001003\nSigCgt:\t0000000000000004\n";
         assert_eq!(ignored(status), 0x1003);
         assert_eq!(ignored("Name:\tdlm\n"), 0);

@@ -135,7 +135,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Checks only that the other side has the key of its certificate. Whoever uses it must then look at [`peer`].
+/// Checks only that the other side has the key of its certificate. The caller must then check [`peer`].
 #[derive(Debug)]
 struct Verifier;
 

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_a_mail_but_no_loss() {
+    fn token_survives_line_breaks_but_not_truncation() {
         for at in ["10.0.0.1", "fd00::1", "one.example"] {
             let text = Token::draw(at, digest(b"")).unwrap().to_string();
             let mailed = format!(

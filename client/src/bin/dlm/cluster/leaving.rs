@@ -48,7 +48,8 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
         store.change(|all| all.roster.remove(id))?;
         store.publish(keys::now())?;
     }
-    // If this host removes itself, the answers bring its own service the news. So it ends only after another has heard.
+    // If this host removes itself, its own service learns of that from the answers. So the service ends only after
+    // another host knows of the removal.
     let mut silent = exchange(store, &own, &next, &roster.hosts).await?;
     ensure!(
         store

@@ -241,7 +241,8 @@ impl Store {
         Ok(put(&path, &(data_line() + "\n"), Readers::All)?)
     }
 
-    /// Deletes the host's keys and membership. The membership goes first, so that a repetition finds no half.
+    /// Deletes the host's keys and membership. The membership goes first, so that a retry does not find a membership
+    /// without keys.
     pub(super) fn forget(&self) -> Result<()> {
         let _lock = self.lock()?;
         machine::delete(&self.client_settings())?;

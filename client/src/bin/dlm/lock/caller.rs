@@ -1,5 +1,5 @@
-//! Whoever has called `dlm lock`, as the process with the session hears them: by signals, and on a terminal through
-//! the front (`front.rs`).
+//! Receives the orders of the caller of `dlm lock` in the process that has the session. They arrive as signals, and on
+//! a terminal through the front process (`front.rs`).
 
 use std::future::pending;
 use std::io;
@@ -37,12 +37,13 @@ pub(super) struct Caller {
 struct Front {
     link: Link,
     process: Pid,
-    /// It has stopped itself because the command was stopped.
+    /// Whether the front has stopped itself because the command was stopped.
     suspended: bool,
 }
 
 impl Caller {
-    /// Begins to listen. The keeper's standard input is its link to the front, until this replaces it by the front's.
+    /// Starts listening. The keeper's standard input is its link to the front, until this replaces it with the front's
+    /// own.
     pub(super) fn listen(is_keeper: bool) -> io::Result<Self> {
         // A watchdog that ignores CHLD never learns the command's status.
         signals::reset_for_children(&[Signal::CHILD])?;
@@ -53,13 +54,14 @@ impl Caller {
             front: None,
         };
         if is_keeper {
-            // bash ignores them in `$(...)`, but a command gets the terminal only by being stopped for it.
+            // bash ignores these signals in `$(...)`, but a command gets the terminal only after one of them has
+            // stopped it.
             signals::reset_for_children(&[Signal::TTIN, Signal::TTOU])?;
             let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
             let (stdin, _) = link::receive_stdin(&link)?;
             nix::unistd::dup2(stdin.as_raw_fd(), io::stdin().as_raw_fd())?;
             let process = socket_peercred(&link)?.pid;
-            // The link tells if the front is gone already.
+            // If the front is already gone, the link will report that.
             caller.job = getpgid(Some(process)).unwrap_or(caller.job);
             caller.front = Some(Front {
                 link: Link::new(link)?,
@@ -74,12 +76,12 @@ impl Caller {
         self.front.as_ref().map(|front| front.process)
     }
 
-    /// Waits for something that the watchdog is to do. Nothing is lost if the future is dropped.
+    /// Waits for the next order for the watchdog. Dropping the future loses no order.
     pub(super) async fn next(&mut self) -> Order {
         loop {
             tokio::select! {
                 signal = self.signals.next() => match signal {
-                    // Nobody would renew the session.
+                    // A stopped process could not renew the session.
                     Signal::TSTP => warning::say("dlm lock cannot be suspended without a terminal; it keeps running"),
                     signal => return Order::Signal(signal),
                 },
@@ -105,8 +107,8 @@ impl Caller {
         }
     }
 
-    /// Looks for a front that is stopped while the command runs. Continues the front if somebody has continued the
-    /// command alone; returns the order to stop the command if the front got STOP, which it cannot pass on.
+    /// Handles a front that is stopped while the command runs. Continues the front if only the command was continued.
+    /// Returns an order to stop the command if the front got STOP, which it cannot pass on.
     pub(super) fn keep_in_step(&self, command: Pid) -> Option<Order> {
         let front = self.front.as_ref()?;
         if is_stopped(command)? || !is_stopped(front.process)? {
@@ -118,7 +120,7 @@ impl Caller {
         (!front.suspended).then_some(Order::Signal(Signal::STOP))
     }
 
-    /// Tells the front that it is over, and wakes it until it has heard that.
+    /// Reports the end to the front, and sends it CONT until it has closed the link.
     pub(super) async fn finish(self, ending: Option<Ending>) {
         let Some(mut front) = self.front else { return };
         if let Some(ending) = ending {
@@ -141,7 +143,7 @@ async fn order_of(place: &mut Option<Front>) -> Order {
             order => return order,
         }
     }
-    // What has killed the front was meant for the command.
+    // The front was killed, and that signal was meant for the command.
     *place = None;
     Order::Signal(Signal::KILL)
 }

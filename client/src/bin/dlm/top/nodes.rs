@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_the_sum_of_its_lockspaces_and_a_rate_needs_two_looks() {
+    fn a_node_is_the_sum_of_its_lockspaces_and_a_rate_needs_two_samples() {
         let mut nodes = Nodes::default();
         assert_eq!(nodes.rows(), []);
         nodes.see(1_000_000, caches(100, 50));

@@ -1,22 +1,22 @@
-//! How often something happens: counted by the second, over the last few.
+//! Event rates over a sliding window, counted in one-second buckets.
 
-/// So many seconds are looked back; a rate is smooth over these, and forgotten after them.
+/// The window's length in seconds. A rate is the average over this time.
 pub(super) const WINDOW_S: u64 = 5;
 
 const SECOND: u64 = 1_000_000;
 const BUCKETS: usize = WINDOW_S as usize;
 
-/// What happened in the last few seconds, by a clock in microseconds that only grows.
+/// The counts of the last few seconds. Times are in microseconds on a monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Window {
-    /// Of the second whose number modulo this length it is.
+    /// The count of each second, at that second modulo the length.
     counts: [u64; BUCKETS],
-    /// The newest second that anything was counted in.
+    /// The newest second that has a count.
     second: u64,
 }
 
 impl Window {
-    /// So much happened.
+    /// Counts `count` events at `at_us`, unless that is before the window.
     pub(super) fn add(&mut self, at_us: u64, count: u64) {
         let second = at_us / SECOND;
         if second + WINDOW_S <= self.second {
@@ -26,21 +26,21 @@ impl Window {
         self.counts[bucket(second)] += count;
     }
 
-    /// How often a second, for somebody who has looked since then.
+    /// Returns the events per second. `since_us` is when the observation began.
     pub(super) fn rate(&self, now_us: u64, since_us: u64) -> f64 {
         let now = (now_us / SECOND).max(self.second);
         let oldest = (now + 1).saturating_sub(WINDOW_S);
-        // What is in a bucket is of one second of the last few up to the newest.
+        // The buckets cover only the window that ends at the newest counted second.
         let first = (self.second + 1).saturating_sub(WINDOW_S);
         let seconds = oldest.max(first)..=self.second;
         let count: u64 = seconds.map(|second| self.counts[bucket(second)]).sum();
         let begun_us = since_us.max(oldest * SECOND);
-        // What happened in a moment is no rate yet.
+        // A very short span would inflate the rate.
         let span_us = now_us.saturating_sub(begun_us).max(SECOND / 2);
         count as f64 * SECOND as f64 / span_us as f64
     }
 
-    /// The buckets of newer seconds begin with nothing.
+    /// Advances the window to `second`, and clears the buckets that it reuses.
     fn forget_until(&mut self, second: u64) {
         if second <= self.second {
             return;
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_rate_is_told_and_forgotten() {
+    fn steady_rate_is_reported_and_then_decays() {
         let mut window = Window::default();
         let begun = 100 * SECOND;
         for tenth in 0..200 {
@@ -71,13 +71,13 @@ mod tests {
         assert!((29.0..31.0).contains(&rate), "{rate}");
         assert!(window.rate(now + 3 * SECOND, begun) < rate / 2.0);
         assert_eq!(window.rate(now + WINDOW_S * SECOND, begun), 0.0);
-        // Much later nothing of it is there.
+        // Much later, the old counts are gone.
         window.add(now + 1000 * SECOND, 1);
         assert!(window.rate(now + 1000 * SECOND, begun) < 1.0);
     }
 
     #[test]
-    fn who_began_just_now_does_not_divide_by_what_was_not_seen() {
+    fn rate_covers_only_the_observed_time() {
         let mut window = Window::default();
         window.add(7 * SECOND, 10);
         window.add(8 * SECOND, 10);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_late_counts_where_it_belongs_or_not_at_all() {
+    fn late_events_count_only_within_the_window() {
         let mut window = Window::default();
         window.add(50 * SECOND, 1);
         window.add(48 * SECOND, 1);

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_an_end_to_what_is_kept_and_the_newest_stays() {
+    fn tracked_resources_are_limited_and_the_newest_stays() {
         let mut resources = Resources::new(0);
         let count = RESOURCES_MAX as u64 + 10;
         for number in 0..count {

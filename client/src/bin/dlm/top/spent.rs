@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_is_seen_in_the_graph() {
+    fn graph_snapshots_supply_locks_that_had_no_event() {
         let mut spent = Spent::new(0);
         let held = lock(1, (Some(Mode::Ex), None));
         spent.see(0, &[held, lock(2, (None, Some(Mode::Ex)))]);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_end_to_what_is_kept() {
+    fn tracked_locks_are_limited() {
         let mut spent = Spent::new(0);
         for session in 0..2000 {
             spent.hear(1, &event(EventKind::Granted, session, 1));

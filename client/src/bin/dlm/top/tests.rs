@@ -99,7 +99,7 @@ fn a_deadlock_is_red_and_on_top() {
 }
 
 #[test]
-fn a_deadlock_stays_on_top_while_a_look_misses_it() {
+fn deadlock_stays_on_top_if_a_poll_misses_it() {
     let (mut model, now) = model(deadlock());
     let told = |appeared: Vec<Cycle>, gone: Vec<Cycle>| {
         Feed::News(News::Heard(Heard {
@@ -123,7 +123,7 @@ fn a_deadlock_stays_on_top_while_a_look_misses_it() {
 }
 
 #[test]
-fn the_busiest_come_first_by_what_is_asked_for() {
+fn resources_are_sorted_by_the_chosen_key() {
     let (mut model, now) = model(deadlock());
     assert_eq!(names(&model, now), ["inode 0x1", "inode 0x2", "inode 0x3"]);
     press(&mut model, now, "c");
@@ -140,7 +140,7 @@ fn the_busiest_come_first_by_what_is_asked_for() {
 }
 
 #[test]
-fn whoever_waits_longest_comes_first() {
+fn longest_waiter_comes_first() {
     let (model, _) = model(deadlock());
     let waiters = model.waiters();
     let who: Vec<String> = waiters.iter().map(|one| one.task.to_string()).collect();
@@ -170,7 +170,7 @@ fn a_filter_is_typed_kept_and_dropped() {
 }
 
 #[test]
-fn what_is_selected_stays_while_rows_move() {
+fn selection_follows_its_resource_when_rows_move() {
     let (mut model, now) = model(deadlock());
     model.press(now, Key::Down);
     press(&mut model, now, "c");
@@ -205,7 +205,7 @@ fn one_resource_is_shown_with_its_queue_and_its_time() {
 }
 
 #[test]
-fn what_nodes_cache_is_told_by_the_second() {
+fn node_cache_counters_are_shown_as_rates() {
     let (model, now) = model(GraphSnapshot::default());
     let text = shown(&model, now);
     let line = text
@@ -217,7 +217,7 @@ fn what_nodes_cache_is_told_by_the_second() {
 }
 
 #[test]
-fn what_is_missing_is_said() {
+fn missing_data_is_shown_as_warnings() {
     let (mut model, now) = model(deadlock());
     let endpoint = "10.0.0.1:7170".to_owned();
     let why = "it stopped".to_owned();
@@ -261,7 +261,7 @@ fn any_size_can_be_drawn() {
 }
 
 #[test]
-fn a_picture_has_what_the_screen_has() {
+fn svg_has_the_text_and_colours_of_the_screen() {
     let (model, now) = model(deadlock());
     let svg = frame::svg(&drawn(&model, now));
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"));

@@ -277,7 +277,7 @@ mod tests {
     };
 
     #[test]
-    fn what_is_sent_is_what_is_received() {
+    fn messages_round_trip() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let heartbeat = Order::Heartbeat(LIMITS);
         for order in [
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_an_error() {
+    fn malformed_messages_are_rejected() {
         assert_eq!(Order::parse(number(b'?', 0)), None);
         assert_eq!(Order::parse(number(b's', -1)), None);
         assert_eq!(Order::parse(message(b's', [1 << 40, 0])), None);

@@ -155,7 +155,7 @@ struct Guard {
     /// The group that has lent the command the terminal.
     lender: Pid,
     descendants: Descendants,
-    /// They come from the front, or from whoever signals all of the job's processes.
+    /// These signals come from the front, or from a process that signals the whole job.
     interrupts: SignalFd,
     /// What the last KILL has found.
     survivors: Option<Survivors>,

@@ -296,7 +296,7 @@ mod tests {
 
     /// A lost reply or an election must not terminate the command.
     #[test]
-    fn several_keepalives_are_tried_before_it_is_told_to_end() {
+    fn several_keepalives_are_tried_before_term() {
         let timing = Timing::DEFAULT;
         let pauses = 2 * timing.reconnect_us_min + 4 * timing.reconnect_us_min;
         let four = us(timing.keepalive_us + 3 * timing.call_us_max + pauses);
@@ -305,7 +305,7 @@ mod tests {
 
     /// `dlm` may be stopped at any moment between two keepalives.
     #[test]
-    fn a_dlm_that_is_stopped_leaves_time_between_the_two() {
+    fn stopped_dlm_leaves_time_between_term_and_kill() {
         let timing = Timing::DEFAULT;
         let renewed_before = us(timing.keepalive_us + timing.call_us_max);
         let ends = whole().saturating_sub(renewed_before);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_keep_it_alive_as_long_as_the_session_is_renewed() {
+    fn command_runs_while_heartbeats_report_renewals() {
         let mut watch = watch();
         for beat in 1..100 {
             let now = HEARTBEAT_INTERVAL * beat;
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_is_not_renewed_ends_it_and_then_kills_it() {
+    fn unrenewed_session_causes_term_and_then_kill() {
         let mut watch = watch();
         let Limits { term_at, kill_at } = renewed(ms(0));
         let mut now = ms(0);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_ends_it_and_then_kills_it() {
+    fn missing_heartbeats_cause_term_and_then_kill() {
         let mut watch = watch();
         let late = SILENCE_MAX - ms(1);
         assert_eq!(step(&mut watch, late, Input::Clock), []);
@@ -367,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn after_a_sleep_of_the_machine_it_is_killed_at_once() {
+    fn command_is_killed_at_once_after_system_sleep() {
         let mut watch = watch();
         let killed = [Action::ReportSilence, TERM, CONT, KILL];
         assert_eq!(step(&mut watch, ms(3_600_000), Input::Clock), killed);
     }
 
     #[test]
-    fn a_lock_that_is_lost_ends_it_at_once() {
+    fn lost_lock_causes_term_at_once() {
         for input in [Input::Order(Order::Lost), Input::Closed] {
             let mut watch = watch();
             assert_eq!(step(&mut watch, ms(1), input), [TERM, CONT]);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn signals_are_passed_on_while_there_is_somebody() {
+    fn signals_are_forwarded_until_the_command_ends() {
         let mut watch = watch();
         let hangup = Input::Order(Order::Signal(Signal::HUP));
         let passed = [Action::Signal(Reach::Group, Signal::HUP)];
