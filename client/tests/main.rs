@@ -56,7 +56,7 @@ async fn assert_operations_share_frames(space: &Lockspace) {
         .iter()
         .map(|name| Box::pin(space.lock(name, Mode::Ex)))
         .collect();
-    // Each is asked for by its first poll, before any answer can come.
+    // The first poll queues each request, so all are queued before any answer arrives.
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     for each in &mut all {
         assert!(each.as_mut().poll(&mut context).is_pending());

@@ -1,4 +1,4 @@
-//! A session against a cluster that follows a script: what goes over the wire, and what is told when it breaks.
+//! Tests a session against a scripted cluster: the messages that it sends, and the errors that it reports.
 
 mod scripted;
 mod session;

@@ -1,5 +1,5 @@
-//! A server of a cluster that grants whatever is asked for, writes down what it hears, and does as a test
-//! wants: it stops answering, ends its streams, names another leader.
+//! A mock server that grants every request and records what it receives. A test can make it stop answering, end its
+//! streams, or redirect to another leader.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status as RpcStatus, Streaming};
 
 use crate::within;
 
-/// The lease that it gives where a test does not say: longer than a busy machine keeps a keepalive waiting.
+/// The default lease. It is longer than a busy machine may delay a keepalive.
 const LEASE_US: u64 = 10_000_000;
 
 const JOINED: LogIndex = LogIndex(5);
@@ -38,37 +38,37 @@ pub(crate) async fn connect(servers: Servers) -> Result<Client, ConnectError> {
     within(crate::connect(servers, "node1")).await
 }
 
-/// What a test can see and change.
+/// The server's state, which a test can read and change.
 pub(crate) struct Script {
     pub(crate) addr: SocketAddr,
     pub(crate) lease_us: AtomicU64,
-    /// When it answered a keepalive the last time.
+    /// When the server last answered a join or a keepalive.
     renewed: Mutex<Instant>,
-    /// What was heard, in order.
+    /// The received calls and messages, in order.
     heard: Mutex<Vec<String>>,
-    /// Whether it answers at all.
+    /// If set, the server answers no calls.
     pub(crate) silent: AtomicBool,
-    /// Whether it takes operations and keeps quiet about them.
+    /// If set, the server accepts operations and does not answer them.
     pub(crate) forgets: AtomicBool,
-    /// Who leads, where it is somebody else.
+    /// If set, the server redirects calls to this leader. `Some(None)` means that it knows of no leader.
     pub(crate) leader: Mutex<Option<Option<SocketAddr>>>,
-    /// What openers of lockspaces are told.
+    /// If set, the server refuses to open lockspaces for this reason.
     pub(crate) refuses: Mutex<Option<CommandRefusal>>,
     /// Ends the streams that are open.
     ends: watch::Sender<u64>,
-    /// The last number that it has taken, over all streams.
+    /// The number of the last message accepted on any stream.
     taken: AtomicU64,
-    /// Events that it has sent, over all streams.
+    /// The number of events sent on all streams.
     sent: AtomicU64,
 }
 
 impl Script {
-    /// A server on a port of its own.
+    /// Starts a server on a free port.
     pub(crate) async fn start() -> Arc<Self> {
         Self::start_with(None).await
     }
 
-    /// The same, with TLS where that is given.
+    /// Starts a server on a free port, with TLS if `tls` is given.
     pub(crate) async fn start_with(tls: Option<ServerTlsConfig>) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let script = Arc::new(Self {
@@ -104,13 +104,13 @@ impl Script {
         self.heard.lock().unwrap().push(what);
     }
 
-    /// Whether a cluster may declare the session dead by now.
+    /// Returns whether a real cluster could have declared the session dead by now.
     pub(crate) fn may_expire(&self) -> bool {
         let lease = Duration::from_micros(self.lease_us.load(Ordering::SeqCst));
         self.renewed.lock().unwrap().elapsed() >= lease
     }
 
-    /// What was heard, without keepalives.
+    /// Returns the received calls and messages, without keepalives.
     pub(crate) fn heard(&self) -> Vec<String> {
         self.heard.lock().unwrap().clone()
     }
@@ -150,7 +150,7 @@ impl Script {
         })
     }
 
-    /// What it says to a message that is new to it.
+    /// Accepts a message and returns its answer. Ignores duplicates.
     fn takes(&self, message: ToServer) -> Option<FromServer> {
         let (number, slot, event) = match message {
             ToServer::Operation {

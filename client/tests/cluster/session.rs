@@ -1,4 +1,4 @@
-//! A session from its beginning to its end.
+//! Tests of a session's life cycle against the mock server.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ async fn lockspace(script: &Arc<Script>) -> Lockspace {
 }
 
 #[tokio::test]
-async fn a_lock_goes_to_its_master_and_comes_back_when_it_is_dropped() {
+async fn lock_is_requested_from_its_master_and_unlocked_on_drop() {
     let script = Script::start().await;
     let space = lockspace(&script).await;
     assert_eq!(space.client().id(), SessionId(7));
@@ -25,7 +25,7 @@ async fn a_lock_goes_to_its_master_and_comes_back_when_it_is_dropped() {
     assert_eq!((guard.mode(), guard.token().0), (Mode::Ex, 9));
     drop(guard);
     within(space.client().clone().close()).await;
-    // It says goodbye when the unlock is there, and not before.
+    // The session sends its goodbye only after the unlock has arrived.
     let expected = [
         "join node1",
         "open volume",
@@ -66,7 +66,7 @@ async fn a_session_that_cannot_be_renewed_is_lost_by_its_own_clock() {
         assert!(lost.why.contains("lease"), "{lost}");
         assert_eq!(lost.servers, script.addr.to_string());
     }
-    // Nobody is told that all is well, and nothing was asked of a lock that may be another's.
+    // A lost session sends no goodbye, and no unlock for a lock that another session may hold by now.
     drop(guard);
     within(space.client().clone().close()).await;
     let heard = script.heard();
@@ -77,7 +77,7 @@ async fn a_session_that_cannot_be_renewed_is_lost_by_its_own_clock() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_is_opened_again_and_nothing_is_asked_twice() {
+async fn broken_stream_is_reopened_without_duplicate_requests() {
     let script = Script::start().await;
     let space = lockspace(&script).await;
     let first = within(space.lock("x", Mode::Ex)).await.unwrap();
@@ -96,7 +96,7 @@ async fn a_broken_stream_is_opened_again_and_nothing_is_asked_twice() {
 }
 
 #[tokio::test]
-async fn whoever_is_up_lets_the_client_in_and_the_leader_is_found() {
+async fn client_finds_the_leader_through_any_live_server() {
     let (script, leader) = (Script::start().await, Script::start().await);
     *script.leader.lock().unwrap() = Some(Some(leader.addr));
     let list = format!("{},{}", free_address(), script.addr);
@@ -109,7 +109,7 @@ async fn whoever_is_up_lets_the_client_in_and_the_leader_is_found() {
 }
 
 #[tokio::test]
-async fn nobody_in_reach_is_one_line_with_all_that_were_tried() {
+async fn unreachable_servers_are_all_named_in_one_line() {
     let (one, other) = (free_address(), free_address());
     let servers = Servers::parse(&format!("{one},{other}")).unwrap();
     let error = connect(servers).await.map(drop).unwrap_err();

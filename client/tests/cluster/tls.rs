@@ -1,7 +1,8 @@
-//! TLS: the cluster shows who it is, and so does the client where it has to.
+//! Tests of TLS with server and client certificates.
 //!
-//! The certificates are of an authority that exists in this file only, for 127.0.0.1 and a hundred years:
-//! `openssl req -x509` for the authority, `openssl x509 -req -CA` for the others, keys on P-256.
+//! The certificates come from an authority that exists only in this file. They are valid for 127.0.0.1 and a hundred
+//! years. They were made with P-256 keys, `openssl req -x509` for the authority and `openssl x509 -req -CA` for the
+//! rest.
 
 use std::sync::Arc;
 
@@ -83,7 +84,7 @@ wQI8Bbvtt/hc70c3NTHxaMDXkkwDfI8pO6zY7ma7zIlUbjbgTeZ43owS
 -----END PRIVATE KEY-----
 ";
 
-/// A cluster that wants to see a certificate.
+/// Starts a server that requires a client certificate.
 async fn cluster() -> Arc<Script> {
     let tls = ServerTlsConfig::new()
         .identity(Identity::from_pem(SERVER, SERVER_KEY))
@@ -92,7 +93,7 @@ async fn cluster() -> Arc<Script> {
 }
 
 #[tokio::test]
-async fn both_sides_show_who_they_are() {
+async fn mutual_tls_connects_and_locks() {
     let script = cluster().await;
     let tls = Tls::new(CA, Some((CLIENT, CLIENT_KEY))).unwrap();
     let client = connect(script.servers().with_tls(tls)).await.unwrap();
@@ -102,7 +103,7 @@ async fn both_sides_show_who_they_are() {
 }
 
 #[tokio::test]
-async fn who_does_not_is_not_let_in() {
+async fn connecting_fails_without_mutual_authentication() {
     let script = cluster().await;
     let no_certificate = Tls::new(CA, None).unwrap();
     let other_authority = Tls::new(OTHER_CA, Some((CLIENT, CLIENT_KEY))).unwrap();
@@ -120,7 +121,7 @@ async fn who_does_not_is_not_let_in() {
 }
 
 #[test]
-fn a_key_that_is_another_ones_is_found_at_once() {
+fn malformed_key_is_rejected_before_connecting() {
     let error = Tls::new(CA, Some((CLIENT, "no key"))).unwrap_err();
     assert!(matches!(error, ConnectError::Tls { .. }), "{error:?}");
 }

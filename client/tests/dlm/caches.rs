@@ -1,4 +1,4 @@
-//! `dlm caches`: what nodes count of their glocks.
+//! Tests of `dlm caches`, which lists the nodes' glock counters.
 
 use dlm_client::State;
 use glockwork_testing::wait::PATIENCE;
@@ -9,7 +9,7 @@ use super::stage::{document, succeeds};
 use crate::{join, serve};
 
 #[tokio::test]
-async fn what_was_granted_without_a_message_counts_as_a_hit() {
+async fn grant_from_the_cache_counts_as_a_hit() {
     let (_server, endpoint) = serve().await;
     assert_eq!(
         succeeds(&endpoint, &["caches"]).await,
@@ -32,7 +32,7 @@ async fn what_was_granted_without_a_message_counts_as_a_hit() {
     assert_eq!(rows[1], counted);
     assert_eq!(rows[2][1..5], ["node2", "volume", "0", "0"]);
 
-    // The other one takes it away.
+    // The second node takes the glock from the first.
     let held = b.hold(1, State::Ex).await;
     let all = document(&endpoint, &["caches", "--json"]).await;
     let first = &all["caches"][0];

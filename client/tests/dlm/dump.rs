@@ -1,4 +1,4 @@
-//! `dlm dump`: the formats of other people's tools, and those tools on them.
+//! Tests of `dlm dump`: its fs/dlm and gfs2 formats, and glocktop reading them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -72,7 +72,8 @@ impl Cluster {
             _held: held,
             waits,
         };
-        // Who comes new and waits for long gives the first lock up, and converts a second one.
+        // After a long wait, the second node cancels its new lock, takes another in NL and converts that. Wait for
+        // this.
         let converts = format!("{}00000002 2 ", cluster.nodes[1].0.id().0);
         let waits = async {
             while !cluster
@@ -159,7 +160,7 @@ async fn each_format_has_every_lock_and_glock() {
 }
 
 #[tokio::test]
-async fn a_file_is_of_one_lockspace_and_goes_where_it_is_told() {
+async fn dump_file_covers_one_lockspace_and_goes_to_the_output_path() {
     let cluster = Cluster::start().await;
     let _other = cluster.nodes[0].0.lockspace("other").await.unwrap();
     let said = fails(&cluster.endpoint, &["dump"]).await;
@@ -188,11 +189,11 @@ fn read(root: &Path, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_tree_is_that_of_debugfs_for_each_node() {
+async fn tree_has_the_debugfs_layout_for_each_node() {
     let cluster = Cluster::start().await;
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
-    // Twice: what was there is written anew.
+    // The second dump must overwrite the first.
     for _ in 0..2 {
         cluster.dump(&["--tree", root.to_str().unwrap()]).await;
     }
@@ -209,7 +210,7 @@ async fn the_tree_is_that_of_debugfs_for_each_node() {
     assert!(read(root, "node2/dlm/volume").contains("Master Copy"));
 }
 
-/// The real thing, on a debugfs and a /proc of its own.
+/// Runs the real glocktop in a mount namespace with its own debugfs and /proc.
 #[tokio::test]
 async fn glocktop_reads_the_tree() {
     let probe = "unshare -m sh -c 'command -v glocktop && mount -t tmpfs none /proc && test -d /sys/kernel/debug'";
@@ -217,7 +218,7 @@ async fn glocktop_reads_the_tree() {
         return;
     }
     let cluster = Cluster::start().await;
-    // It does not show who converts.
+    // glocktop does not show converting locks, so add a waiting one.
     let space = cluster.nodes[1].0.lockspace("volume").await.unwrap();
     let waits = tokio::spawn(async move { space.lock(FILE.resource().as_bytes(), Mode::Ex).await });
     let waiters = async { while cluster.dump(&["--file", "waiters"]).await.lines().count() < 2 {} };

@@ -1,4 +1,4 @@
-//! A container engine as far as a fence agent can tell: Docker's API over a socket, with containers that are made up.
+//! A mock container engine for the fence agent: Docker's socket API with fake containers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// A container, and what was done to it.
+/// A fake container, with counts of its kills and starts.
 #[derive(Clone, Debug)]
 pub(crate) struct Fake {
     pub(crate) node: &'static str,
@@ -27,7 +27,7 @@ pub(crate) struct Fake {
     pub(crate) starts: usize,
 }
 
-/// What it does.
+/// A container's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Run {
     Up,
@@ -53,7 +53,7 @@ impl Fake {
 
 type Containers = Arc<Mutex<BTreeMap<String, Fake>>>;
 
-/// The engine, until it is dropped.
+/// The mock engine.
 pub(crate) struct FakeEngine {
     directory: TempDir,
     containers: Containers,
@@ -85,7 +85,7 @@ impl FakeEngine {
         socket(self.directory.path())
     }
 
-    /// It is not there any more.
+    /// Stops serving and removes the socket.
     pub(crate) fn stop(&self) {
         self.serving.abort();
         std::fs::remove_file(self.socket()).unwrap();
@@ -127,7 +127,7 @@ async fn serve(stream: UnixStream, containers: Containers) {
         "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    // Who asked may have gone.
+    // The client may have disconnected.
     let _ = stream.write_all((head + &body).as_bytes()).await;
 }
 
@@ -164,7 +164,7 @@ async fn answer(method: &str, path: &str, containers: &Containers) -> (u16, Valu
             });
             (204, Value::Null)
         }
-        other => panic!("nobody asks an engine for {other:?}"),
+        other => panic!("unexpected engine request {other:?}"),
     }
 }
 

@@ -19,7 +19,7 @@ async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {
         "1 <-> node1: cut, until healed.\n"
     );
     let mut lock = Box::pin(lockspace.lock("nightly", Mode::Ex));
-    // Silence is no clock's matter: a shorter time could only hide that it is not silent.
+    // This cannot fail on a slow machine: too short a timeout could only miss a grant that gets through.
     let silence = timeout(Duration::from_millis(200), &mut lock).await;
     assert!(silence.is_err());
     let listed = succeeds(&endpoint, &["fault", "list"]).await;
@@ -32,7 +32,7 @@ async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {
 }
 
 #[tokio::test]
-async fn what_is_said_of_faults() {
+async fn faults_are_injected_listed_and_healed() {
     let (_server, endpoint) = serve_allowing_faults().await;
     let late = [
         "fault",
@@ -80,7 +80,7 @@ async fn what_is_said_of_faults() {
 }
 
 #[tokio::test]
-async fn a_server_that_was_not_told_so_has_no_faults() {
+async fn server_without_allow_faults_refuses_faults() {
     let (_server, endpoint) = serve().await;
     for arguments in [
         &["fault", "list"][..],

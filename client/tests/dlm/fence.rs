@@ -1,4 +1,4 @@
-//! `dlm fence agent` and `dlm fence call` against a container engine that is made up, and `dlm health`.
+//! Tests of `dlm fence agent` and `dlm fence call` against a mock container engine, and of `dlm health`.
 
 use std::time::Duration;
 
@@ -15,14 +15,15 @@ use super::stage::{dlm, run, spawn};
 use crate::{eventually, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// As servers give it: the cluster, how old the session is, what is left of its lease.
+/// The variables that a server passes to its fence command: the cluster's id, the session's age and its remaining
+/// lease.
 const OLD: [(&str, &str); 3] = [
     ("GLOCKWORK_CLUSTER_ID", "000000000000000000000000000000a1"),
     ("GLOCKWORK_AGE_MS", "60000"),
     ("GLOCKWORK_LEASE_LEFT_MS", "0"),
 ];
 
-/// An agent that runs, and where it is asked.
+/// A running fence agent and its address.
 struct Agent {
     address: String,
     _child: Child,
@@ -83,7 +84,7 @@ async fn a_node_is_killed_once_and_started_again() {
         assert_eq!(said, "node1 is fenced: it was fenced earlier.\n");
     }
     assert_eq!((engine.of("node1").kills, engine.of("node2").kills), (1, 0));
-    // The next session of the node is another one, and so is one of another cluster.
+    // A later session of the node needs its own fence, and so does a session of another cluster.
     let young = [OLD[0], ("GLOCKWORK_AGE_MS", "0"), OLD[2]];
     let said = agent.fences("8", "node1", &young).await;
     assert_eq!(said, "node1 is fenced: one-node1 was killed.\n");
@@ -102,13 +103,13 @@ async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session()
         "node1 is fenced: one-node1 was started after it had joined.\n"
     );
     assert_eq!(engine.kills_and_starts("node1"), (0, 0));
-    // Of whom nothing is known it is believed that it runs.
+    // If the session's age is unknown, the agent assumes that it runs in the container.
     agent.fences("7", "node1", &[]).await;
     assert_eq!(engine.of("node1").kills, 1);
 }
 
 #[tokio::test]
-async fn what_does_not_run_is_not_started() {
+async fn agent_starts_no_container_that_was_down_or_with_action_off() {
     for state in [Run::Down, Run::Restarting] {
         let down = Fake {
             state,
@@ -123,13 +124,13 @@ async fn what_does_not_run_is_not_started() {
     let engine = FakeEngine::start([Fake::up("node1", HOUR)]);
     let agent = Agent::start(&engine, &["--action", "off"]).await;
     agent.fences("7", "node1", &OLD).await;
-    // The next order begins when everything of the one before has ended.
+    // Orders run one at a time, so the first one has finished when this one returns.
     agent.fences("7", "node1", &OLD).await;
     assert_eq!(engine.kills_and_starts("node1"), (1, 0));
 }
 
 #[tokio::test]
-async fn who_has_no_container_is_believed_or_not() {
+async fn session_without_a_container_is_waited_out_or_refused() {
     let elsewhere = Fake {
         cluster: "two",
         ..Fake::up("node1", HOUR)
@@ -151,7 +152,7 @@ async fn who_has_no_container_is_believed_or_not() {
 }
 
 #[tokio::test]
-async fn a_fence_that_fails_says_why_and_one_nobody_waits_for_is_carried_out() {
+async fn failed_fence_gives_the_cause_and_an_abandoned_fence_completes() {
     let broken = Fake {
         kill_fails: true,
         ..Fake::up("node1", HOUR)
@@ -177,7 +178,7 @@ async fn a_fence_that_fails_says_why_and_one_nobody_waits_for_is_carried_out() {
 }
 
 #[tokio::test]
-async fn an_agent_is_as_well_as_its_engine() {
+async fn agent_is_healthy_only_while_its_engine_answers() {
     let engine = FakeEngine::start([]);
     let agent = Agent::start(&engine, &[]).await;
     assert_eq!(
@@ -206,7 +207,7 @@ async fn an_agent_is_as_well_as_its_engine() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("--insecure"));
 }
 
-/// What reflection lists, but for itself.
+/// Returns the services that gRPC reflection lists, without reflection itself.
 async fn services(address: &str) -> Vec<String> {
     let there = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut client = ServerReflectionClient::new(there.connect().await.unwrap());

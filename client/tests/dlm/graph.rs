@@ -1,4 +1,4 @@
-//! `dlm graph` and `dlm status`: what they say, and how they exit.
+//! Tests of the output and exit statuses of `dlm graph` and `dlm status`.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use super::node::Node;
 use super::stage::{document, fails, run, servers, succeeds, survives_its_reader};
 use crate::{open, serve};
 
-/// Direct I/O on each node, into a mapping of the file that the other does direct I/O on: what this
-/// project is about. Seen through everything there is, from the nodes' reports to the command.
+/// Each node does direct I/O into a mapping of the other node's file. The test covers the whole path from the nodes'
+/// reports to the command's output.
 #[tokio::test]
 async fn the_deadlock_of_two_direct_ios_is_shown_down_to_the_task() {
     let (_server, endpoint) = serve().await;
@@ -87,7 +87,7 @@ async fn the_status_names_the_sessions() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_one_line_and_1() {
+async fn unreachable_server_prints_one_line_and_exits_with_1() {
     let (server, endpoint) = serve().await;
     server.stop().await;
     for command in ["graph", "status"] {
@@ -100,7 +100,7 @@ async fn a_server_that_is_not_there_is_one_line_and_1() {
 }
 
 #[tokio::test]
-async fn other_failures_are_one_line_and_1_too() {
+async fn other_failures_print_one_line_and_exit_with_1() {
     let (_server, endpoint) = serve().await;
     let said = fails(&endpoint, &["graph", "--lockspace", "nowhere"]).await;
     assert!(said.contains("\"nowhere\""), "{said}");
@@ -112,7 +112,7 @@ async fn other_failures_are_one_line_and_1_too() {
 }
 
 #[tokio::test]
-async fn a_usage_error_is_2() {
+async fn usage_error_exits_with_2() {
     for arguments in [
         &["graph", "--format", "png"][..],
         &["status", "--endpoints", "x"],
@@ -137,7 +137,7 @@ async fn a_picture_goes_to_the_file_that_is_named() {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_seen_enough_is_no_failure() {
+async fn graph_exits_cleanly_if_its_reader_closes_the_pipe() {
     let (_server, endpoint) = serve().await;
     let lockspace = open(&endpoint, "backup", "jobs").await;
     let mut guards = Vec::new();
@@ -145,6 +145,6 @@ async fn a_reader_that_has_seen_enough_is_no_failure() {
         let name = format!("job {number}");
         guards.push(lockspace.lock(&name, Mode::Pr).await.unwrap());
     }
-    // Far more than a pipe holds, so that the program is still writing when nobody reads any more.
+    // The output is far larger than a pipe's buffer, so the program is still writing when the reader closes the pipe.
     survives_its_reader(&endpoint, &["graph", "--json"]).await;
 }

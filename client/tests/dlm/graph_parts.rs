@@ -1,4 +1,4 @@
-//! `dlm graph`, parts of it and again and again.
+//! Tests of the filters and the `--watch` option of `dlm graph`.
 
 use std::fs;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::stage::{lines_of, next_line, run, spawn, succeeds};
 use crate::{eventually, join, serve};
 
-/// Somebody who holds, somebody who waits for it, and somebody with something else.
+/// Three sessions: one holds a lock, one waits for it, and one holds another lock.
 struct Scene {
     _server: dlm_server::embedded::Server,
     endpoint: String,
@@ -58,7 +58,7 @@ impl Drop for Scene {
 }
 
 #[tokio::test]
-async fn only_what_is_wanted_is_shown() {
+async fn filters_select_the_shown_resources() {
     let scene = Scene::new().await;
     for (arguments, nightly, daily) in [
         (&[][..], true, true),
@@ -94,7 +94,7 @@ async fn only_what_is_wanted_is_shown() {
 }
 
 #[tokio::test]
-async fn a_file_is_kept_up_to_date() {
+async fn watch_keeps_the_output_file_up_to_date() {
     let scene = Scene::new().await;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("graph.svg");
@@ -107,14 +107,14 @@ async fn a_file_is_kept_up_to_date() {
     eventually("the wait is drawn", || shows("waiter")).await;
     scene.waiting.abort();
     eventually("nobody waits", || shows("nobody waits")).await;
-    // Whoever reads the file sees a whole one, and nothing else stays behind.
+    // The file is replaced atomically, so the kill leaves at most one temporary file.
     child.kill().await.expect("it runs");
     let left = fs::read_dir(directory.path()).expect("a directory").count();
     assert!(left <= 2, "{left} files");
 }
 
 #[tokio::test]
-async fn on_a_pipe_one_comes_after_the_other() {
+async fn watch_on_a_pipe_prints_graphs_without_escape_codes() {
     let scene = Scene::new().await;
     let arguments = ["graph", "--watch", "0.1"];
     let mut child = spawn(&scene.endpoint, &arguments);
@@ -126,13 +126,13 @@ async fn on_a_pipe_one_comes_after_the_other() {
         graphs += usize::from(line == "no deadlock");
     }
     drop(lines);
-    // It ends when nobody reads any more, and that is no failure.
+    // The command exits with 0 when the reader closes the pipe.
     let ended = timeout(PATIENCE, child.wait()).await.expect("in time");
     assert_eq!(ended.expect("it ends").code(), Some(0));
 }
 
 #[tokio::test]
-async fn pictures_one_after_another_are_no_picture() {
+async fn watch_with_svg_or_dot_requires_an_output_file() {
     for format in ["svg", "dot"] {
         let output = run("127.0.0.1:1", &["graph", "--watch", "--format", format]).await;
         assert_eq!(output.status.code(), Some(2));

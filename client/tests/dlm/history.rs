@@ -1,4 +1,4 @@
-//! `dlm history`: what happened to a resource last.
+//! Tests of `dlm history`, which shows a resource's recent events.
 
 use dlm_client::{Mode, State};
 use serde_json::Value;
@@ -15,7 +15,7 @@ fn kinds(history: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn what_happened_to_a_resource_is_told_in_order() {
+async fn history_lists_events_in_order() {
     let (_server, endpoint) = serve().await;
     let jobs = open(&endpoint, "backup", "jobs").await;
     let mut guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
@@ -54,7 +54,7 @@ async fn glocks_go_by_the_names_that_listings_show() {
         let document = succeeds(&endpoint, &["history", "volume", name, "--json"]).await;
         assert_eq!(kinds(&document), ["granted"], "{name}");
     }
-    // What only looks like a glock is found where the glock has no history.
+    // A name that only looks like a glock's is used literally if that glock has no history.
     let volume = open(&endpoint, "backup", "volume").await;
     let _odd = volume.lock("2/2b", Mode::Pr).await.expect("it is free");
     let text = succeeds(&endpoint, &["history", "volume", "2/2b"]).await;
@@ -62,7 +62,7 @@ async fn glocks_go_by_the_names_that_listings_show() {
 }
 
 #[tokio::test]
-async fn what_there_is_not_is_said() {
+async fn history_handles_unknown_lockspaces_and_resources() {
     let (_server, endpoint) = serve().await;
     let said = fails(&endpoint, &["history", "nowhere", "nightly"]).await;
     assert!(said.contains("nowhere"), "{said}");

@@ -145,7 +145,7 @@ async fn stop_acts_on_job_and_command_whichever_gets_it() {
 }
 
 #[tokio::test]
-async fn a_job_that_is_stopped_while_it_waits_is_in_nobodys_way() {
+async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
     let mut shell = Shell::start().await;
     let lockspace = open(&shell.endpoint, "holder", "default").await;
     let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
@@ -171,7 +171,7 @@ async fn interrupt_ends_the_loop_around_it() {
 }
 
 #[tokio::test]
-async fn whoever_reads_the_terminal_gets_it() {
+async fn terminal_goes_to_the_process_that_reads_it() {
     let mut shell = Shell::start().await;
     for job in [
         "$dlm lock a -- timeout 60 head -1",

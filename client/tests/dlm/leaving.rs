@@ -1,4 +1,4 @@
-//! `dlm` that is ended early, or whose servers are gone: what it leaves behind, and how it exits.
+//! Tests of the cleanup and exit status of `dlm` if it is interrupted or its servers are gone.
 
 use std::net::TcpListener;
 
@@ -9,7 +9,7 @@ use super::stage::{Held, comes_to, pid_of, run, servers, spawn, succeeds};
 use crate::serve;
 
 #[tokio::test]
-async fn a_waiter_that_is_ended_has_left_when_it_exits() {
+async fn interrupted_waiter_closes_its_session_before_it_exits() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &["lock", "job", "--"]).await;
     for signal in [
@@ -63,7 +63,7 @@ async fn a_command_that_ends_after_the_servers_keeps_its_status() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_is_75() {
+async fn unresponsive_server_makes_a_limited_wait_exit_with_75() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = silent.local_addr().unwrap().to_string();
     for (limit, time) in [("--try", "within 2s"), ("--timeout=300ms", "within 300ms")] {

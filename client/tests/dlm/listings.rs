@@ -1,4 +1,4 @@
-//! `dlm locks`, `dlm lockspaces`, `dlm purge`, and what is made of the command line itself.
+//! Tests of `dlm locks`, `dlm lockspaces`, `dlm purge`, the completions and the manual.
 
 use dlm_client::{Mode, RequestFlags};
 use glockwork_testing::wait::PATIENCE;
@@ -9,7 +9,7 @@ use super::session::Session;
 use super::stage::{document, fails, run, succeeds, survives_its_reader};
 use crate::{join, open, serve};
 
-/// The line of a listing that ends so, without its time.
+/// Returns the words of the first line that ends with `end`.
 fn line<'a>(text: &'a str, end: &str) -> Vec<&'a str> {
     let line = text.lines().find(|line| line.ends_with(end));
     let words = line.unwrap_or_else(|| panic!("no line ends with {end:?}:\n{text}"));
@@ -182,7 +182,7 @@ async fn completions_and_the_manual_need_no_server() {
 }
 
 #[tokio::test]
-async fn without_a_server_or_with_wrong_words_every_command_says_so() {
+async fn commands_report_a_missing_server_and_bad_arguments() {
     let (server, endpoint) = serve().await;
     for arguments in [
         &["locks", "--lockspace", "nowhere"][..],
@@ -215,7 +215,7 @@ async fn without_a_server_or_with_wrong_words_every_command_says_so() {
 }
 
 #[tokio::test]
-async fn a_reader_of_a_long_listing_may_go() {
+async fn long_listing_exits_cleanly_if_its_reader_closes_the_pipe() {
     let (_server, endpoint) = serve().await;
     let lockspace = open(&endpoint, "backup", "jobs").await;
     let mut guards = Vec::new();

@@ -1,4 +1,4 @@
-//! `dlm lock`: what it holds, what its command is told, and how it exits.
+//! Tests of `dlm lock`: its lock, its command's environment, and its exit status.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ async fn the_lock_is_held_while_the_command_runs() {
     let refused = lockspace.try_lock("nightly", Mode::Cr).await;
     assert!(matches!(refused, Err(LockError::TryFailed)));
     held.finish().await;
-    // It was told before dlm ended.
+    // The server has released the lock before dlm exits.
     let guard = lockspace.try_lock("nightly", Mode::Ex).await.unwrap();
 
-    // And the other way round.
+    // Now dlm waits for this session's lock.
     let mut waiting = spawn(&endpoint, &["lock", "nightly", "--", "echo", "mine"]);
     while inspect::status(&servers(&endpoint)).await.unwrap().waiting == 0 {
         sleep(Duration::from_millis(10)).await;
@@ -50,7 +50,7 @@ async fn modes_that_are_compatible_run_together() {
 }
 
 #[tokio::test]
-async fn a_lock_that_cannot_be_had_is_75_and_leaves_nothing() {
+async fn busy_lock_exits_with_75_and_leaves_no_request() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &["lock", "nightly", "--"]).await;
     for waits in [&["--try"][..], &["--timeout", "200ms"]] {
@@ -89,7 +89,7 @@ async fn the_commands_exit_status_is_passed_on() {
 }
 
 #[tokio::test]
-async fn the_command_is_told_what_it_holds_and_its_token_grows() {
+async fn environment_describes_the_lock_and_the_token_grows() {
     let (_server, endpoint) = serve().await;
     let script = "echo $GLOCKWORK_LOCKSPACE/$GLOCKWORK_LOCK/$GLOCKWORK_MODE/$GLOCKWORK_TOKEN";
     let mut before = 0_u64;
@@ -104,12 +104,12 @@ async fn the_command_is_told_what_it_holds_and_its_token_grows() {
 }
 
 #[tokio::test]
-async fn the_command_is_told_the_value_and_whether_it_is_valid() {
+async fn environment_has_the_value_and_its_validity() {
     let (_server, endpoint) = serve().await;
     let lockspace = open(&endpoint, "other", "default").await;
     let script = "echo ${GLOCKWORK_VALUE-none} ${GLOCKWORK_VALUE_VALID-none}";
     let command = ["lock", "job", "--mode", "PR", "--", "sh", "-c", script];
-    // What is in the environment already is no value.
+    // The command must not inherit stale value variables.
     let stale = dlm(&endpoint, &command)
         .env("GLOCKWORK_VALUE", "00")
         .env("GLOCKWORK_VALUE_VALID", "1")
@@ -129,7 +129,7 @@ async fn the_command_is_told_the_value_and_whether_it_is_valid() {
 }
 
 #[tokio::test]
-async fn standard_streams_are_the_commands() {
+async fn command_inherits_the_standard_streams() {
     let (_server, endpoint) = serve().await;
     let script = "tr a-z A-Z; echo aside >&2";
     let mut child = dlm(&endpoint, &["lock", "job", "--", "sh", "-c", script])
@@ -142,7 +142,7 @@ async fn standard_streams_are_the_commands() {
     let output = child.wait_with_output().await.unwrap();
     assert_eq!(output.stdout, b"THROUGH");
     assert_eq!(output.stderr, b"aside\n");
-    // Nothing is open in it beside them that would not be without dlm.
+    // The command inherits no extra file descriptors from dlm.
     let list = ["ls", "/proc/self/fd"];
     let without = Command::new(list[0]).args(&list[1..]).output().await;
     let without = String::from_utf8(without.unwrap().stdout).unwrap();
@@ -151,7 +151,7 @@ async fn standard_streams_are_the_commands() {
 }
 
 #[tokio::test]
-async fn failures_before_the_command_are_one_line_and_1() {
+async fn failures_before_the_command_print_one_line_and_exit_with_1() {
     let (server, endpoint) = serve().await;
     let said = fails(&endpoint, &["lock", "job", "--", "/nowhere/program"]).await;
     assert!(

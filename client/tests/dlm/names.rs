@@ -21,7 +21,7 @@ async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {
 }
 
 #[test]
-fn only_what_is_visible_is_shown_as_text_and_all_is_read_back() {
+fn invisible_characters_are_escaped_and_names_round_trip() {
     let text = ["büro", "bu\u{308}ro", "日本語", "हिन्दी", "שלום", "🔒"];
     let escaped = [
         (&b"\xc3\xbc\xc3"[..], r"ü\xc3"),
@@ -70,7 +70,7 @@ async fn every_view_shows_text_and_takes_both_spellings() {
 }
 
 #[tokio::test]
-async fn no_view_prints_a_mark_that_turns_text_round() {
+async fn no_view_prints_bidi_control_characters() {
     let (session, space, name) = ("no\u{202e}de", "vo\u{2067}l", "jo\u{202e}b");
     let (_server, endpoint) = serve().await;
     let lockspace = open(&endpoint, session, space).await;

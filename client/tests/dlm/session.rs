@@ -1,4 +1,4 @@
-//! A session that goes below guards: values that stay, tasks that end, orphans.
+//! A test session on the event interface, for storing values, ending tasks and leaving orphans.
 
 use dlm_client::asts::{Ast, AstEvents, Asts};
 use dlm_client::{Client, Lockspace, Mode, Owner, RequestFlags};
@@ -24,7 +24,7 @@ impl Session {
         }
     }
 
-    /// A lock that can be had at once.
+    /// Takes an uncontended lock and returns its id.
     pub(crate) async fn lock(&mut self, name: &[u8], how: (Mode, RequestFlags, u64)) -> u64 {
         let (mode, flags, owner) = how;
         let lock = self.asts.new_lock();
@@ -39,7 +39,7 @@ impl Session {
         lock.0
     }
 
-    /// Stores a value with the lock, going down to NL.
+    /// Converts the lock to NL and stores a value.
     pub(crate) async fn store(&mut self, lock: u64, value: &[u8]) {
         let (lock, flags) = (dlm_client::LockId(lock), RequestFlags::VALBLK);
         let asked = self
@@ -49,7 +49,7 @@ impl Session {
         self.events.next().await.unwrap();
     }
 
-    /// A task of it ends, and leaves what is persistent.
+    /// Ends a task. Its persistent locks become orphans.
     pub(crate) async fn end_task(&mut self, owner: u64) {
         self.asts.owner_ended(Owner(owner)).unwrap();
         self.asts.barrier(&self.lockspace).await.unwrap();

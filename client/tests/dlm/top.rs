@@ -11,7 +11,7 @@ use super::stage::{run, succeeds};
 use super::terminal::Terminal;
 use crate::serve;
 
-/// Two nodes that wait for each other, and what is done meanwhile.
+/// Runs `look` while two nodes are deadlocked.
 async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> T {
     let a = Node::join(endpoint, "node1").await;
     let b = Node::join(endpoint, "node2").await;
@@ -77,7 +77,7 @@ async fn a_frame_shows_the_deadlock_who_waits_and_what_is_cached() {
 }
 
 #[tokio::test]
-async fn without_a_terminal_there_is_one_line_and_2() {
+async fn without_a_terminal_top_prints_one_line_and_exits_with_2() {
     let (server, endpoint) = serve().await;
     let output = run(&endpoint, &["top"]).await;
     assert_eq!(output.status.code(), Some(2));
@@ -89,14 +89,14 @@ async fn without_a_terminal_there_is_one_line_and_2() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-/// Whether a terminal is as a shell leaves it to a program: lines, and an echo.
+/// Returns whether the terminal is in canonical mode with echo, as a shell passes it to a program.
 fn is_as_before(terminal: &Terminal) -> bool {
     let modes = tcgetattr(terminal.keys()).expect("a terminal").local_modes;
     modes.contains(LocalModes::ICANON | LocalModes::ECHO)
 }
 
 #[tokio::test]
-async fn the_screen_is_taken_and_given_back() {
+async fn top_restores_the_terminal_on_exit() {
     let (_server, endpoint) = serve().await;
     for (end, code) in [("q", 0), ("\u{1b}", 0), ("\u{3}", 0), ("kill", 143)] {
         let script = "stty rows 30 columns 100; exec $dlm top";
@@ -108,7 +108,7 @@ async fn the_screen_is_taken_and_given_back() {
             "kill" => terminal.terminate(),
             keys => terminal.types(keys),
         }
-        // Back to the other screen, and the cursor is there again.
+        // The program leaves the alternate screen and shows the cursor.
         terminal.shows("\u{1b}[?1049l").await;
         terminal.shows("\u{1b}[?25h").await;
         let keys = terminal.keys().try_clone().expect("a terminal");

@@ -1,4 +1,4 @@
-//! `dlm watch`: what happens, as it happens.
+//! Tests of `dlm watch`, which prints lock events live.
 
 use dlm_client::glocks::GlockError;
 use dlm_client::{Mode, Role, State};
@@ -11,14 +11,14 @@ use super::node::Node;
 use super::stage::{lines_of, next_line, pid_of, spawn};
 use crate::{join, open, serve};
 
-/// A `dlm watch` that runs.
+/// A running `dlm watch`.
 struct Watching {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Watching {
-    /// Returns when it hears all servers.
+    /// Starts the command, and waits until it covers all slots.
     async fn start(endpoint: &str, arguments: &[&str]) -> Self {
         let arguments = [&["watch", "--json"], arguments].concat();
         let mut child = spawn(endpoint, &arguments);
@@ -37,7 +37,7 @@ impl Watching {
         serde_json::from_str(&line).expect("a document")
     }
 
-    /// The next line of this type.
+    /// Returns the next line of this type.
     async fn next_of(&mut self, kind: &str) -> Value {
         loop {
             let line = self.next().await;
@@ -54,7 +54,7 @@ impl Watching {
 }
 
 #[tokio::test]
-async fn what_is_asked_for_is_told_and_ctrl_c_ends_it() {
+async fn watch_prints_matching_events_until_ctrl_c() {
     let (_server, endpoint) = serve().await;
     let asked = [
         "--resource",
@@ -91,7 +91,7 @@ async fn what_is_asked_for_is_told_and_ctrl_c_ends_it() {
 }
 
 #[tokio::test]
-async fn a_deadlock_is_told_when_it_appears_and_when_it_goes() {
+async fn watch_reports_the_start_and_end_of_a_deadlock() {
     let (_server, endpoint) = serve().await;
     let a = Node::join(&endpoint, "node1").await;
     let b = Node::join(&endpoint, "node2").await;
@@ -100,7 +100,7 @@ async fn a_deadlock_is_told_when_it_appears_and_when_it_goes() {
     let b_held = b.hold(2, State::Df).await;
     let show = async {
         let deadlock = watching.next_of("deadlock").await;
-        // One that begins to watch now is told, too.
+        // A watch that starts now reports the existing deadlock too.
         let mut later = Watching::start(&endpoint, &["--kind", "moved"]).await;
         let again = later.next_of("deadlock").await;
         for each in [&a, &b] {
@@ -125,7 +125,7 @@ async fn a_deadlock_is_told_when_it_appears_and_when_it_goes() {
 }
 
 #[tokio::test]
-async fn where_a_server_is_lost_it_goes_on_with_another() {
+async fn watch_switches_to_another_server_if_its_server_is_lost() {
     let (first, endpoint) = serve().await;
     let (_second, other) = serve().await;
     let mut watching = Watching::start(&format!("{endpoint},{other}"), &[]).await;
@@ -144,7 +144,7 @@ async fn where_a_server_is_lost_it_goes_on_with_another() {
 }
 
 #[tokio::test]
-async fn people_get_a_line_for_each_event_under_a_header() {
+async fn text_output_has_a_header_and_a_line_for_each_event() {
     let (_server, endpoint) = serve().await;
     let mut child = spawn(&endpoint, &["watch", "--kind", "granted"]);
     let mut lines = lines_of(&mut child);

@@ -14,7 +14,7 @@ use crate::{eventually, open, serve};
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 
 #[tokio::test]
-async fn a_server_that_goes_takes_the_command_with_it() {
+async fn command_ends_if_the_server_stops() {
     let (server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
@@ -43,7 +43,7 @@ async fn a_command_that_does_not_heed_term_is_killed() {
 
 /// Only the client is cut off. The servers wait until its lease expires, then grant the lock to the next waiter.
 #[tokio::test]
-async fn whoever_gets_the_lock_next_finds_nothing_of_the_command() {
+async fn command_is_gone_before_the_next_holder_gets_the_lock() {
     let (_server, endpoint) = serve_allowing_faults().await;
     let held = Held::start_deaf(&endpoint, &LOCK).await;
     let pids = held.pids();
@@ -135,7 +135,7 @@ async fn signals_reach_the_command() {
 
 /// Processes that the command leaves in its process group would otherwise keep running without the lock.
 #[tokio::test]
-async fn what_a_command_leaves_behind_is_ended_before_the_lock_goes() {
+async fn leftover_processes_end_before_the_lock_is_released() {
     let (_server, endpoint) = serve().await;
     let script = "sleep 1000 >/dev/null 2>&1 & echo $!";
     let output = run(&endpoint, &["lock", "job", "--", "sh", "-c", script]).await;
@@ -150,7 +150,7 @@ async fn a_watchdog_that_hangs_takes_the_command_with_it() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
-    // It starts its threads after it has reported the command.
+    // The watchdog starts its threads only after it has reported that the command runs.
     let threads = format!("/proc/{}/task", pids[1]);
     eventually("it guards", || {
         std::fs::read_dir(&threads).unwrap().count() > 1

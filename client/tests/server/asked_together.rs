@@ -1,4 +1,4 @@
-//! Several glocks at once, in no order, as for a rename or ahead of a listing.
+//! Tests of requesting several glocks at once in no fixed order, as for a rename or a prefetch before a listing.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn lock_together_acquires_all_glocks_or_none() {
     let held = b.glocks.lock_async(ex(2)).await.unwrap();
     let late = together(&a, [1, 2, 3], 20).await;
     assert_eq!(late.unwrap_err(), GlockError::TimedOut);
-    // Nobody here has or wants any of them any more.
+    // After the timeout, node a neither holds nor waits for any of them.
     for number in [3, 1] {
         drop(within(b.glocks.lock_async(ex(number))).await.unwrap());
     }
@@ -35,7 +35,7 @@ async fn lock_together_acquires_all_glocks_or_none() {
     assert_eq!(numbers, [3, 1, 2], "in the order in which they were named");
     drop(all);
 
-    // The same one twice would wait for itself.
+    // A task that requests the same glock twice would wait for itself.
     let owner = a.glocks.task("renames");
     let twice = [1, 1].map(|number| HolderRequest {
         owner,
@@ -47,7 +47,7 @@ async fn lock_together_acquires_all_glocks_or_none() {
     drop(within(b.glocks.lock_async(ex(1))).await.unwrap());
 }
 
-/// Each has what the other wants, whoever comes first: both give up, and whoever tries alone has both.
+/// Each node holds the glock that the other wants. One times out and releases its glock, so the other gets both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_breaks_a_deadlock_between_two_nodes() {
     let (_server, a, b) = two_nodes().await;
@@ -85,7 +85,7 @@ async fn fetched_glocks_are_cached_and_held_by_nobody() {
     let held = within(b.glocks.lock_async(ex(1))).await.unwrap();
     assert_eq!(fetch([1, 2], 20).await.unwrap(), [false, true]);
     drop(held);
-    // The late grant passes too.
+    // The grant that arrives after the timeout must not block either node.
     for node in [&a, &b] {
         drop(within(node.glocks.lock_async(ex(1))).await.unwrap());
     }

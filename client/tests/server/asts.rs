@@ -1,4 +1,4 @@
-//! Locks as events: everything the server says, and nothing that it does not.
+//! Tests of the event interface to locks.
 
 use dlm_client::asts::{Ast, AstEvents, Ticket};
 use dlm_client::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
@@ -9,7 +9,7 @@ use crate::within;
 
 const PLAIN: RequestFlags = RequestFlags::empty();
 
-/// The next event, which is the answer to an operation.
+/// Waits for the next event, which must be a completion.
 async fn done(events: &mut AstEvents) -> (Ticket, LockId, Status, Option<Mode>) {
     match within(events.next()).await {
         Some(Ast::Completion {
@@ -24,7 +24,7 @@ async fn done(events: &mut AstEvents) -> (Ticket, LockId, Status, Option<Mode>) 
 }
 
 #[tokio::test]
-async fn refusals_come_whatever_is_named() {
+async fn invalid_lock_ids_flags_and_lengths_are_refused() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let (asts, mut events) = space.client().asts();
@@ -142,7 +142,7 @@ async fn orphans_keep_their_lock_ids_and_a_barrier_follows_earlier_events() {
 }
 
 #[tokio::test]
-async fn the_stream_ends_with_the_session_and_streams_are_apart() {
+async fn event_streams_are_separate_and_end_with_the_session() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let (one, mut events) = space.client().asts();
@@ -181,7 +181,7 @@ async fn a_glock_that_is_taken_away_ends_the_session() {
     let cached = space.cached("x").unwrap();
     drop(cached.lock(dlm_client::Access::Exclusive).await.unwrap());
     let (asts, mut events) = space.client().asts();
-    // Cached locks are nobody's in particular.
+    // The locks of cached glocks belong to owner 0.
     asts.owner_ended(Owner(0)).unwrap();
     assert_eq!(within(events.next()).await, None);
     let error = space.lock("y", Mode::Ex).await.map(drop).unwrap_err();

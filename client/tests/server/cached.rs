@@ -1,4 +1,4 @@
-//! Cached locks: what they cost, when they go, and what is called before.
+//! Tests of cached locks: their message counts, their release, and their hooks.
 
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
@@ -23,7 +23,7 @@ fn taken(calls: &Calls) -> Vec<&'static str> {
     std::mem::take(&mut calls.lock().unwrap())
 }
 
-/// Waits until nobody has the lock at the server.
+/// Waits until `other` can take the lock in EX.
 async fn free(other: &Lockspace, name: &str) {
     drop(within(other.lock(name, Mode::Ex)).await.unwrap());
 }
@@ -47,7 +47,7 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     assert_eq!(mine.cached(), Some(Access::Exclusive));
     assert!(taken(&calls).is_empty());
 
-    // It is the resource of that name, for raw locks as well.
+    // A cached lock uses the resource of that name, so it conflicts with raw locks too.
     let theirs = b.cached(name).unwrap();
     let shared = within(theirs.lock(Access::Shared)).await.unwrap();
     assert_eq!(taken(&calls), ["write back"]);
@@ -58,7 +58,7 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     drop((shared, ours));
     let raw = within(b.lock(name, Mode::Ex)).await.unwrap();
     assert_eq!(taken(&calls), ["forget"]);
-    // The grant may be here before the answer that it was given up for.
+    // The other session's grant may arrive before the answer to this session's demotion.
     eventually("it is given up", || mine.cached().is_none()).await;
     assert_eq!(
         theirs.cached(),
@@ -89,7 +89,7 @@ async fn a_holder_is_waited_for_and_a_dropped_wait_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_is_given_back_when_nobody_can_use_it_any_more() {
+async fn cached_lock_is_released_after_its_last_handle_and_guard() {
     let (_server, a, b) = two_sessions().await;
     let (hooks, calls) = hooks();
     let mine = a.cached_with("x", hooks).unwrap();
@@ -106,7 +106,7 @@ async fn it_is_given_back_when_nobody_can_use_it_any_more() {
     assert_eq!(taken(&calls), ["write back", "forget"]);
     // Its closures are dropped when the server's answer has come.
     eventually("the hooks are dropped", || Arc::strong_count(&calls) == 1).await;
-    // One that was never used leaves nothing either.
+    // A lock that was never used drops its closures too.
     let (hooks, unused) = self::hooks();
     drop(a.cached_with("y", hooks).unwrap());
     assert_eq!(Arc::strong_count(&unused), 1);
@@ -125,7 +125,7 @@ async fn leaving_the_lockspace_writes_back_first() {
     assert_eq!(mine.lock(Access::Shared).await.err(), Some(LockError::Gone));
     free(&b, "x").await;
 
-    // A table of glocks is its owner's to release.
+    // A glock table must be released by its owner before the session can leave.
     let node = super::stage::Node::start(&server, "node").await;
     drop(node.lock(dlm_client::State::Ex).await.unwrap());
     let space = node.client.lockspace("volume").await.unwrap();
@@ -152,10 +152,10 @@ async fn session_loss_drops_cached_data_without_write_back() {
     assert!(matches!(error, Some(LockError::Refused(_))));
 }
 
-/// Whoever takes cached locks without a pause is made to wait for a moment, so that others have their turn. He may give up
-/// at just that moment.
+/// A task that takes cached locks in a loop is made to yield now and then, so that other tasks can run. Its future may
+/// be dropped at that point.
 #[tokio::test]
-async fn who_gives_up_while_others_have_their_turn_holds_nothing() {
+async fn request_dropped_while_it_yields_holds_nothing() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let mine = space.cached("x").unwrap();
@@ -167,7 +167,7 @@ async fn who_gives_up_while_others_have_their_turn_holds_nothing() {
     let mut tries = 0;
     while !gives_up().await {
         tries += 1;
-        assert!(tries < 10_000, "nobody is made to wait");
+        assert!(tries < 10_000, "the task never yields");
     }
     tokio::task::yield_now().await;
     drop(mine.try_lock(Access::Exclusive).await.unwrap());

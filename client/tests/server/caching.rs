@@ -1,4 +1,4 @@
-//! What one node caches, and when it lets go.
+//! Tests of a node's glock cache, and of when it releases glocks.
 
 use std::time::Duration;
 

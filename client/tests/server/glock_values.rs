@@ -1,4 +1,4 @@
-//! Values that go with glocks from node to node.
+//! Tests of glock values across nodes.
 
 use dlm_client::glocks::{GlockConfig, GlockError, HolderRequest, VALUE_BYTES};
 use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOptions};
@@ -37,7 +37,7 @@ async fn a_glock_value_set_on_one_node_is_read_on_another() {
     assert_eq!(read(&a).await, value(2));
     assert_eq!(read(&b).await, value(2));
 
-    // What nobody sets is not written again, and costs nothing.
+    // A holder in EX that sets no value leaves the old one.
     drop(within(a.lock(State::Ex)).await.unwrap());
     assert_eq!(read(&b).await, value(2));
 }
@@ -45,7 +45,7 @@ async fn a_glock_value_set_on_one_node_is_read_on_another() {
 #[tokio::test(flavor = "multi_thread")]
 async fn release_all_preserves_glock_values() {
     let (_server, a, b) = two_nodes().await;
-    // A value stays as long as anybody has the lock, in whatever mode.
+    // A value lasts while any node has a lock on the resource, in any mode.
     assert_eq!(read(&b).await, GlockValue::UNSET);
     set(&a, 1).await;
     a.release_all().await;

@@ -105,7 +105,7 @@ async fn two_tables_of_a_session_are_one_list() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_there_is_said() {
+async fn dump_of_an_unknown_session_or_lockspace_fails() {
     let server = server().await;
     let a = Node::start(&server, "a").await;
     let servers = servers(&server);

@@ -40,7 +40,7 @@ async fn an_exclusive_lock_excludes_until_it_is_dropped() {
 }
 
 #[tokio::test]
-async fn the_holder_hears_who_wants_it() {
+async fn holder_gets_a_blocking_callback_with_the_wanted_mode() {
     let (server, a, b) = two_sessions().await;
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
     let waits = tokio::spawn(async move { b.lock("x", Mode::Pr).await });
@@ -60,7 +60,7 @@ async fn the_holder_hears_who_wants_it() {
 }
 
 #[tokio::test]
-async fn two_upgrades_that_wait_for_each_other_are_told() {
+async fn second_of_two_conflicting_upgrades_fails_with_deadlock() {
     let (_server, a, b) = two_sessions().await;
     let mut first = a.lock("x", Mode::Pr).await.unwrap();
     let mut second = b.lock("x", Mode::Pr).await.unwrap();
@@ -99,10 +99,10 @@ async fn a_dropped_request_leaves_no_lock_behind() {
         .await
         .unwrap();
 
-    // And where the grant is faster than the cancel.
+    // The same holds if the grant is faster than the cancel.
     for _ in 0..50 {
         let quick = b.lock("x", Mode::Ex);
-        // Which of the two it is does not matter.
+        // It does not matter whether the grant or the timeout comes first.
         let _ = tokio::time::timeout(Duration::ZERO, quick).await;
     }
     barrier(&b).await;
@@ -133,7 +133,7 @@ async fn a_dropped_conversion_keeps_the_lock_usable() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_asked_for_is_refused_by_name() {
+async fn invalid_requests_fail_with_specific_errors() {
     let server = server().await;
     let a = lockspace(&server, "a").await;
     let refused = Some(LockError::Refused(Refusal::NameLength));

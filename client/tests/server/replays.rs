@@ -1,4 +1,4 @@
-//! A node dies, and another one replays its journal before anybody gets its locks.
+//! A node dies, and another one replays its journal before its locks are released.
 
 use dlm_client::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, ReplayOrder};
 use dlm_server::embedded::Server;
@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 use super::stage::{client, fence, lockspace_of, server};
 use crate::within;
 
-/// What a filesystem with journals wants.
+/// Returns the options of a filesystem with journals.
 fn journaled() -> ClusterOptions {
     ClusterOptions {
         fenced: true,

@@ -1,4 +1,4 @@
-//! The ends of a session, and the ways into one that fail.
+//! Tests of how a session ends, and of failures to connect.
 
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{ConnectError, LockError, Mode, Servers, State};
@@ -45,7 +45,7 @@ async fn the_end_of_a_session_releases_its_locks() {
         .await
         .unwrap();
 
-    // The last handle dropped says goodbye as well.
+    // Dropping the last handle also closes the session.
     let a = lockspace(&server, "a").await;
     let held = a.lock("x", Mode::Ex).await.unwrap();
     std::mem::forget(held);
@@ -135,7 +135,7 @@ async fn a_hook_that_panics_ends_the_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plain_thread_is_told_too() {
+async fn blocked_thread_gets_session_lost() {
     let (_server, holds, waits) = two_nodes().await;
     let _held = holds.lock(State::Ex).await.unwrap();
     let glocks = waits.glocks.clone();

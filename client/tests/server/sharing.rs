@@ -1,4 +1,4 @@
-//! Nodes against each other: exclusion, tries, interrupts, and what the lock graph is told.
+//! Tests of competing nodes: exclusion, tries, interrupts, and the holders in the lock graph.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use super::stage::{Node, PLAIN, request, two_nodes};
 use crate::{eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_count_together() {
+async fn two_nodes_lose_no_update_of_a_shared_counter() {
     const ROUNDS: u64 = 100;
     const TASKS: u64 = 2;
     let (_server, a, b) = two_nodes().await;
@@ -73,7 +73,7 @@ async fn direct_io_and_sharing_exclude_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_try_with_a_callback_gets_it_soon_if_nobody_uses_it() {
+async fn repeated_try_with_a_callback_gets_an_unused_glock() {
     let (_server, a, b) = two_nodes().await;
     drop(a.lock(State::Ex).await.unwrap());
     let silent = b.lock_with(State::Ex, HolderFlags::TRY).await;
@@ -175,15 +175,15 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
     drop(within(wants).await.unwrap());
 }
 
-/// Others who have had the lock ask for it again by a conversion, and a lock manager grants all conversions before the
-/// first new lock: who comes for the first time must not stand behind them for ever.
+/// Nodes that have had the lock request it again by a conversion, and the lock manager grants all conversions before
+/// any new lock. A node's first request must not wait behind them for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn conversions_do_not_starve_a_new_request() {
     let (server, a, b) = two_nodes().await;
     let nodes = [a, b];
     let is_over = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
-    // Two tasks each, so that somebody waits on both nodes at every moment.
+    // Each node runs two tasks, so that it always has a waiter.
     for glocks in nodes.iter().chain(&nodes).map(|node| node.glocks.clone()) {
         drop(within(nodes[0].lock(State::Ex)).await.unwrap());
         let is_over = Arc::clone(&is_over);

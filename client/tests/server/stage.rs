@@ -1,4 +1,4 @@
-//! A server, and nodes that write down what their hooks are called for.
+//! Helpers that start a server, and nodes that record the calls of their hooks.
 
 use std::sync::{Arc, Mutex};
 
@@ -46,7 +46,7 @@ pub(crate) async fn two_nodes() -> (Server, Node, Node) {
     (server, a, b)
 }
 
-/// A client that dies when the runtime does: nobody says goodbye for it.
+/// Opens a lockspace in a session on `runtime`. Shutting that down kills the session without a goodbye.
 pub(crate) async fn lockspace_of(
     runtime: &Runtime,
     server: &Server,
@@ -61,14 +61,14 @@ pub(crate) async fn lockspace_of(
     connects.await.unwrap()
 }
 
-/// Declares a session dead, and vouches for it.
+/// Evicts a session and confirms its fence.
 pub(crate) async fn fence(server: &Server, dead: SessionId) {
     let servers = servers(server);
     inspect::evict(&servers, dead.0).await.unwrap();
     inspect::confirm_fence(&servers, dead.0).await.unwrap();
 }
 
-/// A node: glocks over a session of its own.
+/// A glock table with its own session.
 pub(crate) struct Node {
     pub(crate) client: Client,
     pub(crate) glocks: Glocks,
@@ -117,7 +117,7 @@ impl Node {
         within(releasing).await.unwrap();
     }
 
-    /// Waits until the glock's line of the dump has this in it.
+    /// Waits until the node's glock dump contains `text`.
     pub(crate) async fn shows(&self, text: &str) {
         eventually(text, || self.glocks.dump().contains(text)).await;
     }
@@ -141,23 +141,23 @@ pub(crate) const fn inode(number: u64, state: State) -> HolderRequest {
     }
 }
 
-/// Hooks that are written down.
+/// Hooks that record their calls.
 #[derive(Default)]
 pub(crate) struct Hooks {
     pub(crate) calls: Mutex<Vec<String>>,
-    /// What other nodes wanted.
+    /// The arguments of each call of `wanted`.
     pub(crate) wanted: Mutex<Vec<(GlockName, State)>>,
     pub(crate) instantiate_fails: bool,
     pub(crate) sync_panics: bool,
 }
 
 impl Hooks {
-    /// What was called since the last look.
+    /// Returns and clears the recorded calls.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.calls.lock().unwrap())
     }
 
-    /// Waits until another node has wanted this, and forgets it.
+    /// Waits until `wanted` was called with these arguments, and removes that record.
     pub(crate) async fn is_wanted(&self, name: GlockName, to: State) {
         let wanted = |wanted: &mut Vec<_>| {
             let at = wanted.iter().position(|one| *one == (name, to));
@@ -174,7 +174,7 @@ impl Hooks {
 
 impl Objects for Hooks {
     fn sync(&self, _: GlockName) {
-        assert!(!self.sync_panics, "as the test wants it");
+        assert!(!self.sync_panics, "a deliberate panic");
         self.call("sync".into());
     }
 

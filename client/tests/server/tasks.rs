@@ -18,7 +18,7 @@ fn runtime() -> Runtime {
 }
 
 #[tokio::test]
-async fn holders_hear_of_a_driver_that_is_gone() {
+async fn holders_are_notified_if_the_driver_stops() {
     let (server, runtime) = (server().await, runtime());
     let lockspace = lockspace_of(&runtime, &server, "a", ClusterOptions::default()).await;
     let mut guard = lockspace.lock("job", Mode::Ex).await.unwrap();
@@ -62,7 +62,7 @@ impl Objects for Blocks {
 }
 
 #[tokio::test]
-async fn the_end_of_a_session_is_told_although_its_driver_hangs() {
+async fn session_end_is_reported_although_the_driver_hangs() {
     let (server, runtime) = (server().await, runtime());
     let lockspace = lockspace_of(&runtime, &server, "a", ClusterOptions::default()).await;
     let (release, released) = mpsc::channel();
@@ -93,7 +93,7 @@ async fn a_session_that_is_dropped_while_it_joins_says_goodbye() {
         () = async {} => {}
     }
     let _last = client(&server, "last").await;
-    // Left to its lease, it would be seen with less and less of that.
+    // Without a goodbye, the session would stay listed while its lease runs down.
     while let Some(dropped) = sessions().await.iter().find(|each| each.name == "dropped") {
         assert!(dropped.lease_left_us.is_none_or(|left| left > 1_000_000));
     }

@@ -1,4 +1,4 @@
-//! Value blocks, orphans, tasks, lockspaces' options and their ends.
+//! Tests of value blocks, orphans, tasks, lockspace options, and leaving a lockspace.
 
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
@@ -15,7 +15,7 @@ fn valid(text: &[u8]) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn a_value_is_stored_read_and_marked() {
+async fn value_is_stored_read_and_invalidated() {
     let (_server, a, b) = two_sessions().await;
     let mut held = a.lock_with_value("x", Mode::Ex).await.unwrap();
     assert_eq!(held.value(), None, "none was stored");
@@ -29,7 +29,7 @@ async fn a_value_is_stored_read_and_marked() {
     assert_eq!(error, Err(LockError::StoresNothing { from, to }));
     drop(reader);
 
-    // A lock that never had to do with values stores one too.
+    // A lock that has never used `VALBLK` can store a value too.
     held.convert(Mode::Nl).await.unwrap();
     let writer = b.lock("x", Mode::Pw).await.unwrap();
     writer.unlock_storing(b"four").await.unwrap();
@@ -100,7 +100,7 @@ async fn a_lockspace_keeps_its_creators_options() {
 }
 
 #[tokio::test]
-async fn leaving_a_lockspace_is_told_to_those_who_hold_and_wait() {
+async fn leaving_a_lockspace_notifies_holders_and_waiters() {
     let (_server, a, b) = two_sessions().await;
     let elsewhere = a.client().lockspace("elsewhere").await.unwrap();
     let stays = elsewhere.lock("x", Mode::Ex).await.unwrap();
@@ -160,7 +160,7 @@ async fn a_task_that_ends_leaves_its_persistent_locks_as_orphans() {
     let b = within(waits).await.unwrap().unwrap();
     adopted.unlock().await.unwrap();
 
-    // Purged instead of adopted; and by its number, as every answer says it.
+    // An orphan can be purged instead of adopted, selected by its owner.
     let last = a.client().task("last");
     let left = a.request("x", Mode::Ex, persistent, last.owner()).await;
     let owner = last.owner();
@@ -172,7 +172,7 @@ async fn a_task_that_ends_leaves_its_persistent_locks_as_orphans() {
 }
 
 #[tokio::test]
-async fn a_dropped_adoption_and_a_dropped_storing_leave_nothing_under_way() {
+async fn dropped_adopt_convert_and_unlock_futures_leave_nothing_pending() {
     let (_server, a, b) = two_sessions().await;
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let task = a.client().task("mount");
@@ -206,7 +206,7 @@ async fn a_dropped_adoption_and_a_dropped_storing_leave_nothing_under_way() {
 }
 
 #[tokio::test]
-async fn a_grant_says_which_mode_it_is() {
+async fn grant_reports_altmode_and_demoted() {
     let (_server, a, b) = two_sessions().await;
     let _other = b.lock("x", Mode::Pr).await.unwrap();
     let held = a
@@ -218,7 +218,7 @@ async fn a_grant_says_which_mode_it_is() {
         (Mode::Pr, StatusFlags::ALTMODE)
     );
 
-    // Two that convert: the later one gives up its mode and waits from NL.
+    // Two conversions deadlock. With CONVDEADLK, the later one gives up its mode and waits from NL.
     let mut first = a.lock("y", Mode::Pr).await.unwrap();
     let mut second = b.lock("y", Mode::Pr).await.unwrap();
     let waits = tokio::spawn(async move { first.convert(Mode::Ex).await.map(|()| first) });
@@ -234,7 +234,7 @@ async fn a_grant_says_which_mode_it_is() {
 }
 
 #[tokio::test]
-async fn the_victim_of_a_deadlock_is_told_with_a_new_lock_as_with_a_conversion() {
+async fn deadlock_victim_gets_the_same_error_for_a_request_and_a_conversion() {
     let server = server().await;
     let options = LockspaceOptions {
         breaks_deadlocks: true,

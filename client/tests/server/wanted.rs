@@ -1,7 +1,7 @@
-//! A node hears what others want, and acts upon it: how gfs2 deletes a file that somebody has open.
+//! Tests of the `wanted` hook, with the protocol by which gfs2 deletes a file that is open on another node.
 //!
-//! Whoever has a file open holds its iopen glock in SH. Whoever deletes the last link asks for it in EX:
-//! granted, nobody has the file open any more.
+//! A node that has a file open holds its iopen glock in SH. The node that removes the last link requests that glock in
+//! EX. The grant proves that no other node has the file open.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const fn iopen(state: State, flags: HolderFlags) -> HolderRequest {
     }
 }
 
-/// A wait that takes a thread, and would take an hour.
+/// Requests a glock on a blocking thread, with a time limit of an hour.
 fn waits(
     node: &Node,
     request: HolderRequest,
@@ -42,15 +42,15 @@ async fn an_iopen_holder_is_notified_of_a_pending_delete() {
     assert_eq!(tried.unwrap_err(), GlockError::TryFailed);
     a.hooks.is_wanted(IOPEN, State::Un).await;
 
-    // Once is enough: that it waits now is said to nobody who knows it.
+    // The holder was already notified, so the waiting request needs no second callback.
     let deletes = waits(&b, iopen(State::Ex, HolderFlags::NOCACHE));
     drop(open);
     drop(within(deletes).await.unwrap().unwrap());
-    // It is not kept, though nobody else wanted it.
+    // NOCACHE releases the glock, although no other node wants it.
     b.shows("s:UN n:5/102ab").await;
 }
 
-/// Who goes on using the file pokes the inode's glock: the deleter waits no longer.
+/// A node that keeps the file open sends a try for the inode's glock, which makes the deleting node stop waiting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleter_is_interrupted_if_the_file_stays_open() {
     let (_server, a, b) = two_nodes().await;
@@ -68,7 +68,7 @@ async fn a_deleter_is_interrupted_if_the_file_stays_open() {
     assert_eq!(gave_up.unwrap_err(), GlockError::Interrupted);
     drop(inode);
 
-    // Nothing of the request is left: the next one to want it is alone.
+    // The interrupted request is gone, so node a gets the glock without a callback.
     drop(open);
     let free = within(a.glocks.lock_async(iopen(State::Ex, PLAIN))).await;
     drop(free.unwrap());
@@ -87,9 +87,9 @@ async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
     assert_eq!(a.glocks.counters().messages, before);
     drop(held);
 
-    // What is only cached is wanted, too, and goes by itself.
+    // `wanted` is also called for a glock that is only cached, which is then demoted automatically.
     drop(within(b.lock(State::Ex)).await.unwrap());
     a.hooks.is_wanted(FILE, State::Un).await;
-    // The other one has it before this one hears that it is gone.
+    // Node b may get its grant before node a gets the answer to its demotion.
     eventually("it is gone", || a.glocks.cached(FILE) == State::Un).await;
 }
