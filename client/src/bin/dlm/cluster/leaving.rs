@@ -73,7 +73,7 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
     Ok(report + advice(&cluster))
 }
 
-/// Finds a host's server by its address too: two hosts that joined at once, through different hosts, can share a number.
+/// Finds a host's server by its address too: two hosts that joined at once through different hosts can share a number.
 fn server_of<'a>(cluster: &'a ClusterStatus, host: &Host) -> Option<&'a ClusterServer> {
     let endpoint = host.endpoint(DEFAULT_PORT);
     let mut all = cluster.servers.iter();
