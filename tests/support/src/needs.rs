@@ -1,13 +1,15 @@
 //! What a test needs of the machine. If something is missing, the test prints a notice and returns. It fails instead if
 //! `GLOCKWORK_REQUIRE` names the feature. CONTRIBUTING.md lists the features.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, thread};
 
-/// Returns whether a feature was found. If not, prints which test lacks it, and why.
+/// Returns whether a feature was found. If not, prints which test lacks it and why, once for each thread.
 ///
 /// # Panics
 /// If it is missing and `GLOCKWORK_REQUIRE` names it.
@@ -21,6 +23,10 @@ pub fn has<T>(feature: &str, found: Result<T, impl Display>) -> bool {
         !required.split(',').any(|name| name.trim() == feature),
         "GLOCKWORK_REQUIRE names {feature}, and it is missing: {why}"
     );
+    thread_local!(static NOTED: RefCell<BTreeSet<String>> = RefCell::default());
+    if !NOTED.with_borrow_mut(|noted| noted.insert(feature.to_owned())) {
+        return false;
+    }
     let thread = thread::current();
     let test = thread.name().unwrap_or("a test");
     let notice = format!("SKIPPED {test}: {feature} is missing: {why}\n");

@@ -35,17 +35,13 @@ pub fn one_or(default: u64) -> u64 {
     seed
 }
 
-/// Runs the given seeds, or the first `count`, until `run` returns false. If a seed panics, prints how to repeat it;
-/// `test` has the arguments for `cargo test`.
-pub fn run_while(count: u64, test: &str, mut run: impl FnMut(u64) -> bool) {
+/// Runs the given seeds, or the first `count`. If a seed panics, prints how to repeat it; `test` has the arguments for
+/// `cargo test`.
+pub fn run_each(count: u64, test: &str, mut run: impl FnMut(u64)) {
     for seed in given().unwrap_or(0..count) {
-        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(panic) => {
-                eprintln!("seed {seed}; again: GLOCKWORK_SEED={seed} cargo test {test}");
-                resume_unwind(panic);
-            }
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed))) {
+            eprintln!("seed {seed}; again: GLOCKWORK_SEED={seed} cargo test {test}");
+            resume_unwind(panic);
         }
     }
 }

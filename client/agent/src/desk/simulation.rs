@@ -518,13 +518,10 @@ fn run(seed: u64, has_late_journal: bool) -> usize {
 #[test]
 fn no_program_counts_on_more_than_its_master_grants_whenever_the_agent_restarts() {
     let mut grants = 0;
-    seeds::run_while(
+    seeds::run_each(
         effort::pick(50, 1000, 30_000),
         "--workspace desk::simulation",
-        |seed| {
-            grants += run(seed, false);
-            true
-        },
+        |seed| grants += run(seed, false),
     );
     assert!(grants > 50 || seeds::given().is_some(), "{grants}");
 }

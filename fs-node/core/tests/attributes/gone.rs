@@ -3,13 +3,14 @@
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use fs_core::gfs2::namespace::{self, Content, Dentry};
+use glockwork_testing::needs::has_gfs2_utils;
 
 use crate::volume::Volume;
 
 /// Creates a file with `count` attributes of `length` bytes, spread over the resource groups, and unlinks it. Returns
 /// the volume and the file's inode number.
-fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64)> {
-    let mut volume = Volume::make(block_bytes)?;
+fn removed(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
+    let mut volume = Volume::make(block_bytes);
     let file = volume.create_in_root(b"file", Content::Regular);
     let groups = volume.groups();
     for nth in 0..count {
@@ -26,15 +27,13 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64
     };
     let gone = volume.run(|tx| namespace::unlink(tx, &dentry));
     gone.expect("it had one name").expect("it was the last one");
-    Some((volume, file))
+    (volume, file)
 }
 
 #[test]
 fn a_removed_inode_leaves_nothing_behind() {
     for (size, count, length) in [(512, 61, 27_000), (1024, 100, 20_000), (4096, 80, 5000)] {
-        let Some((mut volume, number)) = removed(size, count, length) else {
-            return;
-        };
+        let (mut volume, number) = removed(size, count, length);
         volume.release_by_group(number, attribute::release, |_| {});
         let dinode = volume.inode(number);
         assert_eq!((dinode.blocks, dinode.attributes), (1, 0));
@@ -46,9 +45,7 @@ fn a_removed_inode_leaves_nothing_behind() {
 /// The work does not fit into one transaction.
 #[test]
 fn many_attribute_blocks_are_freed_in_several_steps() {
-    let Some((mut volume, number)) = removed(2048, 540, 65_000) else {
-        return;
-    };
+    let (mut volume, number) = removed(2048, 540, 65_000);
     let steps = volume.release_by_group(number, attribute::release, |volume| {
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 8);
     });
@@ -60,10 +57,11 @@ fn many_attribute_blocks_are_freed_in_several_steps() {
 /// `fsck.gfs2` can finish the work if the node crashes between two steps.
 #[test]
 fn fsck_repairs_half_freed_attributes() {
+    if !has_gfs2_utils() {
+        return;
+    }
     for size in [512, 4096] {
-        let Some((mut volume, number)) = removed(size, 6, 9000) else {
-            return;
-        };
+        let (mut volume, number) = removed(size, 6, 9000);
         volume.release_by_group(number, attribute::release, |volume| volume.mended().check());
     }
 }

@@ -32,9 +32,7 @@ fn the_value_size_limit_matches_the_kernel() {
 /// A block of 512 bytes has 61 pointers to blocks of attributes.
 #[test]
 fn attribute_blocks_are_limited_to_one_indirect_block() {
-    let Some(mut volume) = Volume::make(512) else {
-        return;
-    };
+    let mut volume = Volume::make(512);
     let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     for nth in 0..61_u8 {
@@ -53,9 +51,7 @@ fn attribute_blocks_are_limited_to_one_indirect_block() {
 
 #[test]
 fn flags_forbid_changes() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     assert_eq!(volume.set(&all, file, b"a", b"1", SetMode::Any), Ok(()));
@@ -75,9 +71,7 @@ fn flags_forbid_changes() {
 /// A call that lacks a resource group's glock changes nothing, and succeeds once it has the glock.
 #[test]
 fn a_set_that_needs_a_resource_group_asks_for_it() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let file = volume.create_in_root(b"file", Content::Regular);
     // The journal fills the first group.
     let last = volume.groups().len() - 1;

@@ -10,9 +10,9 @@ use super::{BLOCK_SIZES, with_names};
 use crate::volume::Volume;
 
 /// Creates a directory with `count` names. Returns the volume, the directory and all its blocks.
-fn crowded(size: u32, count: u32) -> Option<(Volume, u64, Vec<u64>)> {
+fn crowded(size: u32, count: u32) -> (Volume, u64, Vec<u64>) {
     let names = (0..count).map(|nth| name(KINDS[nth as usize % KINDS.len()], nth));
-    let (volume, _, number) = with_names(size, names)?;
+    let (volume, _, number) = with_names(size, names);
     let kinds = [BlockKind::Leaf, BlockKind::Journaled, BlockKind::Indirect];
     let kinds = kinds.map(|kind| kind as u32);
     let is_its = |&(at, block): &(u64, &fs_core::gfs2::Block)| {
@@ -20,7 +20,7 @@ fn crowded(size: u32, count: u32) -> Option<(Volume, u64, Vec<u64>)> {
     };
     let blocks = volume.image.written().filter(is_its).map(|(at, _)| at);
     let blocks = [number].into_iter().chain(blocks).collect();
-    Some((volume, number, blocks))
+    (volume, number, blocks)
 }
 
 proptest! {
@@ -32,9 +32,7 @@ proptest! {
         count in prop_oneof![Just(5_u32), Just(60), Just(250)],
         flaws in proptest::collection::vec((any::<prop::sample::Index>(), 0..400_usize, any::<u8>()), 1..12),
     ) {
-        let Some((mut volume, number, blocks)) = crowded(size, count) else {
-            return Ok(());
-        };
+        let (mut volume, number, blocks) = crowded(size, count);
         for (block, at, byte) in flaws {
             volume.image.edit(*block.get(&blocks))[at] = byte;
         }

@@ -52,9 +52,7 @@ fn order_and_cookies_match_the_kernel() {
     assert_eq!(directories.len(), 3);
     for (what, expected) in directories {
         let names = expected.iter().map(|(_, name)| name);
-        let Some((mut volume, _, number)) = with_names(4096, names) else {
-            return;
-        };
+        let (mut volume, _, number) = with_names(4096, names);
         for names_max in [1, 10, 1000] {
             let listed = in_pieces(&mut volume, number, names_max, |_, _| ());
             // Ignore the cookie's upper half. It distinguishes colliding names, and the kernel's cookies lack it.
@@ -79,9 +77,7 @@ fn removing_names_while_listing_misses_none() {
         .flat_map(|kind| (0..120).map(move |nth| name(kind, nth)))
         .collect();
     for names_max in [1, 7, 100] {
-        let Some((mut volume, file, number)) = with_names(1024, &names) else {
-            return;
-        };
+        let (mut volume, file, number) = with_names(1024, &names);
         let listed = in_pieces(&mut volume, number, names_max, |volume, names| {
             for listed in names {
                 volume.unlink(file, number, &listed.name);
@@ -99,9 +95,7 @@ fn names_that_stay_are_listed_once() {
     let staying: BTreeSet<_> = (0..300)
         .flat_map(|nth| [name(Kind::Plain, nth), name(Kind::SamePosition, nth % 20)])
         .collect();
-    let Some((mut volume, file, number)) = with_names(512, &staying) else {
-        return;
-    };
+    let (mut volume, file, number) = with_names(512, &staying);
     let mut others = 0;
     let listed = in_pieces(&mut volume, number, 9, |volume, _| {
         for nth in others..others + 20 {

@@ -22,18 +22,15 @@ const DIRECTORY: New<'_> = New {
 
 /// Creates a file, and a directory with these names as hard links to it. Returns the volume, the file and the
 /// directory.
-fn with_names(
-    size: u32,
-    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
-) -> Option<(Volume, u64, u64)> {
-    let mut volume = Volume::make(size)?;
+fn with_names(size: u32, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> (Volume, u64, u64) {
+    let mut volume = Volume::make(size);
     let root = volume.root();
     let file = volume.create(root, b"file", &FILE).inum.address;
     let directory = volume.create(root, b"directory", &DIRECTORY).inum.address;
     for name in names {
         volume.link(file, directory, name.as_ref());
     }
-    Some((volume, file, directory))
+    (volume, file, directory)
 }
 
 impl Volume {

@@ -149,9 +149,7 @@ proptest! {
 
     #[test]
     fn random_directory_operations_match_a_map(size in proptest::sample::select(&BLOCK_SIZES[..]), steps in steps()) {
-        let Some(volume) = Volume::make(size) else {
-            return Ok(());
-        };
+        let volume = Volume::make(size);
         let mut one = One::new(volume);
         for step in &steps {
             one.run(step);

@@ -335,9 +335,7 @@ proptest! {
 
     #[test]
     fn random_namespace_operations_match_a_model_tree(size in select(&BLOCK_SIZES[..]), steps in steps()) {
-        let Some(volume) = Volume::make(size) else {
-            return Ok(());
-        };
+        let volume = Volume::make(size);
         let root = volume.root();
         let node = Node {
             names: Some(BTreeMap::new()),

@@ -66,9 +66,7 @@ fn the_old_name_becomes_a_whiteout() {
 
 #[test]
 fn a_whiteout_comes_only_with_a_rename_that_happens() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let root = volume.root();
     let [one, other, link, none] =
         ["one", "other", "link", "none"].map(|name| (root, name.as_bytes()));

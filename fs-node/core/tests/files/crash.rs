@@ -249,15 +249,12 @@ impl Node {
 #[test]
 fn a_crash_leaves_files_in_a_consistent_state() {
     let count = pick(SEEDS / 4, SEEDS, SEEDS * 100);
-    seeds::run_while(count, "-p fs-core files::crash", |seed| {
+    seeds::run_each(count, "-p fs-core files::crash", |seed| {
         let size = BLOCK_SIZES[seed as usize % BLOCK_SIZES.len()];
-        let Some(volume) = Volume::make(size) else {
-            return false;
-        };
+        let volume = Volume::make(size);
         let mut node = Node::new(volume, SmallRng::seed_from_u64(seed));
         let worked = node.work();
         assert!(matches!(worked, Ok(()) | Err(Error::Io { .. })));
         node.check();
-        true
     });
 }

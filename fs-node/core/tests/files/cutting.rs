@@ -9,8 +9,8 @@ use fs_core::gfs2::{Error, Need, Progress, file};
 use crate::volume::Volume;
 
 /// Creates a file of 512-byte blocks that is too large to truncate in one transaction.
-fn large(is_journaled: bool) -> Option<(Volume, u64)> {
-    let mut volume = Volume::make(512)?;
+fn large(is_journaled: bool) -> (Volume, u64) {
+    let mut volume = Volume::make(512);
     let number = volume.create_file("large", is_journaled);
     // Journaled blocks also need revokes, so fewer of them fill a transaction.
     let end = if is_journaled { 20_000 } else { 70_000 };
@@ -20,15 +20,13 @@ fn large(is_journaled: bool) -> Option<(Volume, u64)> {
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 16);
     }
     volume.truncate(number, end * 512);
-    Some((volume, number))
+    (volume, number)
 }
 
 #[test]
 fn every_step_leaves_a_sound_volume() {
     for is_journaled in [false, true] {
-        let Some((mut volume, number)) = large(is_journaled) else {
-            return;
-        };
+        let (mut volume, number) = large(is_journaled);
         let mut steps = 0;
         loop {
             let step = volume.go(number, |tx, inode| file::truncate(tx, inode, 1000));
@@ -59,9 +57,7 @@ fn every_step_leaves_a_sound_volume() {
 /// Growing a file first finishes an interrupted truncation.
 #[test]
 fn truncated_data_does_not_reappear_when_the_file_grows() {
-    let Some((mut volume, number)) = large(false) else {
-        return;
-    };
+    let (mut volume, number) = large(false);
     let step = volume.go(number, |tx, inode| file::truncate(tx, inode, 512));
     assert_eq!(step.expect("a step").progress, Progress::More);
     volume.truncate(number, 40 << 20);
@@ -75,9 +71,7 @@ fn truncated_data_does_not_reappear_when_the_file_grows() {
 /// A step needs the glock of only one resource group, however many the file spans.
 #[test]
 fn a_file_in_several_groups_is_truncated_in_steps() {
-    let Some(mut volume) = Volume::make_of(4096, 160) else {
-        return;
-    };
+    let mut volume = Volume::make_of(4096, 160);
     let free = volume.free();
     let number = volume.create_file("large", false);
     volume.allocate(number, 0..25_000);
@@ -100,9 +94,7 @@ fn a_file_in_several_groups_is_truncated_in_steps() {
 /// Data that one transaction writes and then truncates never reaches the volume.
 #[test]
 fn truncation_zeroes_pending_data_of_its_own_transaction() {
-    let Some(mut volume) = Volume::make(1024) else {
-        return;
-    };
+    let mut volume = Volume::make(1024);
     let number = volume.create_file("short", false);
     let truncated = volume.go(number, |tx, inode| {
         file::write(tx, inode, 0, &[7; 3000])?;

@@ -11,8 +11,8 @@ use crate::volume::Volume;
 
 /// Creates a sparse file with a tree of up to `height` levels. Returns the volume, the file, and the blocks to damage:
 /// the file's blocks of pointers and the resource group headers.
-fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
-    let mut volume = Volume::make(size)?;
+fn sparse(size: u32, height: u32) -> (Volume, u64, Vec<u64>) {
+    let mut volume = Volume::make(size);
     let number = volume.create_file("sparse", false);
     let per_block = u64::from(size);
     let last = volume.superblock.geometry.reach(height) - 1;
@@ -32,7 +32,7 @@ fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
     let groups = volume.image.index.groups().iter();
     let groups = groups.map(|group| group.address);
     let blocks = [number].into_iter().chain(blocks).chain(groups).collect();
-    Some((volume, number, blocks))
+    (volume, number, blocks)
 }
 
 #[derive(Clone, Debug)]
@@ -61,9 +61,7 @@ proptest! {
         flaws in flaws(),
         cut in 0..100_u64,
     ) {
-        let Some((mut volume, number, blocks)) = sparse(size, height) else {
-            return Ok(());
-        };
+        let (mut volume, number, blocks) = sparse(size, height);
         for (block, flaw) in flaws {
             let block = volume.image.edit(*block.get(&blocks));
             match flaw {

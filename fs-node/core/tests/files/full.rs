@@ -8,9 +8,7 @@ use crate::volume::Volume;
 #[test]
 fn a_full_volume_refuses_and_changes_nothing() {
     for size in BLOCK_SIZES {
-        let Some(mut volume) = Volume::make_of(size, 16) else {
-            return;
-        };
+        let mut volume = Volume::make_of(size, 16);
         let free = volume.free();
         let files = [
             volume.create_file("plain", false),
@@ -61,9 +59,7 @@ fn a_full_volume_refuses_and_changes_nothing() {
 #[test]
 fn an_oversized_allocation_fills_the_volume() {
     for size in BLOCK_SIZES {
-        let Some(mut volume) = Volume::make_of(size, 16) else {
-            return;
-        };
+        let mut volume = Volume::make_of(size, 16);
         let number = volume.create_file("large", false);
         let mut at = 0;
         loop {

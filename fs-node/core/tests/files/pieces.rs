@@ -18,9 +18,7 @@ fn pieces(volume: &Volume, number: u64) -> usize {
 
 #[test]
 fn a_large_file_gets_one_extent() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let number = volume.create_file("large", false);
     volume.allocate(number, 0..4000);
     assert_eq!(pieces(&volume, number), 1);
@@ -29,9 +27,7 @@ fn a_large_file_gets_one_extent() {
 
 #[test]
 fn a_growing_file_gets_long_extents() {
-    let Some(mut volume) = Volume::make(1024) else {
-        return;
-    };
+    let mut volume = Volume::make(1024);
     let number = volume.create_file("growing", false);
     for at in (0..8000).step_by(16) {
         volume.allocate(number, at..at + 16);
@@ -45,9 +41,7 @@ fn a_growing_file_gets_long_extents() {
 /// If free space is fragmented, a large allocation takes the long runs first.
 #[test]
 fn a_large_allocation_prefers_long_free_runs() {
-    let Some(mut volume) = Volume::make_of(4096, 16) else {
-        return;
-    };
+    let mut volume = Volume::make_of(4096, 16);
     let number = volume.create_file("sieve", false);
     let mut end = 0;
     loop {
@@ -70,9 +64,7 @@ fn a_large_allocation_prefers_long_free_runs() {
 /// The kernel does the same for a directory marked with `chattr +T`.
 #[test]
 fn subdirectories_of_a_top_directory_are_spread_over_the_volume() {
-    let Some(mut volume) = Volume::make_of(4096, 160) else {
-        return;
-    };
+    let mut volume = Volume::make_of(4096, 160);
     let root = volume.root();
     for flags in [DinodeFlags::empty(), DinodeFlags::TOP_DIRECTORY] {
         let mut used = BTreeSet::new();

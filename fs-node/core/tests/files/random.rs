@@ -139,9 +139,7 @@ proptest! {
         size in select(&BLOCK_SIZES[..]),
         steps in steps(),
     ) {
-        let Some(mut volume) = Volume::make(size) else {
-            return Ok(());
-        };
+        let mut volume = Volume::make(size);
         let free = volume.free();
         let geometry = volume.superblock.geometry;
         let files = [("plain", false), ("journaled", true), ("other", false)];

@@ -58,9 +58,7 @@ fn a_full_volume_grows_until_its_index_needs_blocks() {
 
 #[test]
 fn a_large_growth_takes_several_steps_and_has_a_limit() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let geometry = volume.image.geometry();
     let plan = |end| NewGroups::plan(&volume.image.index, geometry, end);
     assert_eq!(plan(volume.image.index.end() + 255), Ok(None));
@@ -122,9 +120,7 @@ fn counts_after_cuts(volume: &Volume, journal: u64) -> Vec<usize> {
 fn the_journals_can_be_found_whenever_the_power_fails() {
     // With the smallest blocks, both directories outgrow their inodes.
     for (size, journals) in [(512, 5), (1024, 2), (4096, 3)] {
-        let Some(mut volume) = Volume::make(size) else {
-            return;
-        };
+        let mut volume = Volume::make(size);
         for before in 1..journals {
             let journal = build_journal(&mut volume);
             assert_eq!(counts_after_cuts(&volume, journal), [before, before + 1]);
@@ -144,9 +140,7 @@ fn the_journals_can_be_found_whenever_the_power_fails() {
 
 #[test]
 fn files_that_gfs2_jadd_has_left_are_not_overwritten() {
-    let Some(mut volume) = Volume::make(4096) else {
-        return;
-    };
+    let mut volume = Volume::make(4096);
     let (master, system) = (volume.superblock.master.address, volume.system.clone());
     let left = volume.run(|tx| namespace::create(tx, system.per_node, b"inum_range1", &FILE));
     left.unwrap();

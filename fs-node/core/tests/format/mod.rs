@@ -9,7 +9,6 @@ mod theirs;
 
 use fs_core::gfs2::disk::{Geometry, Time};
 use fs_core::gfs2::format::{FormatError, Options, lay_out};
-use glockwork_testing::needs::has_gfs2_utils;
 
 use crate::volume::Volume;
 
@@ -32,8 +31,6 @@ fn the_smallest_volume_is_sound() {
         let layout = lay_out(&options(size, 16)).expect("a volume");
         let written = layout.blocks().count() as u64;
         assert_eq!(written, layout.blocks_to_write());
-        if has_gfs2_utils() {
-            Volume::new(layout.image(), layout.superblock().clone()).check();
-        }
+        Volume::new(layout.image(), layout.superblock().clone()).check();
     }
 }

@@ -12,6 +12,7 @@ use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
 use fs_core::gfs2::space::{Bitmap, Space};
 use fs_core::gfs2::{Blocks, Error, Image, Progress, Transaction, directory, file, inode};
 use glock_core::GlockName;
+use glockwork_testing::needs::has_gfs2_utils;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -34,13 +35,11 @@ struct Node<'a> {
     touched: Names,
 }
 
-/// Runs one seed. Returns false if gfs2-utils is not installed.
-pub(crate) fn run(seed: u64) -> bool {
+/// Runs one seed.
+pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
     let size = [512, 1024, 2048, 4096][random.random_range(0..4)];
-    let Some(mut volume) = Volume::make(size) else {
-        return false;
-    };
+    let mut volume = Volume::make(size);
     let journal = Journal::find(&volume.image, volume.system.journals[0]).expect("a journal");
     let mut names = Names::new();
     for _ in 0..2 {
@@ -60,7 +59,7 @@ pub(crate) fn run(seed: u64) -> bool {
         (names, random) = (node.durable, node.random);
         let repaired = repair(image.clone(), &journal, volume.system.statfs, &mut random);
         volume.replace(repaired);
-        if random.random_bool(0.3) {
+        if random.random_bool(0.3) && has_gfs2_utils() {
             let mut theirs = volume.clone();
             theirs.image = image;
             compare(&volume, &theirs, &journal);
@@ -72,7 +71,6 @@ pub(crate) fn run(seed: u64) -> bool {
             assert!(found.as_ref() == Ok(wanted), "{name:?} is something else");
         }
     }
-    true
 }
 
 /// Returns the inode number and the data that a name refers to.

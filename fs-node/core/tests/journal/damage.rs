@@ -81,7 +81,7 @@ fn replays(disk: &FragileDisk, journal: &Journal) -> bool {
     true
 }
 
-pub(crate) fn run(seed: u64) -> bool {
+pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
     let (places, journal, sound) = dirty(&mut random);
     let head = journal::look(&sound, &journal).expect("a header");
@@ -105,5 +105,4 @@ pub(crate) fn run(seed: u64) -> bool {
     let (number, block) = outside.block(&journal);
     image.write(number, block);
     assert!(!replays(&FragileDisk::new(image), &journal));
-    true
 }

@@ -11,24 +11,21 @@ mod tokens;
 mod unflushed;
 
 use glockwork_testing::effort::pick;
-use glockwork_testing::seeds::run_while;
+use glockwork_testing::seeds::run_each;
 use node::Node;
 
-/// Runs about `count` seeds, or the requested one. Stops if `run` returns false. `test` must be a part of the test's
-/// name, because the command to repeat a failure uses it as a filter.
-fn seeds(count: u64, test: &str, run: impl Fn(u64) -> bool) {
+/// Runs about `count` seeds, or the requested one. `test` must be a part of the test's name, because
+/// the command to repeat a failure uses it as a filter.
+fn seeds(count: u64, test: &str, run: impl Fn(u64)) {
     let count = pick(count / 4, count, count * 100);
-    run_while(count, &format!("-p fs-core {test}"), run);
+    run_each(count, &format!("-p fs-core {test}"), run);
 }
 
 /// After every crash, including one during recovery, the volume must match the state after one of the node's
 /// operations: the last durable one or a later one. No part of the next operation may be visible.
 #[test]
 fn every_durable_operation_survives_a_crash_and_none_is_partial() {
-    seeds(60, "survives", |seed| {
-        Node::run(seed);
-        true
-    });
+    seeds(60, "survives", Node::run);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::node::{NOW, repair};
 use super::operation::Operation;
 use super::tokens::{self, Way};
 
-pub(crate) fn run(seed: u64) -> bool {
+pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
     let (places, journal, before, state) = tokens::make(&mut random);
     let (under, numbers) = (places.group(), places.bitmap()..places.bitmap() + 6);
@@ -34,5 +34,4 @@ pub(crate) fn run(seed: u64) -> bool {
     let after = repair(disk.after_cut(seed), &journal, places.all, &mut random);
     let changed = numbers.filter(|&number| after.read(number, under) != before.read(number, under));
     assert!(matches!(changed.count(), 0 | 6), "a part of the operation");
-    true
 }

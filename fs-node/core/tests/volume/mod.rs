@@ -1,4 +1,5 @@
-//! Test volumes: `mkfs.gfs2` makes them, operations change them in memory, and `fsck.gfs2` checks them.
+//! Test volumes: our own `mkfs` makes them, operations change them in memory, and `fsck.gfs2` checks them if it is
+//! installed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
+use fs_core::gfs2::disk::{Dinode, Geometry, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
+use fs_core::gfs2::format::{Options, lay_out};
 use fs_core::gfs2::namespace::{self, Content, New};
 use fs_core::gfs2::quota::{self, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
@@ -60,33 +62,33 @@ impl Drop for Scratch {
 }
 
 impl Volume {
-    /// Makes an empty 64 MiB volume of the newest format. Returns `None` if gfs2-utils is not installed.
-    pub(crate) fn make(block_bytes: u32) -> Option<Self> {
+    /// Makes an empty 64 MiB volume of the newest format.
+    pub(crate) fn make(block_bytes: u32) -> Self {
         Self::make_of(block_bytes, 64)
     }
 
-    /// Makes a volume for each of [`BLOCK_SIZES`], or none if gfs2-utils is not installed.
+    /// Makes a volume for each of [`BLOCK_SIZES`].
     pub(crate) fn of_each_size() -> impl Iterator<Item = (u32, Self)> {
-        BLOCK_SIZES
-            .into_iter()
-            .map_while(|size| Some((size, Self::make(size)?)))
+        BLOCK_SIZES.into_iter().map(|size| (size, Self::make(size)))
     }
 
     /// Makes a volume of this size, of which the journal takes 8 MiB.
-    pub(crate) fn make_of(block_bytes: u32, mebibytes: u64) -> Option<Self> {
+    pub(crate) fn make_of(block_bytes: u32, mebibytes: u64) -> Self {
         static MADE: Mutex<BTreeMap<(u32, u64), Volume>> = Mutex::new(BTreeMap::new());
-        if !has_gfs2_utils() {
-            return None;
-        }
         let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
         let volume = made.entry((block_bytes, mebibytes)).or_insert_with(|| {
-            let scratch = Scratch::new();
-            // Use the smallest resource groups, so that there are several.
-            let options = format!("-p lock_nolock -j 1 -J 8 -r 32 -b {block_bytes}");
-            gfs2_utils::mkfs(&scratch.0, mebibytes, &options);
-            Self::load(&scratch.0)
+            let geometry = Geometry::new(block_bytes).expect("a block size");
+            let blocks = mebibytes << (20 - geometry.block_shift());
+            let options = Options {
+                journal_mib: Some(8),
+                // The smallest resource groups, so that there are several.
+                group_mib: 32,
+                ..Options::new(geometry, blocks, Time::default())
+            };
+            let layout = lay_out(&options).expect("a volume");
+            Self::new(layout.image(), layout.superblock().clone())
         });
-        Some(volume.clone())
+        volume.clone()
     }
 
     /// Loads a volume from an image file.
@@ -232,7 +234,9 @@ impl Volume {
         let mut used = self.used.clone();
         used.retain(|_, blocks| *blocks != 0);
         assert_eq!(used, count(&self.image));
-        gfs2_utils::check(&self.save().0);
+        if has_gfs2_utils() {
+            gfs2_utils::check(&self.save().0);
+        }
     }
 
     /// Lets `fsck.gfs2` repair a copy, and returns the result. Panics if it repairs nothing.
