@@ -1,4 +1,4 @@
-//! Checks the test names that the pages in `docs/` cite beside their claims.
+//! Checks the test names that `tests/PROMISES.md` and the pages in `docs/` cite.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,12 +6,13 @@ use std::path::Path;
 
 use glockwork_testing::repository;
 
-/// Returns the text of all pages in `docs/`.
+/// Returns the text of all pages in `docs/`, and of the index `tests/PROMISES.md`.
 fn manual() -> String {
     let entries = fs::read_dir(repository("docs")).expect("the manual");
     let pages: Vec<String> = entries
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .chain([repository("tests/PROMISES.md")])
         .map(|path| fs::read_to_string(path).expect("a page"))
         .collect();
     pages.join("\n")
@@ -37,7 +38,7 @@ fn functions(directory: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Returns the backquoted names in every table's last column, if that is headed `test`.
+/// Returns the names in backquotes from each table's last column, if its heading is exactly `test`.
 fn named_tests(document: &str) -> Vec<String> {
     let (mut names, mut in_table) = (Vec::new(), false);
     for line in document.lines() {
@@ -59,14 +60,14 @@ fn named_tests(document: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_test_that_the_document_names_exists() {
+fn every_cited_test_exists() {
     let document = manual();
     let mut known = BTreeSet::new();
     for directory in ["client", "dlm-server", "fs-node", "proto", "tests"] {
         functions(&repository(directory), &mut known);
     }
     let names = named_tests(&document);
-    assert!(names.len() > 100, "it has tables of tests: {}", names.len());
+    assert!(names.len() > 100, "only {} tests are cited", names.len());
     for name in names {
         let is_path = name.contains('/') || name.ends_with(".rs");
         let exists = if is_path {
@@ -74,12 +75,12 @@ fn every_test_that_the_document_names_exists() {
         } else {
             known.contains(&name)
         };
-        assert!(exists, "the manual names {name}, which does not exist");
+        assert!(exists, "{name} is cited, but does not exist");
     }
 }
 
 #[test]
-fn every_test_of_this_directory_is_named_in_the_document() {
+fn every_test_in_this_directory_is_cited() {
     let document = manual();
     let named: BTreeSet<String> = named_tests(&document).into_iter().collect();
     for entry in fs::read_dir(repository("tests/checks/semantics")).expect("this directory") {
@@ -90,7 +91,7 @@ fn every_test_of_this_directory_is_named_in_the_document() {
         let text = fs::read_to_string(&path).expect("a source");
         for test in text.split("#[test]\nfn ").skip(1) {
             let name = test.split('(').next().expect("a name");
-            assert!(named.contains(name), "the manual does not name {name}");
+            assert!(named.contains(name), "add {name} to tests/PROMISES.md");
         }
     }
 }
