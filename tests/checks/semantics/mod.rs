@@ -1,4 +1,4 @@
-//! One test for each claim that docs/locks.md makes about the lock manager. The document names the tests, and
+//! One test for each claim that docs/locks.md makes about the lock manager. tests/PROMISES.md names them, and
 //! `document.rs` checks that they exist.
 //!
 //! The scenarios are played on the real lock table, in the language of the recordings (`script.rs`).

@@ -7,7 +7,7 @@ use glockwork_testing::repository;
 use super::{files, read, sources};
 
 fn documents() -> Vec<String> {
-    let mut all = ["docs", "deploy", "tests/data"]
+    let mut all = ["docs", "deploy", "tests"]
         .map(|folder| files(folder, ".md"))
         .concat();
     let top = repository("").read_dir().expect("the workspace");
