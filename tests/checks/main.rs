@@ -6,6 +6,5 @@ mod node_death;
 mod oracle;
 mod reference;
 mod released;
-mod scale;
 mod semantics;
 mod tidy;

@@ -14,7 +14,6 @@
 //! | `report.rs` | the report for a failed seed |
 //! | `log/` | replicas of the log, with clients that join and leave |
 //! | `cluster/` | the whole cluster: servers, sessions, locks |
-//! | `scale/` | timing of large clusters: a separate world that models processors and has no fault plans |
 //!
 //! The simulator never sleeps or reads a real clock. The same seed gives the same run, bit for bit: [`World::trace`] is
 //! a digest of every process's inputs and outputs.
@@ -32,7 +31,6 @@ mod power;
 pub mod process;
 pub mod random;
 pub mod report;
-pub mod scale;
 mod streams;
 #[cfg(test)]
 mod tests;
