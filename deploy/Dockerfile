@@ -8,6 +8,8 @@ ARG GLOCKWORK_RUST_IMAGE
 ARG GLOCKWORK_BASE_IMAGE
 
 FROM ${GLOCKWORK_RUST_IMAGE:-rust:1-bookworm} AS build
+# The commit that --version prints; the build has no .git.
+ARG GLOCKWORK_COMMIT
 WORKDIR /source
 COPY . .
 # Leaves out fs-node's feature demo: in the image, its demo and bench start the dlm-server beside it.

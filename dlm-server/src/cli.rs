@@ -27,7 +27,7 @@ Examples:
 /// Without arguments, the server accepts only local clients, at the address that `dlm` and `fs-node` use by default. It
 /// stops on SIGINT or SIGTERM. See docs/servers.md to run several servers as a cluster.
 #[derive(Debug, Parser)]
-#[command(version, max_term_width = 100, args_conflicts_with_subcommands = true)]
+#[command(version = glockwork_manual::VERSION, max_term_width = 100, args_conflicts_with_subcommands = true)]
 #[command(after_long_help = SERVER_EXAMPLES)]
 pub(crate) struct Cli {
     #[command(flatten)]

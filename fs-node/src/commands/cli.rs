@@ -120,7 +120,7 @@ Examples:
 
 /// A cluster-filesystem node.
 #[derive(Debug, Parser)]
-#[command(name = "fs-node", version, about, after_long_help = NODE_EXAMPLES)]
+#[command(name = "fs-node", version = glockwork_manual::VERSION, about, after_long_help = NODE_EXAMPLES)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]

@@ -8,6 +8,9 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
+/// The text of `--version`: the release's number, and the commit if the build knew it.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("GLOCKWORK_VERSION_SUFFIX"));
+
 #[derive(Debug, Args)]
 pub struct CompletionsArguments {
     /// The shell to print the script for.

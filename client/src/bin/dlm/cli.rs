@@ -33,7 +33,7 @@ use crate::watch::{self, WatchArguments};
 
 /// Run commands under Glockwork locks, and inspect and manage the cluster.
 #[derive(Debug, Parser)]
-#[command(name = "dlm", version, max_term_width = 100, after_long_help = manual::after_help())]
+#[command(name = "dlm", version = glockwork_manual::VERSION, max_term_width = 100, after_long_help = manual::after_help())]
 pub(crate) struct Cli {
     /// The lock servers, separated by commas. The list may be incomplete, and may include servers that are down.
     #[arg(
