@@ -251,3 +251,32 @@ async fn a_glock_ages_until_it_is_used_again() {
     assert_eq!(of_age(1), [1]);
     assert_eq!(of_age(3), [2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_keeps_no_glock_above_one_that_it_waits_for() {
+    let server = server().await;
+    let config = GlockConfig {
+        hold: HoldTime::fixed(3_600_000_000),
+        ..GlockConfig::default()
+    };
+    let a = Node::with(&server, "a", config, Hooks::default()).await;
+    let b = Node::start(&server, "b").await;
+    let low = a.glocks.lock_async(inode(1, State::Ex)).await.unwrap();
+    let high = a.glocks.lock_async(inode(3, State::Ex)).await.unwrap();
+    a.glocks.keep_together([&low, &high].into_iter());
+    drop((low, high));
+
+    let middle = b.glocks.lock_async(inode(2, State::Ex)).await.unwrap();
+    let glocks = a.glocks.clone();
+    let waiting = tokio::task::spawn_blocking(move || glocks.lock(inode(2, State::Ex)).map(drop));
+    drop(
+        within(b.glocks.lock_async(inode(3, State::Ex)))
+            .await
+            .unwrap(),
+    );
+    let lowest = b.glocks.lock_async(inode(1, State::Ex));
+    let taken = tokio::time::timeout(Duration::from_millis(100), lowest).await;
+    assert!(taken.is_err(), "the lower glock is still kept");
+    drop(middle);
+    within(waiting).await.unwrap().unwrap();
+}

@@ -69,6 +69,8 @@ impl Glock {
     /// need time to use its page.
     fn serves_fault(&self) -> bool {
         self.fault_served
+            || self.was_kept
+                && matches!(self.phase, GlockPhase::Asking(it) if it.change.why == Why::Promote)
             || self
                 .queue
                 .waiters()
@@ -110,7 +112,7 @@ impl Glock {
             self.extensions += u8::from(extends);
             demand.due = Due::At(until);
         }
-        self.kept = Some(until);
+        (self.kept, self.was_kept) = (Some(until), true);
     }
 
     /// Keeps the glock for `pause` more microseconds, in case the holder that is about to leave has a successor. Another
@@ -147,6 +149,14 @@ impl Glock {
     pub(super) fn let_use(&mut self, now: Tick) {
         if self.changed_at.plus(self.hold.now) <= now {
             self.in_use_until = now.plus(self.hold.now);
+        }
+    }
+
+    /// Ends the time for which the glock is kept, because the node is waiting for a lower one. The caller must then step
+    /// the glock with [`super::Input::Timer`].
+    pub fn stop_keeping(&mut self, now: Tick) {
+        if self.kept.is_some() {
+            self.hasten(now);
         }
     }
 

@@ -89,10 +89,13 @@ pub struct Glock {
     pub(crate) hold: HoldTime,
     /// When the cached state last changed.
     pub(crate) changed_at: Tick,
-    /// Whether a page fault was served since then.
+    /// Whether the minimum hold time applies since then: a page fault was served, or an operation on several glocks is
+    /// likely to follow.
     pub(crate) fault_served: bool,
-    /// The time until which the glock is kept for operations on several glocks. A state change clears it.
+    /// The time until which the glock is kept for operations on several glocks. A demotion clears it.
     pub(crate) kept: Option<Tick>,
+    /// Whether it has been kept so since its last promotion. The next promotion then gets the minimum hold time.
+    pub(crate) was_kept: bool,
     /// How often that time was extended while another node waited.
     pub(crate) extensions: u8,
     /// The time until which a thread may use its page after a slow fault.
@@ -122,6 +125,7 @@ impl Glock {
             changed_at: Tick(0),
             fault_served: false,
             kept: None,
+            was_kept: false,
             extensions: 0,
             in_use_until: Tick(0),
             timer: None,

@@ -135,7 +135,11 @@ impl Glock {
         let (mode, from) = (change.to.mode(), self.state);
         let (flags, owner, may_wait) = match self.queue.first_waiter() {
             Some(first) if change.why == Why::Promote => {
-                let flags = promote_flags(self.linked, from, change.to, first.flags);
+                let mut flags = promote_flags(self.linked, from, change.to, first.flags);
+                // Behind the nodes that wait for its turn to end, a kept glock would deadlock and lose that turn.
+                if self.kept.is_some() && from != State::Un {
+                    flags.remove(RequestFlags::QUECVT);
+                }
                 let downward = self.linked && from.mode().is_down_to(mode);
                 (flags, first.owner, !first.is_try() && !downward)
             }
@@ -206,8 +210,11 @@ impl Glock {
         if state != self.state {
             self.state = state;
             self.changed_at = now;
-            self.fault_served = false;
-            (self.kept, self.extensions) = (None, 0);
+            let is_promotion = change.why == Why::Promote;
+            self.fault_served = is_promotion && core::mem::take(&mut self.was_kept);
+            if !is_promotion {
+                (self.kept, self.extensions) = (None, 0);
+            }
         }
         if status == Status::Granted {
             self.token = token;

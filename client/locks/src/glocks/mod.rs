@@ -53,6 +53,7 @@ mod shard;
 mod sweep;
 mod table;
 mod timer;
+mod turns;
 mod users;
 mod waiting;
 
@@ -117,6 +118,7 @@ impl Glocks {
             runtime: runtime.clone(),
             timers,
             tasks: Mutex::default(),
+            turns: turns::Turns::default(),
             interrupted: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             kept_per_shard: AtomicUsize::new(usize::MAX),
@@ -163,7 +165,7 @@ impl Glocks {
         let (holder, enqueued) = self.enqueue(request);
         let answer = match enqueued {
             Enqueued::Answered(answer) => Ok(answer),
-            Enqueued::Waits(answer) => answer.blocking_recv(),
+            Enqueued::Waits(answer) => self.giving_way(request.name, || answer.blocking_recv()),
         };
         self.granted(holder, answer)
     }
@@ -258,18 +260,6 @@ impl Glocks {
     #[must_use]
     pub fn round_trips(&self) -> u64 {
         self.inner.shards().map(|shard| shard.round_trips).sum()
-    }
-
-    /// Keeps the glocks of one operation together: for the minimum hold time, or until the first must be demoted. Call
-    /// it when the operation holds them all. Nodes then pass the whole set to each other, and each completes several
-    /// operations before losing it.
-    pub fn keep_together<'a>(&self, holders: impl Iterator<Item = &'a Holder> + Clone) {
-        let ends = holders
-            .clone()
-            .filter_map(|one| self.inner.useful_until(one.name));
-        if let Some(until) = ends.min() {
-            holders.for_each(|one| self.inner.step(one.name, Input::Keep { until }));
-        }
     }
 
     /// Lends a glock in SH or EX to a cache that needs holders to empty itself, or ends the loan with UN. To begin or

@@ -27,6 +27,7 @@ use super::error::{GlockError, from_failure};
 use super::shard::{
     Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
 };
+use super::turns::Turns;
 use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
 use crate::{clock, traces};
@@ -69,6 +70,7 @@ pub(crate) struct GlockTable {
     pub(super) runtime: Handle,
     pub(super) timers: mpsc::UnboundedSender<(Instant, GlockName)>,
     pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
+    pub(super) turns: Turns,
     pub(super) interrupted: AtomicBool,
     pub(super) closed: AtomicBool,
     /// Each shard's share of [`super::Glocks::shrink_above`].

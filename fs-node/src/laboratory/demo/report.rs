@@ -133,9 +133,10 @@ fn sentence(record: &Record) -> String {
     if policy == Policy::Block.name() {
         return format!("{policy}: did not deadlock this time; give it more --seconds.");
     }
+    let longest = record.max_us as f64 / 1e6;
     let [least, most] = record.node_share_min_max.map(|share| share * 100.0);
     format!(
-        "{policy}: {operations}, {} (at most {} in one), {}; each node did {least:.0} to {most:.0} %.",
+        "{policy}: {operations}, {} (at most {} in one), {}; each node did {least:.0} to {most:.0} %; the longest took {longest:.1} s.",
         counted(record.lock_cycles_total, "lock cycle"),
         record.lock_cycles_max,
         counted(record.fallbacks, "fallback"),
@@ -235,10 +236,11 @@ mod tests {
                 lock_cycles_total: 5,
                 lock_cycles_max: 2,
                 fallbacks: 1,
+                max_us: 310_000,
                 node_share_min_max: [0.25, 0.5],
                 ..record(policy)
             });
-            let rest = "5 lock cycles (at most 2 in one), 1 fallback; each node did 25 to 50 %.";
+            let rest = "5 lock cycles (at most 2 in one), 1 fallback; each node did 25 to 50 %; the longest took 0.3 s.";
             assert_eq!(said, format!("{policy}: 10 operations, {rest}"));
         }
     }

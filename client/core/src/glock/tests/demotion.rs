@@ -313,6 +313,49 @@ fn a_busy_glocks_hold_time_is_extended_up_to_a_limit() {
     assert_eq!(operations.count(), 41);
 }
 
+/// Returns a glock in DF that an operation has just kept for 100 microseconds.
+fn kept() -> Play {
+    let mut play = Play::cached_with_hold(State::Df, HoldTime::fixed(100));
+    play.enqueue(1, State::Df, PLAIN);
+    let until = play.glock.useful_until(play.now);
+    play.step(Input::Keep { until });
+    play.release(1);
+    play
+}
+
+#[test]
+fn a_kept_glock_is_promoted_ahead_of_other_nodes_and_keeps_its_deadline() {
+    let mut play = kept();
+    play.callback(Mode::Ex);
+    let asked = play.after(60).enqueue(2, State::Ex, PLAIN);
+    assert_eq!(asked, vec![convert(Mode::Ex, NONE, 2)]);
+    assert_eq!(play.granted(Mode::Ex), vec![granted(2)]);
+    assert_eq!(play.release(2), vec![]);
+    assert_eq!(play.after(40).step(Input::Timer), vec![Output::Sync]);
+}
+
+/// A program often prepares an operation on several glocks with one on a single glock.
+#[test]
+fn a_glock_that_was_kept_gets_one_minimum_hold_time_when_it_returns() {
+    let mut play = kept();
+    play.after(100).callback(Mode::Ex);
+    for is_first in [true, false] {
+        play.hook_done();
+        play.granted(Mode::Nl);
+        play.enqueue(2, State::Df, PLAIN);
+        play.granted(Mode::Cw);
+        play.step(Input::Instantiated { ok: true });
+        play.release(2);
+        let mut outputs = play.callback(Mode::Ex);
+        if is_first {
+            let at = play.now.plus(100);
+            assert_eq!(outputs, vec![Output::ArmTimer { at }]);
+            outputs = play.after(100).step(Input::Timer);
+        }
+        assert_eq!(outputs, vec![invalidate(State::Un)]);
+    }
+}
+
 #[test]
 fn an_uncontended_glocks_hold_time_counts_from_its_last_use() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
