@@ -274,6 +274,12 @@ pub struct KernelSize {
     work: Correction,
 }
 
+impl Default for KernelSize {
+    fn default() -> Self {
+        Self::new(Timing::DEFAULT)
+    }
+}
+
 impl KernelSize {
     /// Makes the machine of an inode that the kernel does not have. The first answer is [`Input::Assumed`].
     #[must_use]

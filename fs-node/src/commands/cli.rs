@@ -384,6 +384,10 @@ pub(crate) struct MountArgs {
     /// changed to run out
     #[arg(long)]
     pub(crate) no_name_cache: bool,
+    /// Have the kernel evict unused files if it caches more than this many. Each takes about 2 KiB of memory. Needs
+    /// Linux 6.18 [default: 131072]
+    #[arg(long, value_name = "N", value_parser = count::<1, 100_000_000>)]
+    pub(crate) inodes_max: Option<usize>,
     /// For disk images and databases: run O_DIRECT I/O at any queue depth, on all nodes at once, without caching. In
     /// return, such a read fails with EINVAL if its buffer may be a mapped file that another node uses; AIO and
     /// io_uring reads of a file that is open for writing see another node's growth only after fstat or a lock; and

@@ -30,6 +30,7 @@ pub(crate) fn mount(
     options.allow_other |= args.allow_other;
     options.read_only |= args.read_only;
     options.name_cache &= !args.no_name_cache;
+    options.inodes_max = args.inodes_max.unwrap_or(options.inodes_max);
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
     let seconds = |count: u32| Duration::from_secs(count.into());

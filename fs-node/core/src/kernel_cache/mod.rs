@@ -177,6 +177,12 @@ pub struct KernelCache {
     is_lost: bool,
 }
 
+impl Default for KernelCache {
+    fn default() -> Self {
+        Self::new(Timing::DEFAULT)
+    }
+}
+
 impl KernelCache {
     #[must_use]
     pub fn new(timing: Timing) -> Self {

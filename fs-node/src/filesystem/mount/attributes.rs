@@ -8,6 +8,7 @@ use fs_core::kernel_size::{Input, Need, Verdict};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
+use super::fuse::readers::resume;
 use super::growth::GROW;
 use super::inodes::{ENOENT, ESTALE, Errno, Reply};
 use super::sizes::result_of;
@@ -44,15 +45,10 @@ enum Progress {
 }
 
 impl Call {
-    /// Answers with the attributes, and whether the kernel may cache them. Begins on the reading thread.
-    pub(super) fn attributes(self, reply: Reply<(Dinode, bool)>) {
-        self.attempt(
-            |it| it.read_attributes(false),
-            |it, read| it.go_on(read, reply),
-        );
-    }
-
-    fn go_on(self, read: Result<Progress, Errno>, reply: Reply<(Dinode, bool)>) {
+    /// Answers with the attributes, and whether the kernel may cache them.
+    pub(super) fn attributes(self, has_searched: bool, reply: Reply<(Dinode, bool)>) {
+        let read = self.read_attributes(has_searched);
+        resume();
         let (daemon, inode) = (self.daemon.clone(), self.inode.clone());
         match read {
             Ok(Progress::Ready(dinode, may_cache)) => reply(Ok((dinode, may_cache))),
@@ -60,10 +56,7 @@ impl Call {
                 daemon.await_names(
                     (inode.number, names::Need::Search),
                     |verdict| match verdict {
-                        names::Verdict::Go => self.spawn(|call| {
-                            let read = call.read_attributes(true);
-                            call.go_on(read, reply);
-                        }),
+                        names::Verdict::Go => self.spawn(|call| call.attributes(true, reply)),
                         names::Verdict::Fail => reply(Err(ESTALE)),
                     },
                 );
@@ -82,7 +75,7 @@ impl Call {
     /// Reads the attributes. If `has_searched`, no name is stale that was so when the request came.
     fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
         let (daemon, number) = (&self.daemon, self.inode.number);
-        self.await_arrivals()?;
+        self.await_arrivals();
         self.begin_turn()?;
         let look = self.look();
         let is_directory = || self.inode.state().shown.iter().all(Dinode::is_directory);
@@ -140,7 +133,6 @@ impl Call {
             return Ok(());
         }
         drop(state);
-        self.owner()?;
         self.daemon.keep(self.inode.number).map(drop)
     }
 
@@ -289,7 +281,7 @@ impl Call {
         self.daemon.free_forgotten();
         let trimmed =
             self.filesystem()
-                .trim(self.owner()?, from..from.saturating_add(bytes), least)?;
+                .trim(self.owner, from..from.saturating_add(bytes), least)?;
         Ok([start, trimmed.to_ne_bytes(), length_min].concat())
     }
 }

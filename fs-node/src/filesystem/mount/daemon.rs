@@ -1,7 +1,7 @@
 //! The state that a mount's requests share, and the threads that serve them.
 //!
-//! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock or the device. All other work
-//! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
+//! The thread that reads a request waits for nothing until it has passed the reading on (`fuse/readers.rs`). All other
+//! work runs in pools, which are separate so that no kind of wait can take the threads that would end it.
 //!
 //! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together
 //! with the methods of `Daemon` that use it.
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::Holder;
+use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::{Tick, Timing};
@@ -23,6 +23,7 @@ use super::buffers::Buffers;
 use super::caller::{Caller, is_asleep_in};
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
+use super::fuse::readers;
 use super::fuse::waiters::Waiters;
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes};
 use super::locks::FileLocks;
@@ -38,16 +39,12 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
-use crate::filesystem::volume::from_cache;
 
 /// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
 /// A helper may sleep on a lock of a waiting program, and no other may queue behind it. An inode needs only a few.
 const HELPERS_MAX: usize = 1 << 15;
-
-/// Ends an attempt on the reading thread.
-pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
 
 /// How often the daemon looks at a thread whose progress no request would show.
 pub(super) const LOOK: Duration = Duration::from_micros(200);
@@ -96,8 +93,6 @@ pub(super) struct Daemon {
     pub(super) first_handle: u64,
     pub(super) kernel: OnceLock<Arc<Kernel>>,
     pub(super) abilities: OnceLock<Abilities>,
-    /// The id of the thread that reads the requests.
-    pub(super) reader: OnceLock<u32>,
     pub(super) buffers: Buffers,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) sync_option: OnceLock<Arc<SyncOption>>,
@@ -157,7 +152,6 @@ impl Daemon {
             first_handle: 0,
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
-            reader: OnceLock::new(),
             buffers: Buffers::default(),
             own_calls: Arc::default(),
             sync_option: OnceLock::new(),
@@ -186,7 +180,6 @@ impl Daemon {
             first_handle: self.new_handle(),
             kernel: self.kernel.clone(),
             abilities: self.abilities.clone(),
-            reader: self.reader.clone(),
             own_calls: Arc::clone(&self.own_calls),
             sync_option: self.sync_option.clone(),
             counters: Arc::clone(&self.counters),
@@ -221,8 +214,8 @@ impl Daemon {
 
     /// Returns whether the kernel has no request that the daemon has not seen.
     pub(super) fn has_read_all(&self) -> bool {
-        let is_waiting = |&reader: &u32| is_asleep_in(reader, libc::SYS_read);
-        self.reader.get().is_some_and(is_waiting)
+        let reader = self.kernel().readers.reader();
+        reader.is_some_and(|it| is_asleep_in(it, libc::SYS_read))
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -246,8 +239,7 @@ impl Daemon {
     fn spawn_boxed(self: &Arc<Self>, pool: &Pool, work: Work) {
         let daemon = Arc::clone(self);
         self.busy.fetch_add(1, Ordering::SeqCst);
-        let threads = pool.0.as_ref().expect("it goes with the daemon");
-        threads.spawn_blocking(move || {
+        let job = Box::new(move || {
             let idle = locked(&daemon.idle_owners).pop();
             let owner = idle.unwrap_or_else(|| daemon.filesystem.glocks.task("mount"));
             work(&daemon, owner);
@@ -255,6 +247,8 @@ impl Daemon {
             locked(&daemon.idle_owners).push(owner);
             daemon.busy.fetch_sub(1, Ordering::SeqCst);
         });
+        let threads = pool.0.as_ref().expect("it goes with the daemon");
+        readers::run(job, threads.handle());
     }
 
     /// Begins a request about an inode, on the reading thread.
@@ -265,7 +259,7 @@ impl Daemon {
 
     pub(super) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
         let mut state = inode.state();
-        state.thread = caller.pid;
+        (state.thread, state.request) = (caller.pid, state.request.max(caller.request));
         let formal = state.formal;
         drop(state);
         Call {
@@ -273,56 +267,19 @@ impl Daemon {
             inode,
             formal,
             caller,
-            task: Task::Reader,
+            owner: Owner::default(),
             seen: Cell::new(None),
         }
     }
 
-    /// Takes an inode's glock.
-    pub(super) fn hold(&self, task: Task, number: u64, state: State) -> Result<Holder, Errno> {
-        self.hold_with(task, number, state, HolderFlags::empty())
-    }
-
-    /// Works like [`Self::hold`] in SH, but makes do with DF, under which no attribute changes either.
-    pub(super) fn hold_attributes(&self, task: Task, number: u64) -> Result<Holder, Errno> {
-        self.hold_with(task, number, State::Sh, HolderFlags::ANY)
-    }
-
-    fn hold_with(
-        &self,
-        task: Task,
-        number: u64,
-        state: State,
-        flags: HolderFlags,
-    ) -> Result<Holder, Errno> {
-        let (owner, flags) = match task {
-            Task::Reader => (Owner::default(), flags | HolderFlags::NOBLOCK),
-            Task::Waiting(owner) => (owner, flags),
-        };
-        let held = self.filesystem.glocks.lock(HolderRequest {
-            name: GlockName::inode(number),
-            state,
-            flags,
-            owner,
-            role: Role::Operation,
-        });
-        held.map_err(|error| match error {
-            GlockError::TryFailed => WOULD_WAIT,
-            _ => EIO,
-        })
+    /// Takes an inode's glock in SH, but makes do with DF, under which no attribute changes either.
+    pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
+        let held = (self.filesystem).hold_with(owner, number, State::Sh, HolderFlags::ANY);
+        held.map_err(|_| EIO)
     }
 }
 
 type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
-
-/// Who serves a request.
-#[derive(Clone, Copy)]
-pub(super) enum Task {
-    /// The reading thread, which gets [`WOULD_WAIT`] for all that is not cached.
-    Reader,
-    /// A thread that may wait, as this task of the lock graph.
-    Waiting(Owner),
-}
 
 /// One request about one inode.
 #[derive(Clone)]
@@ -332,7 +289,8 @@ pub(super) struct Call {
     /// Which inode the block held when the request arrived.
     pub(super) formal: u64,
     pub(super) caller: Caller,
-    pub(super) task: Task,
+    /// The task of the lock graph in whose name it waits. [`Self::spawn`] and [`Self::by`] give it one.
+    pub(super) owner: Owner,
     /// From the request's last look, since another one could fetch the glock back from another node.
     seen: Cell<Option<Seen>>,
 }
@@ -361,46 +319,20 @@ impl Call {
         });
     }
 
-    /// Runs `work` on this thread if its glocks and blocks are cached, which saves waking another. Then calls `then`.
-    pub(super) fn attempt<T>(
-        self,
-        work: impl Fn(&Self) -> Result<T, Errno> + Send + 'static,
-        then: impl FnOnce(Self, Result<T, Errno>) + Send + 'static,
-    ) {
-        match from_cache(|| work(&self)) {
-            (Err(WOULD_WAIT), _) | (Err(_), true) => self.spawn(move |call| {
-                let result = work(&call);
-                then(call, result);
-            }),
-            (result, _) => then(self, result),
-        }
-    }
-
     /// Hands the request to another task.
     pub(super) fn by(self, owner: Owner) -> Self {
-        let task = Task::Waiting(owner);
-        Self { task, ..self }
-    }
-
-    /// Returns the task in whose name the request may wait.
-    pub(super) const fn owner(&self) -> Result<Owner, Errno> {
-        match self.task {
-            Task::Reader => Err(WOULD_WAIT),
-            Task::Waiting(owner) => Ok(owner),
-        }
+        Self { owner, ..self }
     }
 
     /// Returns the same request for another inode that it names.
     pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
-        let (call, task) = (self.daemon.call(self.caller, number)?, self.task);
-        Ok(Self { task, ..call })
+        Ok(self.daemon.call(self.caller, number)?.by(self.owner))
     }
 
     /// Returns the same request for an inode that its answer gives to the kernel.
     pub(super) fn remember(&self, dinode: &Dinode) -> Self {
         let inode = self.daemon.inodes.remember(dinode.inum);
-        let (call, task) = (self.daemon.call_on(self.caller, inode), self.task);
-        Self { task, ..call }
+        self.daemon.call_on(self.caller, inode).by(self.owner)
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
@@ -426,11 +358,11 @@ impl Call {
     /// Works like [`Self::look`], but also returns an inode without links, which may be free.
     pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
-        let holder = self.daemon.hold_attributes(self.task, number)?;
+        let holder = self.daemon.hold_attributes(self.owner, number)?;
         let read = match self.filesystem().inode(number) {
             // Only the bitmap tells a freed inode from a damaged one.
             Err(IoError::Filesystem(Error::NotFound)) => {
-                self.filesystem().inode_for(self.owner()?, number)
+                self.filesystem().inode_for(self.owner, number)
             }
             read => read,
         };
@@ -457,11 +389,14 @@ impl Call {
     }
 
     pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
-        let owner = self.owner()?;
         let pin = self.filesystem().open_inode(self.inode.number)?;
         let (_holder, dinode) = self.look_at_any()?;
         // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
-        match dinode.links > 0 || self.filesystem().is_unlinked(owner, self.inode.number)? {
+        match dinode.links > 0
+            || self
+                .filesystem()
+                .is_unlinked(self.owner, self.inode.number)?
+        {
             true => Ok(pin),
             false => Err(self.gone()),
         }
@@ -499,7 +434,7 @@ impl Call {
     ) -> Result<T, Errno> {
         let _pin = self.pin()?;
         let is_synchronous = self.is_synchronous()?;
-        let result = operation(self.filesystem(), self.owner()?, self.inode.number)?;
+        let result = operation(self.filesystem(), self.owner, self.inode.number)?;
         self.inode.state().changed_at = Some(Instant::now());
         if is_synchronous {
             self.sync_changes()?;
@@ -513,7 +448,7 @@ impl Call {
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {
         self.look()?;
-        let result = operation(self.filesystem(), self.owner()?, self.inode.number);
+        let result = operation(self.filesystem(), self.owner, self.inode.number);
         self.look()?;
         Ok(result?)
     }

@@ -33,7 +33,7 @@ impl Call {
     }
 
     fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
-        let (daemon, owner) = (&self.daemon, self.owner()?);
+        let (daemon, owner) = (&self.daemon, self.owner);
         // Such kernels do not write the stores into mappings back first.
         if bypasses_cache && !daemon.abilities().maps_any_handle {
             let (done, dropped) = channel();
@@ -74,7 +74,7 @@ impl Call {
     }
 
     fn write_direct(&self, write: &Write, bypass: InService) -> Result<u32, Errno> {
-        let (owner, file, bytes) = (self.owner()?, self.pin()?, write.bytes());
+        let (owner, file, bytes) = (self.owner, self.pin()?, write.bytes());
         // Another node may truncate the file before the kernel takes the write's end for its size.
         (self.daemon).step_size(&self.inode, Input::DirectBegun(bytes.end));
         let landed = self.land(owner, &file, write);

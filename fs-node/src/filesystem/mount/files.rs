@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_locks::{Owner, State};
+use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fs_core::kernel_cache::Input;
 use fs_core::kernel_size as size;
 
-use super::daemon::{Call, Daemon, WOULD_WAIT, until};
+use super::daemon::{Call, Daemon, until};
 use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply};
 use super::names::Entry;
 use crate::filesystem::cache::CachedInode;
@@ -32,8 +32,8 @@ pub(super) struct Directory(pub(super) u64);
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
     pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
-        if let (false, Ok(owner)) = (can_write(flags), self.owner()) {
-            self.prepare_access(owner);
+        if !can_write(flags) {
+            self.prepare_access();
         }
         let pin = self
             .pin()
@@ -47,7 +47,7 @@ impl Call {
     /// Opens the file once the kernel has its size.
     fn open_sized(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
         let (daemon, this) = (&self.daemon, self.clone());
-        let look = (self.owner().ok()).and_then(|it| daemon.look_if_outdated(it, &self.inode));
+        let look = daemon.look_if_outdated(self.owner, &self.inode);
         daemon.with_size(&self.inode, (self.caller, look), move |sized| match sized {
             Ok(()) => this.open_pinned(pin, flags, reply),
             Err(errno) => reply(Err(errno)),
@@ -55,14 +55,14 @@ impl Call {
     }
 
     /// Sends the try for the access time now, so that the first read does not wait a round trip for it.
-    fn prepare_access(&self, owner: Owner) {
+    fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
         let shown = state
             .shown
             .as_ref()
             .filter(|_| is_first && self.daemon.options.atime);
-        let request = shown.and_then(|dinode| filesystem.try_for_access(owner, dinode));
+        let request = shown.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
         state.has_tried_for_access = request.is_some();
         drop(state);
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
@@ -261,7 +261,7 @@ impl Call {
         let number = entry.dinode.as_ref().expect("it was made").inum.address;
         let flagged = self
             .pin_child(number, name)
-            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner()?, number)?));
+            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
         match flagged {
             // Another node may have removed it already.
             Ok(()) | Err(ESTALE | ENOENT) => Ok(entry),
@@ -291,8 +291,7 @@ impl Call {
     /// Serves `fsync`, `fdatasync` and `msync`.
     pub(super) fn fsync(&self) -> Result<(), Errno> {
         let _pin = self.pin()?;
-        self.filesystem()
-            .sync_file(self.owner()?, self.inode.number)?;
+        self.filesystem().sync_file(self.owner, self.inode.number)?;
         let error = self.inode.state().write_back_error.take();
         error.map_or(Ok(()), Err)
     }
@@ -311,12 +310,23 @@ impl Call {
         operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
         reply: Reply<T>,
     ) {
-        // A pin may wait for a node that is freeing the inode, which must not happen under the loan.
-        let pin = match self.pin() {
-            Ok(pin) => pin,
-            Err(WOULD_WAIT) => return self.spawn(|call| call.resize(operation, reply)),
-            Err(errno) => return reply(Err(errno)),
-        };
+        let pin = self.inode.state().pins.last().cloned();
+        match pin {
+            Some(pin) => self.resize_pinned(pin, operation, reply),
+            // A pin may wait for a node that is freeing the inode, which must not happen under the loan.
+            None => self.spawn(|call| match call.new_pin() {
+                Ok(pin) => call.resize_pinned(pin, operation, reply),
+                Err(errno) => reply(Err(errno)),
+            }),
+        }
+    }
+
+    fn resize_pinned<T: 'static>(
+        self,
+        pin: Arc<CachedInode>,
+        operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
+        reply: Reply<T>,
+    ) {
         let (daemon, caller, number) = (Arc::clone(&self.daemon), self.caller, self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
             let result = owner.and_then(|owner| {

@@ -1,5 +1,5 @@
-//! The inodes that the kernel knows, and what it caches of each. The kernel bounds the table: it forgets inodes under
-//! memory pressure.
+//! The inodes that the kernel knows, and what it caches of each. The kernel forgets inodes under memory pressure, and
+//! since Linux 6.18 also on request.
 //!
 //! An entry holds no lock, so another node can free its inode and reuse the block. The formal number tells them apart.
 
@@ -12,7 +12,7 @@ use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_cache::{KernelCache, Kind, Request, Timing};
 use fs_core::kernel_places::Input::Forgotten;
-use fs_core::kernel_size::{self, KernelSize};
+use fs_core::kernel_size::KernelSize;
 
 use super::appends::Overdue;
 use super::buffers::DirtyPages;
@@ -128,11 +128,14 @@ pub(super) struct Inode {
     state: Mutex<InodeState>,
 }
 
+#[derive(Default)]
 pub(super) struct InodeState {
     pub(super) formal: u64,
     /// For the lock graph: the name under which the mount last saw it, and the thread of the last request.
     pub(super) link: Option<Link>,
     pub(super) thread: u32,
+    /// The number of the last request.
+    pub(super) request: u64,
     /// The last thread that has listed a directory.
     pub(super) lister: u32,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
@@ -264,6 +267,18 @@ impl Inodes {
         locked(&self.table).len()
     }
 
+    /// Lists the inodes that have had no request for the longest time, if there are more than `most`. They are an eighth
+    /// more than the excess, so that this is rare.
+    pub(super) fn surplus(&self, most: usize) -> Vec<u64> {
+        if self.len() <= most {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(self.all().iter().map(|it| (it.state().request, it.number)));
+        all.sort_unstable();
+        all.truncate(all.len().saturating_sub(most - most / 8));
+        all.into_iter().map(|(_, number)| number).collect()
+    }
+
     /// Counts an answer that gives the kernel this inode.
     pub(super) fn remember(&self, inum: Inum) -> Arc<Inode> {
         let mut table = locked(&self.table);
@@ -272,42 +287,9 @@ impl Inodes {
                 number: inum.address,
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
-                    link: None,
-                    thread: 0,
-                    lister: 0,
-                    lookups: 0,
-                    stand_ins: Vec::new(),
-                    handles: 0,
-                    mappers: 0,
-                    opened: 0,
-                    pins: Vec::new(),
-                    is_nameless: false,
-                    has_attributes: false,
-                    attributes_shown: 1,
-                    attributes_dropped: 0,
-                    shown: None,
-                    size: KernelSize::new(kernel_size::Timing::DEFAULT),
-                    size_work: SizeWork::default(),
-                    raised_from: None,
-                    undropped_write: None,
-                    dirty: DirtyPages::default(),
-                    had_pages: false,
-                    has_tried_for_access: false,
-                    append: None,
-                    overdue: None,
-                    first_read: None,
-                    changed_at: None,
-                    unsynced: 0,
-                    has_lost_stores: false,
-                    write_back_error: None,
-                    first_handle: 0,
-                    revoked_at: None,
-                    is_revoked: false,
                     pages: KernelCache::new(self.timing),
-                    jobs: HashMap::new(),
-                    passes: 0,
-                    loans: 0,
-                    repairs: HashMap::new(),
+                    attributes_shown: 1,
+                    ..InodeState::default()
                 }),
             })
         });

@@ -347,11 +347,16 @@ fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
     });
 }
 
-/// Saves the stores into mappings while the daemon serves. The kernel alone would keep them for half a minute.
+/// Saves the stores into mappings while the daemon serves. The kernel alone would keep them for half a minute. Also
+/// evicts surplus inodes.
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
         daemon.save_stores();
+        if daemon.abilities().prunes {
+            let surplus = daemon.inodes.surplus(daemon.options.inodes_max);
+            daemon.kernel().prune(&surplus);
+        }
         drop(daemon);
         thread::sleep(SAVE);
     }

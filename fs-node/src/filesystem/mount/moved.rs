@@ -113,25 +113,18 @@ impl Call {
     }
 
     /// Decides about the inode that a lookup has found under `name`. The caller holds both glocks.
-    pub(super) fn way_to(
-        &self,
-        name: &[u8],
-        dinode: &Dinode,
-        waited: &Waited,
-    ) -> Result<Way, Errno> {
+    pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Way {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
         // The daemon's own lookups belong to no rename.
         if self.caller.is_own || known.is_none_or(|it| it.state().formal != dinode.inum.formal) {
-            return Ok(Way::Clear);
+            return Way::Clear;
         }
         let doubt = daemon.names().doubt((self.inode.number, name), number);
         if let Some(directory) = doubt {
             return match waited.swept.contains(&directory) {
-                true => Ok(Way::StandIn),
-                false => self
-                    .owner()
-                    .map(|_| Way::Blocked(Obstacle::Doubt(directory))),
+                true => Way::StandIn,
+                false => Way::Blocked(Obstacle::Doubt(directory)),
             };
         }
         let answer = daemon
@@ -139,15 +132,14 @@ impl Call {
             .places
             .lock()
             .answer(self.inode.number, number, waited.probe);
-        Ok(match answer {
+        match answer {
             Answer::Itself => Way::Clear,
             Answer::StandIn => Way::StandIn,
             Answer::Later => {
-                self.owner()?;
                 let fetch = self.found_directory(number, name, answer);
                 fetch.map_or(Way::Clear, |it| Way::Blocked(Obstacle::Fetch(it)))
             }
-        })
+        }
     }
 
     /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller has no holder.
@@ -241,16 +233,14 @@ impl Call {
     }
 
     /// Waits until the directories that the caller has found here have arrived.
-    pub(super) fn await_arrivals(&self) -> Result<(), Errno> {
+    pub(super) fn await_arrivals(&self) {
         let (places, thread) = (&self.daemon.inodes.places, Some(self.caller.pid));
         let awaited = || places.lock().awaited(self.inode.number, thread).cloned();
         if awaited().is_some() {
-            self.owner()?;
             let since = Instant::now();
             let is_queued = |call: &OwnCall| since.elapsed() > QUEUED_MAX && call.is_stuck(since);
             until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|call| is_queued(&call)));
         }
-        Ok(())
     }
 }
 

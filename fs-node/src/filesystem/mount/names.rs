@@ -54,27 +54,19 @@ impl Call {
             if name == b".." {
                 // Parents are locked before their children.
                 drop(holder);
-                return daemon.look_up_number(self.caller, self.owner()?, number);
+                return daemon.look_up_number(self.caller, self.owner, number);
             }
             if self.walks_to(found, false) {
-                self.owner()?;
                 drop(holder);
                 self.fetch_from(name, found);
                 continue;
             }
-            if let Ok(owner) = self.owner() {
-                daemon.users.found(owner, number, self.inode.number, name);
-            }
-            let pin = match self.is_contended() {
-                true => Some(
-                    self.owner()
-                        .and_then(|_| Ok(filesystem.open_inode(number)?))?,
-                ),
-                false => None,
-            };
-            let held = daemon.hold_attributes(self.task, number)?;
+            (daemon.users).found(self.owner, number, self.inode.number, name);
+            let pin = self.is_contended().then(|| filesystem.open_inode(number));
+            let pin = pin.transpose()?;
+            let held = daemon.hold_attributes(self.owner, number)?;
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
-            match self.way_to(name, &dinode, &waited)? {
+            match self.way_to(name, &dinode, &waited) {
                 Way::Clear => return Ok(self.give(name, dinode, pin)),
                 Way::StandIn => return Ok(self.stand_in(name, dinode)),
                 Way::Blocked(obstacle) => {
@@ -172,7 +164,7 @@ impl Call {
         if self.is_walking()
             && let Ok(found) = self
                 .filesystem()
-                .look_up(self.owner()?, self.inode.number, name)
+                .look_up(self.owner, self.inode.number, name)
             && self.walks_to(found, true)
         {
             self.fetch_from(name, found);
@@ -246,7 +238,7 @@ impl Call {
         if self.daemon.options.atime && names.is_empty() && !self.is_contended() {
             // A removed directory can be listed but not changed.
             if let Ok(_pin) = self.pin() {
-                filesystem.accessed(self.owner()?, &dinode);
+                filesystem.accessed(self.owner, &dinode);
             }
         }
         Ok(names)

@@ -21,6 +21,8 @@ pub struct MountOptions {
     pub exec: bool,
     /// Whether reading updates access times, as with `relatime`.
     pub atime: bool,
+    /// Above this many inodes, the kernel is asked to evict unused ones. Each takes about 2 KiB here and there.
+    pub inodes_max: usize,
     /// Whether every change is durable when its call returns. A remount can change this.
     pub sync: bool,
     /// The same for changes of directories only.
@@ -48,6 +50,7 @@ impl Default for MountOptions {
             devices: false,
             exec: true,
             atime: true,
+            inodes_max: 1 << 17,
             sync: false,
             dirsync: false,
             name_cache: true,

@@ -8,13 +8,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::{Description, User};
-use dlm_locks::{GlockName, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 use fs_core::{kernel_names, kernel_size};
 
 use super::caller::{Caller, is_asleep_in, is_running};
-use super::daemon::{ASLEEP_MAX, Daemon, LOOK, Task};
+use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
 use crate::filesystem::vfs::KernelCaches;
@@ -231,7 +231,10 @@ impl Daemon {
             let known = inode.state();
             !known.is_contended() && known.jobs.values().any(|job| matches!(job, Job::Read(..)))
         };
-        if !is_access && let Ok(_holder) = self.hold(Task::Reader, inode.number, state) {
+        let cached = || {
+            (self.filesystem).hold_with(Owner::default(), inode.number, state, HolderFlags::NOBLOCK)
+        };
+        if !is_access && let Ok(_holder) = cached() {
             return self.step(&inode, Input::Granted);
         }
         self.spawn(&self.helpers, move |daemon, owner| {
@@ -246,7 +249,7 @@ impl Daemon {
                         filesystem.accessed(owner, &dinode);
                     }
                 }
-                daemon.hold(Task::Waiting(owner), number, state)
+                filesystem.hold(owner, number, state)
             });
             match held {
                 Ok(_holder) => daemon.step(&inode, Input::Granted),

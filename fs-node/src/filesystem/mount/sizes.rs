@@ -18,7 +18,7 @@ use fs_core::kernel_cache::Tick;
 use fs_core::kernel_size::{self as size, Attributes, Input, Need, Outcome, Output, Verdict};
 
 use super::caller::{Caller, is_running};
-use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK, Task};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
 use super::inodes::{Errno, Inode, InodeState, Job, Reply};
 use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
 use super::pages::InService;
@@ -202,7 +202,7 @@ impl Daemon {
         if inode.state().size.is_current() {
             return None;
         }
-        let holder = self.hold_attributes(Task::Waiting(owner), inode.number);
+        let holder = self.hold_attributes(owner, inode.number);
         let holder = holder.ok()?;
         let dinode = self.filesystem.inode(inode.number).ok()?;
         Some((holder, dinode)).filter(|it| it.1.inum.formal == inode.state().formal)

@@ -11,6 +11,7 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::caller::Caller;
 use super::daemon::Daemon;
+use super::fuse::readers::resume;
 use super::inodes::{DataReply, EIO, Errno, Inode, InodeState, Job, Reply, Write};
 use super::sizes::result_of;
 use crate::filesystem::cache::CachedInode;
@@ -75,6 +76,7 @@ impl Daemon {
             return;
         };
         let answer_after = |patches, result, reply| {
+            resume();
             let mut state = inode.state();
             state.jobs.insert(id, Job::Answer(result, reply));
             self.step_locked(inode, state, Input::Written { id, patches });

@@ -70,7 +70,7 @@ impl Filesystem {
         self.hold_with(owner, number, state, HolderFlags::empty())
     }
 
-    fn hold_with(
+    pub(crate) fn hold_with(
         &self,
         owner: Owner,
         number: u64,

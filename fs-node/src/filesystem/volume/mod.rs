@@ -15,7 +15,6 @@ mod remembered;
 mod shape;
 mod uncached;
 
-use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
@@ -299,19 +298,6 @@ impl Volume {
     }
 }
 
-thread_local! {
-    /// `None` if this thread may read the device.
-    static HAS_MISSED: Cell<Option<bool>> = const { Cell::new(None) };
-}
-
-/// Runs `work` on a thread that must not wait for the device, which may hang or be paused. Reading an uncached block
-/// fails. Returns the result, and whether there was such a cache miss.
-pub(crate) fn from_cache<T>(work: impl FnOnce() -> T) -> (T, bool) {
-    HAS_MISSED.set(Some(false));
-    let result = work();
-    (result, HAS_MISSED.take() == Some(true))
-}
-
 impl Blocks for Volume {
     fn geometry(&self) -> Geometry {
         self.superblock.geometry
@@ -332,10 +318,6 @@ impl Blocks for Volume {
         let journaled = self.log.get().and_then(|log| log.latest(number));
         let block = match journaled {
             Some(block) => block,
-            None if HAS_MISSED.get().is_some() => {
-                HAS_MISSED.set(Some(true));
-                return Err(Error::Io { block: number });
-            }
             None => {
                 let bytes = self.geometry().block_bytes();
                 let buffer = &mut Buffer::at_least(bytes)[..bytes];

@@ -7,6 +7,7 @@ use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyCreate, ReplyEmpty, Request};
 
 use super::answers::Answer;
+use super::readers::{Turn, resume};
 use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
@@ -14,13 +15,13 @@ use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::locks::{Done, FileLocks, LockRequest};
-use crate::filesystem::mount::own_calls::{Errand, own_thread};
+use crate::filesystem::mount::own_calls::Errand;
 use crate::filesystem::mount::pause::Gate;
 use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
 
-/// A request on the reading thread, with the daemon that serves it.
+/// A request on the reading thread, with the daemon that serves it. Drop it last: that ends the thread's turn.
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
@@ -29,6 +30,8 @@ pub(super) struct Arrival {
     kind: &'static str,
     effect: Effect,
     refusal: Option<Errno>,
+    /// The last field, so that a spare thread does not keep the daemon.
+    _turn: Turn,
 }
 
 impl Requests {
@@ -50,6 +53,7 @@ impl Requests {
         Arrival {
             caller,
             number: number(&daemon, node),
+            _turn: daemon.kernel().readers.begin_turn(),
             daemon,
             kind,
             effect: Effect::None,
@@ -87,7 +91,6 @@ impl Arrival {
     pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
         let daemon = Arc::clone(&self.daemon);
         daemon.counters.requests.count(self.kind);
-        daemon.reader.get_or_init(own_thread);
         Pending::new(daemon, self.caller, self.number, self.effect, reply)
     }
 
@@ -163,16 +166,11 @@ impl Arrival {
         reply: impl Answer<T>,
         work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.begin(reply, |call, reply| reply(work(&call)));
-    }
-
-    /// Serves the request on this thread if its glocks and blocks are cached, which saves waking another.
-    pub(super) fn serve_cached<T: 'static>(
-        self,
-        reply: impl Answer<T>,
-        work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
-        self.queue(reply, |call, reply| call.attempt(work, |_, it| reply(it)));
+        self.begin(reply, |call, reply| {
+            let result = work(&call);
+            resume();
+            reply(result);
+        });
     }
 
     /// Calls `submit`, which must not wait.

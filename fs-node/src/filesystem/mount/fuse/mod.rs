@@ -3,6 +3,7 @@
 mod answers;
 mod dispatch;
 pub(super) mod notify;
+pub(super) mod readers;
 mod requests;
 pub(super) mod session;
 pub(super) mod waiters;

@@ -2,13 +2,15 @@
 
 use std::ffi::OsStr;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::ptr;
+use std::sync::Arc;
 
 use fs_core::limits::PAGE_BYTES;
 use fuser::{INodeNo, Notifier};
 
+use super::readers::Readers;
 use super::session::Place;
 
 /// What differs between the kernels that we support.
@@ -18,11 +20,13 @@ pub(crate) struct Abilities {
     pub(crate) maps_any_handle: bool,
     /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
     pub(crate) awaits_write_backs: bool,
+    /// Since Linux 6.18, the daemon can have unused inodes evicted.
+    pub(crate) prunes: bool,
 }
 
 pub(crate) struct Kernel {
     pub(super) notifier: Notifier,
-    pub(super) device: OwnedFd,
+    pub(crate) readers: Arc<Readers>,
     pub(super) place: Place,
     pub(super) root: u64,
 }
@@ -59,7 +63,6 @@ impl Kernel {
     /// at the byte. A real one could arrive after the page is in use again, and undo a program's change.
     pub(crate) fn raise_size(&self, number: u64, size: u64) {
         const STORE: u32 = 4;
-        let pair = |first: u32, second: u32| [first.to_ne_bytes(), second.to_ne_bytes()].concat();
         let [unique, node, offset] = [0, number, size - 1].map(u64::to_ne_bytes);
         let head = [&pair(41, STORE)[..], &unique, &node, &offset, &pair(1, 0)].concat();
         let parts = [(head.as_ptr(), head.len()), (ptr::null(), 1)];
@@ -68,7 +71,22 @@ impl Kernel {
             iov_len,
         });
         // SAFETY: the kernel only reads, and checks each address.
-        unsafe { libc::writev(self.device.as_raw_fd(), parts.as_ptr(), 2) };
+        unsafe { libc::writev(self.readers.device.as_raw_fd(), parts.as_ptr(), 2) };
+    }
+
+    /// Evicts those of these inodes that no program uses.
+    pub(crate) fn prune(&self, numbers: &[u64]) {
+        const PRUNE: u32 = 9;
+        let count = numbers.len() as u32;
+        let mut message = [
+            pair(32 + 8 * count, PRUNE),
+            pair(0, 0),
+            pair(count, 0),
+            pair(0, 0),
+        ]
+        .concat();
+        message.extend(numbers.iter().flat_map(|it| it.to_ne_bytes()));
+        let _ = rustix::io::write(&self.readers.device, &message);
     }
 
     const fn node(&self, number: u64) -> INodeNo {
@@ -78,4 +96,8 @@ impl Kernel {
             INodeNo(number)
         }
     }
+}
+
+fn pair(first: u32, second: u32) -> Vec<u8> {
+    [first.to_ne_bytes(), second.to_ne_bytes()].concat()
 }

@@ -66,6 +66,7 @@ impl fuser::Filesystem for Requests {
         daemon.abilities.get_or_init(|| Abilities {
             maps_any_handle: mapping.is_ok(),
             awaits_write_backs: config.kernel_abi() >= Version(7, 44),
+            prunes: config.kernel_abi() >= Version(7, 45),
         });
         // Read-ahead that waits for a glock shares this quota with the write-back that an invalidation waits for.
         config.set_max_background(u16::MAX).expect("it is not 0");
@@ -90,7 +91,7 @@ impl fuser::Filesystem for Requests {
             return reply.answer(Ok(entry), it.daemon.filesystem.block_shift());
         }
         if name != b"." {
-            return it.serve_cached(reply, move |call| call.look_up(&name));
+            return it.serve(reply, move |call| call.look_up(&name));
         }
         // Only a file handle asks for this name, of an inode that the kernel does not have.
         let (caller, number, reply) = (it.caller, it.number, it.accept(reply));
@@ -116,7 +117,7 @@ impl fuser::Filesystem for Requests {
         }
         let it = self.take(request, "getattr", node);
         if let Some(reply) = it.own_attributes(false, reply) {
-            it.queue(reply, Call::attributes);
+            it.begin(reply, |call, reply| call.attributes(false, reply));
         }
     }
 
@@ -169,9 +170,7 @@ impl fuser::Filesystem for Requests {
         match size {
             Some(_) => it
                 .with(Effect::Truncation)
-                .queue(reply, move |call, reply| {
-                    call.resize(work, reply);
-                }),
+                .queue(reply, move |call, reply| call.resize(work, reply)),
             None => it.serve(reply, work),
         }
     }
@@ -502,7 +501,7 @@ impl fuser::Filesystem for Requests {
         match node {
             _ if !it.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
             INodeNo::ROOT => reply.answer(Ok(Directory(it.daemon.new_handle())), 0),
-            _ => it.serve_cached(reply, Call::open_directory),
+            _ => it.serve(reply, Call::open_directory),
         }
     }
 
@@ -540,9 +539,7 @@ impl fuser::Filesystem for Requests {
                 it.daemon.filesystem.block_shift(),
             );
         }
-        it.serve(reply, |call| {
-            Ok(call.filesystem().numbers(call.owner()?)?)
-        });
+        it.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
     }
 
     fn getxattr(
@@ -559,7 +556,7 @@ impl fuser::Filesystem for Requests {
             return reply.error(fuser::Errno::EACCES);
         }
         let name = owned(name);
-        it.serve_cached(reply, move |call| Ok((call.extended(&name)?, room)));
+        it.serve(reply, move |call| Ok((call.extended(&name)?, room)));
     }
 
     fn listxattr(&self, request: &Request, node: INodeNo, room: u32, reply: ReplyXattr) {

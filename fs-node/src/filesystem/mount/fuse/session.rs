@@ -1,4 +1,4 @@
-//! Mounts, and starts the thread that reads the kernel's requests.
+//! Mounts, and starts the threads that read the kernel's requests.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
 
 use super::dispatch::Requests;
 use super::notify::Kernel;
+use super::readers::{Readers, THREADS};
 use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::synchronous::SyncOption;
@@ -66,6 +67,7 @@ pub(in crate::filesystem::mount) fn start(
     let daemon = Arc::clone(&locked(current));
     let options = &daemon.options;
     let mut config = Config::default();
+    config.n_threads = Some(THREADS);
     config.mount_options = vec![
         M::FSName(options.source.clone()),
         // fuser passes `Subtype` only to fusermount3, which root does not use.
@@ -90,7 +92,7 @@ pub(in crate::filesystem::mount) fn start(
     let place = Place { at, device };
     let kernel = Kernel {
         notifier: session.notifier(),
-        device: session.as_fd().try_clone_to_owned()?,
+        readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
         place: place.clone(),
         root: daemon.filesystem.root(),
     };

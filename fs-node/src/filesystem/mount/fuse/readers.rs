@@ -1,0 +1,176 @@
+//! Lets the thread that has read a request serve it, which saves waking another.
+//!
+//! Only one thread reads at a time, so that requests keep their order. Before it serves one, it hands the reading over to
+//! the kernel: if the next request arrives meanwhile, that wakes a spare thread, which reads from then on. So it does
+//! not matter what the first thread waits for.
+//!
+//! ```text
+//! first thread                      spare thread
+//! reads and queues a request        sleeps in epoll, which watches nothing
+//! adds the device to epoll
+//! serves the request, and waits     wakes for the next request, and removes the device from epoll
+//! answers, and is the spare now     reads and queues that request
+//! ```
+//!
+//! fuser owns the threads, and each of them reads when its handler returns. So a spare thread sleeps in its last
+//! handler, and the first [`THREADS`] requests of a mount have no order. Those cannot yet race on an open file.
+
+use std::cell::RefCell;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::thread::gettid;
+use tokio::runtime::Handle;
+
+use crate::filesystem::locked;
+
+/// If all but one are serving, that one passes requests to the pools.
+pub(super) const THREADS: usize = 4;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub(crate) struct Readers {
+    pub(super) device: OwnedFd,
+    epoll: OwnedFd,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The threads that fuser has started, and that have yet to get their first request.
+    fresh: usize,
+    reader: Option<u32>,
+    spares: usize,
+}
+
+/// One of fuser's threads.
+struct Thread {
+    readers: Arc<Readers>,
+    id: u32,
+    may_serve: bool,
+    job: Option<(Job, Handle)>,
+}
+
+thread_local!(static THREAD: RefCell<Option<Thread>> = const { RefCell::new(None) });
+
+/// Lasts for a request's handler. Dropping it serves the request, and waits until this thread is to read again.
+pub(super) struct Turn {
+    is_first: bool,
+}
+
+impl Readers {
+    pub(super) fn new(device: OwnedFd) -> io::Result<Self> {
+        let (fresh, reader, spares) = (THREADS, None, 0);
+        Ok(Self {
+            device,
+            epoll: epoll::create(CreateFlags::CLOEXEC)?,
+            state: Mutex::new(State {
+                fresh,
+                reader,
+                spares,
+            }),
+        })
+    }
+
+    /// Returns the id of the thread that reads, if any does.
+    pub(crate) fn reader(&self) -> Option<u32> {
+        locked(&self.state).reader
+    }
+
+    pub(super) fn begin_turn(self: &Arc<Self>) -> Turn {
+        THREAD.with_borrow_mut(|thread| {
+            let is_first = thread.is_none();
+            let thread = thread.get_or_insert_with(|| Thread {
+                readers: Arc::clone(self),
+                id: gettid().as_raw_pid().cast_unsigned(),
+                may_serve: false,
+                job: None,
+            });
+            thread.may_serve = !is_first && locked(&self.state).spares > 0;
+            Turn { is_first }
+        })
+    }
+
+    /// Makes the next request wake a spare thread, if `id` is the reader. Fails at the user's limit on epoll watches.
+    fn hand_over(&self, id: u32) -> io::Result<()> {
+        let mut state = locked(&self.state);
+        if state.reader == Some(id) {
+            let flags = EventFlags::IN | EventFlags::ONESHOT;
+            epoll::add(&self.epoll, &self.device, EventData::new_u64(0), flags)?;
+            state.reader = None;
+        }
+        Ok(())
+    }
+
+    /// Makes `id` the reader if there is none. If there is, it waits for that as a spare thread if it `may_wait`.
+    fn take_over(&self, id: u32, may_wait: bool) {
+        let mut state = locked(&self.state);
+        while state.fresh > 0 || state.reader.is_some() {
+            if state.reader == Some(id) || !may_wait {
+                return;
+            }
+            state.spares += 1;
+            drop(state);
+            let _ = epoll::wait(&self.epoll, &mut [MaybeUninit::uninit()], None);
+            state = locked(&self.state);
+            state.spares -= 1;
+        }
+        // A watch without events would still wake a spare thread for every request.
+        let _ = epoll::delete(&self.epoll, &self.device);
+        state.reader = Some(id);
+    }
+}
+
+/// Runs a job at the end of this thread's turn if it can, and otherwise in `pool`.
+pub(crate) fn run(job: Job, pool: &Handle) {
+    THREAD.with_borrow_mut(|thread| match thread {
+        Some(thread) if thread.may_serve => {
+            (thread.job, thread.may_serve) = (Some((job, pool.clone())), false)
+        }
+        _ => drop(pool.spawn_blocking(job)),
+    });
+}
+
+/// Takes the reading back before an answer, so that the program's next request wakes no spare thread. The caller's job
+/// must not wait after this.
+pub(crate) fn resume() {
+    THREAD.with_borrow(|thread| {
+        thread
+            .iter()
+            .for_each(|it| it.readers.take_over(it.id, false))
+    });
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let (readers, id, job) = THREAD.with_borrow_mut(|thread| {
+            let thread = thread.as_mut().expect("the turn has set it");
+            thread.may_serve = false;
+            (Arc::clone(&thread.readers), thread.id, thread.job.take())
+        });
+        locked(&readers.state).fresh -= usize::from(self.is_first);
+        match job {
+            // As in a pool, a panic only fails the request.
+            Some((job, _)) if readers.hand_over(id).is_ok() => {
+                drop(catch_unwind(AssertUnwindSafe(job)))
+            }
+            Some((job, pool)) => drop(pool.spawn_blocking(job)),
+            None => {}
+        }
+        readers.take_over(id, true);
+    }
+}
+
+impl Drop for Thread {
+    /// Lets the next spare thread find that the connection has ended.
+    fn drop(&mut self) {
+        while self.readers.hand_over(self.id).is_err() {
+            sleep(Duration::from_millis(10));
+        }
+    }
+}
