@@ -41,9 +41,10 @@ pub(crate) struct Readers {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
-    /// The threads that fuser has started, and that have yet to get their first request.
-    fresh: usize,
+    /// The threads that have had a request. Until that is all of them, the others read.
+    started: usize,
     reader: Option<u32>,
     spares: usize,
 }
@@ -65,15 +66,13 @@ pub(super) struct Turn {
 
 impl Readers {
     pub(super) fn new(device: OwnedFd) -> io::Result<Self> {
-        let (fresh, reader, spares) = (THREADS, None, 0);
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        // Until there is a reader, only this tells the spare threads that the connection has ended.
+        epoll::add(&epoll, &device, EventData::new_u64(0), EventFlags::empty())?;
         Ok(Self {
             device,
-            epoll: epoll::create(CreateFlags::CLOEXEC)?,
-            state: Mutex::new(State {
-                fresh,
-                reader,
-                spares,
-            }),
+            epoll,
+            state: Mutex::default(),
         })
     }
 
@@ -110,15 +109,23 @@ impl Readers {
     /// Makes `id` the reader if there is none. If there is, it waits for that as a spare thread if it `may_wait`.
     fn take_over(&self, id: u32, may_wait: bool) {
         let mut state = locked(&self.state);
-        while state.fresh > 0 || state.reader.is_some() {
+        while state.started < THREADS || state.reader.is_some() {
             if state.reader == Some(id) || !may_wait {
                 return;
             }
             state.spares += 1;
             drop(state);
-            let _ = epoll::wait(&self.epoll, &mut [MaybeUninit::uninit()], None);
+            let mut events = [MaybeUninit::uninit()];
+            let woken = epoll::wait(&self.epoll, &mut events, None);
             state = locked(&self.state);
             state.spares -= 1;
+            if woken.is_ok_and(|(events, _)| {
+                events
+                    .iter()
+                    .any(|it| { it.flags }.contains(EventFlags::ERR))
+            }) {
+                state.started = THREADS;
+            }
         }
         // A watch without events would still wake a spare thread for every request.
         let _ = epoll::delete(&self.epoll, &self.device);
@@ -153,7 +160,7 @@ impl Drop for Turn {
             thread.may_serve = false;
             (Arc::clone(&thread.readers), thread.id, thread.job.take())
         });
-        locked(&readers.state).fresh -= usize::from(self.is_first);
+        locked(&readers.state).started += usize::from(self.is_first);
         match job {
             // As in a pool, a panic only fails the request.
             Some((job, _)) if readers.hand_over(id).is_ok() => {
