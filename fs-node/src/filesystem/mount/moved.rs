@@ -5,7 +5,7 @@
 //! attributes under a number that is used once. The kernel takes it for another inode, sends the request, and drops it at
 //! the next lookup. The daemon takes a lookup for such a call's if a directory's lock stays taken meanwhile. If it is
 //! wrong, the call gets `ESTALE` when it uses the stand-in, and the kernel repeats it once. So that error waits
-//! until the second lookup needs no stand-in.
+//! until the second lookup needs no stand-in. Only `link` is served through a stand-in.
 //!
 //! [`fs_core::kernel_names`] asks for a stand-in if a rename could find one inode under both its names, and
 //! [`fs_core::kernel_places`] if a directory has a new parent. This file also runs the fetches of that machine.
