@@ -3,14 +3,10 @@
 //! The bounds leave room for a node's periodic work.
 
 use std::fs::{self, File};
-use std::thread;
-use std::time::Duration;
 
 use glockwork_testing::needs::has_program;
 use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
-use rustix::fs::FlockOperation::{LockExclusive, Unlock};
-use rustix::fs::fcntl_lock;
 
 use crate::site::{Site, together};
 use crate::stage::{Mounted, Stage, run};
@@ -188,25 +184,6 @@ fn a_first_read_costs_the_writer_no_page() {
         site.sh(1, "cat file >/dev/null; cat file >/dev/null");
         site.read("file");
         assert_eq!(meters.read(0, READS), before);
-    });
-}
-
-#[test]
-fn a_wait_for_a_range_and_its_unlock_cost_one_message_each() {
-    const WAITS: u64 = 60;
-    on_metered_mounts(&[], |site, meters| {
-        let [holder, waiter] = [0, 1].map(|side| File::create(site.path(side, "file")).unwrap());
-        meters.bound(1, &[("lock_messages_total", 5 * WAITS / 2)], || {
-            for _ in 0..WAITS {
-                fcntl_lock(&holder, LockExclusive).unwrap();
-                thread::scope(|scope| {
-                    scope.spawn(|| fcntl_lock(&waiter, LockExclusive).unwrap());
-                    thread::sleep(Duration::from_millis(10));
-                    fcntl_lock(&holder, Unlock).unwrap();
-                });
-                fcntl_lock(&waiter, Unlock).unwrap();
-            }
-        });
     });
 }
 

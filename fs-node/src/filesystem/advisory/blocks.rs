@@ -50,9 +50,6 @@ impl Blocks {
     ) -> Result<(), IoError> {
         // A single request is atomic, so it needs no door (see `Asker::door`).
         let mut needs_door = wants.len() > 1;
-        if let (&[want], IfHeld::Wait) = (wants, if_held) {
-            return self.take_one(asker, want).await;
-        }
         let door_mode = match wants.iter().all(|&(_, access)| is_shared(access)) {
             true => Mode::Pr,
             false => Mode::Ex,
@@ -84,17 +81,6 @@ impl Blocks {
             }
         }
         Ok(())
-    }
-
-    /// Waits for a lock without a try before it, which would cost a contended lock a round trip. The try follows an
-    /// interrupt instead, so that frequent signals keep no program from a free range.
-    async fn take_one(&mut self, asker: &Asker<'_>, want: Want) -> Result<(), IoError> {
-        match self.wait(asker, want).await {
-            Err(IoError::Interrupted) if self.ask_all(asker, &[want], TRY).await?.is_none() => {
-                Ok(())
-            }
-            waited => waited,
-        }
     }
 
     fn has(&self, &(block, access): &Want) -> bool {
