@@ -124,6 +124,7 @@ impl Glock {
         }
         // If the first waiter is not a try, none is: a try is admitted only if all waiters are tries.
         if let Some(first) = self.queue.first_waiter().copied() {
+            self.kept.take_if(|until| *until <= now);
             self.start(first.state, Why::Promote, out);
             self.begin_patience(now, out);
         }

@@ -137,7 +137,7 @@ impl Glock {
             Some(first) if change.why == Why::Promote => {
                 let mut flags = promote_flags(self.linked, from, change.to, first.flags);
                 // Behind the nodes that wait for its turn to end, a kept glock would deadlock and lose that turn.
-                if self.kept.is_some() && from != State::Un {
+                if self.kept.is_some() {
                     flags.remove(RequestFlags::QUECVT);
                 }
                 let downward = self.linked && from.mode().is_down_to(mode);

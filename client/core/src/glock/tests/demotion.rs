@@ -334,6 +334,17 @@ fn a_kept_glock_is_promoted_ahead_of_other_nodes_and_keeps_its_deadline() {
     assert_eq!(play.after(40).step(Input::Timer), vec![Output::Sync]);
 }
 
+#[test]
+fn a_promotion_queues_as_usual_once_the_glock_is_no_longer_kept() {
+    let mut play = kept();
+    let asked = play.after(100).enqueue(2, State::Ex, FAULT);
+    assert_eq!(asked, vec![convert(Mode::Ex, QUECVT, 2)]);
+    play.granted(Mode::Ex);
+    play.release(2);
+    let at = play.now.plus(100);
+    assert_eq!(play.callback(Mode::Ex), vec![Output::ArmTimer { at }]);
+}
+
 /// A program often prepares an operation on several glocks with one on a single glock.
 #[test]
 fn a_glock_that_was_kept_gets_one_minimum_hold_time_when_it_returns() {
