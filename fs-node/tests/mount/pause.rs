@@ -273,8 +273,11 @@ fn an_unmount_in_a_pause_ends_and_says_what_it_could_not_save() {
     let storer = start_storer(&stage, &other, "mapped");
     fs::write(one.path("unsynced"), "saved in time").unwrap();
     stage.crash_server(0, || {
+        // Its request keeps one of the threads that read requests, even after the program has ended.
+        let reader = start_waiting(&stage, "cat one/mapped", Stdio::null());
         await_pause(&stage, &one);
         await_pause(&stage, &other);
+        kill(reader);
         kill(storer);
         // Without `-c`, umount(8) looks at the mount first.
         run(stage.command("umount").arg(&one.dir));

@@ -20,7 +20,7 @@ use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Runtime};
 
 use super::buffers::Buffers;
-use super::caller::{Caller, is_asleep_in};
+use super::caller::Caller;
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
 use super::fuse::readers;
@@ -210,12 +210,6 @@ impl Daemon {
     /// Returns a number for a handle or a job.
     pub(super) fn new_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// Returns whether the kernel has no request that the daemon has not seen.
-    pub(super) fn has_read_all(&self) -> bool {
-        let reader = self.kernel().readers.reader();
-        reader.is_some_and(|it| is_asleep_in(it, libc::SYS_read))
     }
 
     pub(super) fn is_idle(&self) -> bool {

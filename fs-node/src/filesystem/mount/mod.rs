@@ -289,6 +289,7 @@ impl Mount {
                 }
             };
             look = daemon.follow_lease(lease).min(LOOK);
+            (daemon.is_closing).fetch_or(daemon.kernel().readers.has_ended(), Ordering::SeqCst);
             let is_stuck = daemon.is_closing.load(Ordering::SeqCst) && daemon.pause.is_on();
             stuck_at = is_stuck.then(|| stuck_at.unwrap_or_else(Instant::now));
             if stuck_at.is_some_and(|at| at.elapsed() > UNMOUNT_MAX) {

@@ -269,8 +269,11 @@ impl Daemon {
             let is_asleep = || thread.is_some_and(|it| is_asleep_in(it, libc::SYS_writev));
             let may_sleep = thread.is_some_and(|it| !is_running(it));
             asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
-            let is_stuck =
-                || self.has_read_all() && !inode.state().pages.has_requests() && is_asleep();
+            let is_stuck = || {
+                self.kernel().readers.has_read_all()
+                    && !inode.state().pages.has_requests()
+                    && is_asleep()
+            };
             if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
                 return;
             }

@@ -25,10 +25,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::thread::gettid;
 use tokio::runtime::Handle;
 
 use crate::filesystem::locked;
+use crate::filesystem::mount::caller::is_asleep_in;
 
 /// If all but one are serving, that one passes requests to the pools.
 pub(super) const THREADS: usize = 4;
@@ -76,9 +78,24 @@ impl Readers {
         })
     }
 
-    /// Returns the id of the thread that reads, if any does.
-    pub(crate) fn reader(&self) -> Option<u32> {
-        locked(&self.state).reader
+    /// Returns whether the kernel has no request that the daemon has not queued.
+    pub(crate) fn has_read_all(&self) -> bool {
+        let reader = locked(&self.state).reader;
+        let is_waiting = |thread| is_asleep_in(thread, libc::SYS_read);
+        reader.map_or_else(
+            || !self.shows(PollFlags::IN) && locked(&self.state).reader.is_none(),
+            is_waiting,
+        )
+    }
+
+    /// Returns whether the connection has ended. fuser reports that only when no thread serves a request any more.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.shows(PollFlags::ERR)
+    }
+
+    fn shows(&self, event: PollFlags) -> bool {
+        let mut device = [PollFd::new(&self.device, event)];
+        poll(&mut device, Some(&Timespec::default())).is_ok() && device[0].revents().contains(event)
     }
 
     pub(super) fn begin_turn(self: &Arc<Self>) -> Turn {
@@ -115,15 +132,10 @@ impl Readers {
             }
             state.spares += 1;
             drop(state);
-            let mut events = [MaybeUninit::uninit()];
-            let woken = epoll::wait(&self.epoll, &mut events, None);
+            let _ = epoll::wait(&self.epoll, &mut [MaybeUninit::uninit()], None);
             state = locked(&self.state);
             state.spares -= 1;
-            if woken.is_ok_and(|(events, _)| {
-                events
-                    .iter()
-                    .any(|it| { it.flags }.contains(EventFlags::ERR))
-            }) {
+            if state.started < THREADS && self.has_ended() {
                 state.started = THREADS;
             }
         }
