@@ -1,4 +1,4 @@
-//! What a holder asks for beside its state, with gfs2's bit values.
+//! The options of a holder, with gfs2's bit values.
 
 use bitflags::bitflags;
 
@@ -8,9 +8,9 @@ bitflags! {
     pub struct HolderFlags: u32 {
         /// Fail instead of waiting for others.
         const TRY = 0x1;
-        /// As `TRY`, and send one blocking callback to the holders in the way.
+        /// Like `TRY`, but sends one blocking callback to the conflicting holders.
         const TRY_1CB = 0x2;
-        /// Any state but UN will do: SH may be granted as DF and the other way round.
+        /// Accept any state but UN: SH may be granted as DF, and DF as SH.
         const ANY = 0x8;
         /// Do not accept a stronger cached state.
         const EXACT = 0x80;
@@ -20,12 +20,12 @@ bitflags! {
         const NOCACHE = 0x400;
         /// Succeed only if it can be granted right now from the cached state, without a message.
         const NOBLOCK = 0x800;
-        /// Ours: the holder serves a page fault, and its release starts no demotion before the
-        /// minimum hold time is over, so that the thread that faulted gets to use its page.
+        /// Not in gfs2. The holder serves a page fault. Its release starts no demotion before the minimum hold time is
+        /// over, so that the faulting thread can use its page.
         ///
-        /// It is no recursion if its task is in the queue already, nor if the task comes while it is
-        /// there: somebody else serves the fault and holds nothing meanwhile, and the thread may have gone
-        /// on before that ended (another thread's fault on the same page woke it, or a signal did).
+        /// It is exempt from the recursion check, whether the task's other holder comes before or after it. Another
+        /// thread serves the fault and holds nothing meanwhile, and the faulting thread may resume early, woken by a
+        /// signal or by another thread's fault on the same page.
         const FAULT = 0x1000_0000;
     }
 }

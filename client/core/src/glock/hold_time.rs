@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_adapts_within_its_bounds() {
+    fn hold_time_adapts_within_its_bounds() {
         let mut hold = HoldTime::GLOCKWORK;
         for _ in 0..100 {
             hold.lengthen();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_one_stays() {
+    fn a_fixed_hold_time_does_not_adapt() {
         let mut hold = HoldTime::fixed(7);
         hold.lengthen();
         assert_eq!(hold.now, 7);

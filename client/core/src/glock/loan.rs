@@ -42,7 +42,7 @@ impl Glock {
         });
     }
 
-    /// Lends the glock in SH, as [`Self::lend`] does, to a cache that this node's own changes keep right. A promotion
+    /// Lends the glock in SH, as [`Self::lend`] does, to a cache that this node's own writes keep current. A promotion
     /// to EX then needs no recall.
     pub fn lend_to_reader(&mut self) {
         self.lend(State::Sh);
@@ -66,7 +66,7 @@ impl Glock {
         due.map(|loan| loan.recall = Recall::Reported).is_some()
     }
 
-    /// Advances an idle glock that is lent. Returns true if it is to be promoted as if it were not.
+    /// Advances an idle glock that is lent. Returns true if the caller must promote it like a glock that is not lent.
     #[cold]
     #[inline(never)]
     pub(super) fn run_lent(&mut self, now: Tick, out: &mut Outputs) -> bool {

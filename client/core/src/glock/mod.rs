@@ -94,7 +94,7 @@ pub struct Glock {
     pub(crate) fault_served: bool,
     /// The time until which the glock is kept for operations on several glocks. A demotion clears it.
     pub(crate) kept: Option<Tick>,
-    /// Whether it has been kept so since its last promotion. The next promotion then gets the minimum hold time.
+    /// Whether it has been kept since its last promotion. The next promotion then gets the minimum hold time.
     pub(crate) was_kept: bool,
     /// How often that time was extended while another node waited.
     pub(crate) extensions: u8,

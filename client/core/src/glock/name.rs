@@ -4,7 +4,7 @@ use core::fmt;
 
 use dlm_core::ResourceName;
 
-/// What kind of thing a glock protects; the numbers are gfs2's.
+/// The kind of object that a glock protects. The numbers are gfs2's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum GlockType {
@@ -16,7 +16,7 @@ pub enum GlockType {
     Rgrp = 3,
     /// Superblock and the like.
     Meta = 4,
-    /// "Somebody has this inode open".
+    /// Held by each node that has the inode open.
     Iopen = 5,
     /// A BSD flock.
     Flock = 6,
@@ -27,7 +27,7 @@ pub enum GlockType {
 }
 
 impl GlockType {
-    /// All of them, by number.
+    /// All types, ordered by number.
     pub const ALL: [Self; 8] = [
         Self::Nondisk,
         Self::Inode,
@@ -39,7 +39,7 @@ impl GlockType {
         Self::Journal,
     ];
 
-    /// Whether glocks of this type have a value ([`GlockValue`](super::GlockValue)).
+    /// Returns whether glocks of this type have a value ([`GlockValue`](super::GlockValue)).
     #[must_use]
     pub const fn has_value(self) -> bool {
         matches!(self, Self::Inode | Self::Rgrp | Self::Quota)
@@ -49,14 +49,14 @@ impl GlockType {
 /// A glock's name: type and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GlockName {
-    /// What it protects.
+    /// The kind of object.
     pub kind: GlockType,
-    /// Which one; for an inode the number of its block.
+    /// The object's number. For an inode, this is its block number.
     pub number: u64,
 }
 
 impl GlockName {
-    /// The glock of the inode `number`.
+    /// Returns the name of the glock for the inode `number`.
     #[must_use]
     pub const fn inode(number: u64) -> Self {
         Self {
@@ -65,8 +65,8 @@ impl GlockName {
         }
     }
 
-    /// The glock whose resource has this name, if it is one's: whatever else could be read as two numbers
-    /// is a name of somebody else's making.
+    /// Parses a resource name. Returns `None` unless it has exactly a glock's format: other spellings of the same two
+    /// numbers belong to other applications.
     #[must_use]
     pub fn of_resource(name: &ResourceName) -> Option<Self> {
         let text = core::str::from_utf8(name.as_bytes()).ok()?;
@@ -82,8 +82,8 @@ impl GlockName {
         (glock.resource() == *name).then_some(glock)
     }
 
-    /// The resource's name in the lockspace: 24 bytes of ASCII, the type in columns 0 to 7 and the
-    /// number in columns 8 to 23, both in lowercase hexadecimal, right-aligned, space-padded.
+    /// Returns the resource's name in the lockspace: 24 bytes of ASCII, the type in columns 0 to 7 and the number in
+    /// columns 8 to 23, both in lowercase hexadecimal, right-aligned, space-padded.
     #[must_use]
     pub fn resource(self) -> ResourceName {
         let mut text = [b' '; 24];
@@ -93,7 +93,7 @@ impl GlockName {
     }
 }
 
-/// Writes a number into the end of `field`. It is done for every request, and formatting takes twenty times as long.
+/// Writes a number into the end of `field`. This runs for every request, and `format!` takes twenty times as long.
 fn put_hex(field: &mut [u8], mut number: u64) {
     for place in field.iter_mut().rev() {
         *place = b"0123456789abcdef"[(number & 15) as usize];
@@ -105,7 +105,7 @@ fn put_hex(field: &mut [u8], mut number: u64) {
 }
 
 impl fmt::Display for GlockName {
-    /// As gfs2's dumps write it: type in decimal, a slash, number in hexadecimal.
+    /// Formats the name as gfs2's dumps do: type in decimal, a slash, number in hexadecimal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{:x}", self.kind as u8, self.number)
     }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn names_read_as_they_are_written_and_sort_as_their_bytes_do() {
+    fn names_round_trip_and_sort_like_their_bytes() {
         let numbers = [0, 9, 0xa, 0x10, 0x102ab, u64::MAX];
         let names = GlockType::ALL.map(|kind| numbers.map(|number| GlockName { kind, number }));
         let names = names.concat();

@@ -1,17 +1,16 @@
-//! What a change of state needs: the hooks before it and the lock manager's flags. The tables are the
-//! specification.
+//! The hooks and the request flags that each state change needs. The tables are the specification.
 
 use dlm_core::RequestFlags;
 
 use super::flags::HolderFlags;
 use super::state::State;
 
-/// The hooks that run before the lock manager hears of a change, in this order.
+/// The hooks that run before a change is sent to the lock manager, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Write back what is dirty.
+    /// Write back dirty data.
     pub(crate) sync: bool,
-    /// Drop what may not be cached any more.
+    /// Drop the data that the new state may not cache.
     pub(crate) invalidate: bool,
 }
 
@@ -32,10 +31,9 @@ const BOTH: Plan = Plan {
     invalidate: true,
 };
 
-/// Row: the state that is left; column: the state to come (gfs2's transition summary for inodes).
+/// Rows are the old state and columns the new one, as in gfs2's transition summary for inodes.
 ///
-/// gfs2 calls its sync hook before every change and lets it find nothing dirty; only EX can be dirty,
-/// so ours is called when EX is left and never else.
+/// gfs2 calls its sync hook before every change. Only EX can have dirty data, so ours runs only on leaving EX.
 const PLANS: [[Plan; 4]; 4] = [
     //  UN    SH    DF    EX
     [NO, NO, NO, NO],       // UN: nothing is cached
@@ -53,15 +51,15 @@ const fn index(state: State) -> usize {
     }
 }
 
-/// The hooks before the change from `from` to `to`.
+/// Returns the hooks to run before the change from `from` to `to`.
 pub(crate) const fn plan(from: State, to: State) -> Plan {
     PLANS[index(from)][index(to)]
 }
 
-/// The flags of the message that asks for `to` on behalf of a holder with `flags`.
+/// Returns the flags of the message that requests `to` for a holder with `flags`.
 ///
-/// As in gfs2: a try does not queue at the master; a conversion that takes something and may wait
-/// stands behind the conversions before it.
+/// As in gfs2, a try does not queue at the master, and a blocking conversion that is not downward queues behind earlier
+/// conversions.
 pub(crate) fn promote_flags(
     linked: bool,
     from: State,
@@ -79,11 +77,10 @@ pub(crate) fn promote_flags(
     }
 }
 
-/// The flags of the message that demotes to `to`.
+/// Returns the flags of the message that demotes to `to`.
 ///
-/// A demotion never waits for anybody: nearly all are downward and granted at once, and one sideways
-/// (SH and DF) that cannot be granted now goes to UN instead. gfs2 lets it wait at the master, where it
-/// makes local tries wait for the holders of other nodes.
+/// A demotion never waits. Nearly all are downward and granted at once. One between SH and DF that cannot be granted at
+/// once goes to UN instead. gfs2 lets it wait at the master, which makes local tries wait for other nodes' holders.
 pub(crate) fn demote_flags(from: State, to: State) -> RequestFlags {
     if from.mode().is_down_to(to.mode()) {
         RequestFlags::empty()
@@ -125,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_promotion_that_is_no_try_may_wait_at_the_master() {
+    fn only_a_blocking_promotion_may_wait_at_the_master() {
         use HolderFlags as H;
         assert_eq!(
             promote_flags(true, State::Sh, State::Ex, H::TRY_1CB),

@@ -1,4 +1,4 @@
-//! The four states of a glock, and which lock modes they are.
+//! The four states of a glock, and their lock modes.
 
 use core::fmt;
 
@@ -6,7 +6,7 @@ use dlm_core::Mode;
 
 /// What a node may do under a glock. The words and the mapping to lock modes are gfs2's.
 ///
-/// The order of the variants is no order of strength: `Df` and `Sh` exclude each other.
+/// The variants are not ordered by strength: `Df` and `Sh` exclude each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
     /// Unlocked: nothing may be cached (NL).
@@ -20,7 +20,7 @@ pub enum State {
 }
 
 impl State {
-    /// The lock mode that stands for this state in the cluster.
+    /// Returns the lock mode for this state.
     #[must_use]
     pub const fn mode(self) -> Mode {
         match self {
@@ -31,7 +31,7 @@ impl State {
         }
     }
 
-    /// The state that a lock mode stands for, if it stands for one: no glock asks for CR or PW.
+    /// Returns the state for a lock mode, or `None` for CR and PW, which glocks never request.
     #[must_use]
     pub const fn of_mode(mode: Mode) -> Option<Self> {
         match mode {
@@ -43,8 +43,8 @@ impl State {
         }
     }
 
-    /// The state to demote to, so that a lock of `wanted` can be granted to somebody else
-    /// (gfs2: a callback for EX asks for UN, for CW asks for DF, for PR asks for SH).
+    /// Returns the state to demote to, so that another node can be granted `wanted`. As in gfs2, that is UN for EX, DF
+    /// for CW, and SH for PR.
     #[must_use]
     pub const fn demote_for(wanted: Mode) -> Self {
         match wanted {
@@ -54,8 +54,8 @@ impl State {
         }
     }
 
-    /// Whether a glock held in `self` allows what `wanted` allows. EX covers all; SH and DF cover
-    /// themselves only; every state covers UN.
+    /// Returns whether `self` allows everything that `wanted` allows. Each state covers itself and UN, and EX covers
+    /// all.
     #[must_use]
     pub const fn covers(self, wanted: Self) -> bool {
         matches!(
@@ -64,7 +64,7 @@ impl State {
         )
     }
 
-    /// The weakest state that covers both: what a task needs that needs both.
+    /// Returns the weakest state that covers both.
     #[must_use]
     pub const fn join(self, other: Self) -> Self {
         if self.covers(other) {
@@ -76,7 +76,7 @@ impl State {
         }
     }
 
-    /// The two-letter name that gfs2 prints.
+    /// Returns the two-letter name that gfs2 prints.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn a_mode_stands_for_the_state_that_stands_for_it() {
+    fn states_and_modes_round_trip() {
         let states: Vec<State> = Mode::ALL.into_iter().filter_map(State::of_mode).collect();
         let modes: Vec<Mode> = states.iter().map(|state| state.mode()).collect();
         assert_eq!(modes, [Mode::Nl, Mode::Cw, Mode::Pr, Mode::Ex]);
     }
 
     #[test]
-    fn a_demotion_makes_room_for_what_was_asked() {
+    fn the_demotion_target_is_compatible_with_the_wanted_mode() {
         for wanted in [Mode::Pr, Mode::Cw, Mode::Ex] {
             assert!(
                 State::demote_for(wanted).mode().compatible(wanted),

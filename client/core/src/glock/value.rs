@@ -1,14 +1,12 @@
-//! The value of a glock: 32 bytes that its lock carries from one holder to the next, whichever node that is on.
+//! The value of a glock: 32 bytes that its lock carries from one holder to the next, on any node.
 //!
-//! Glocks of inodes, resource groups and quotas have one, as in gfs2 (`gl_lksb.sb_lvbptr`): how much is
-//! free in a group, which generation of an inode was deleted last. Whoever holds the glock reads it,
-//! whoever holds it in EX may set it, and the lock manager gets it with the message that gives EX up. Until
-//! then it is this node's alone; where the node is lost, the next one is told that what it finds is not
-//! valid.
+//! As in gfs2 (`gl_lksb.sb_lvbptr`), glocks of inodes, resource groups and quotas have one. It records, for example, a
+//! group's free space or an inode's last deleted generation. Any holder may read it, and a holder in EX may set it. The
+//! lock manager gets it with the message that gives up EX. If the node is lost before that, the next holder finds the
+//! value marked invalid.
 //!
-//! When the value moves is fs/dlm's table ([`Transfer`]). One deviation from gfs2, which stores the value
-//! whenever it leaves EX: only one that was set is stored. So a value that is not valid stays so until
-//! somebody has put it right.
+//! fs/dlm's table ([`Transfer`]) decides which conversions read or write the value. gfs2 stores it whenever it leaves
+//! EX; here it is stored only if it was set. So an invalid value stays invalid until a holder sets a new one.
 
 use alloc::boxed::Box;
 
@@ -18,45 +16,44 @@ use dlm_core::{Mode, RequestFlags};
 use super::Glock;
 use super::state::State;
 
-/// The bytes of a glock's value: what lock managers have unless a lockspace wants it otherwise.
+/// The size of a glock's value, which is the default size of a lockspace's value blocks.
 pub const VALUE_BYTES: usize = dlm_core::value::VALUE_BYTES_DEFAULT;
 
-/// What a glock's lock carries.
+/// The value block of a glock's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct GlockValue {
-    /// As they were set last; zeros where nobody has set any yet.
+    /// The bytes that were set last, or zeros if none were ever set.
     pub bytes: [u8; VALUE_BYTES],
-    /// Whether that is sure. Where it is not, somebody who could set them was lost, and what they describe
-    /// has to be looked up where it is stored. The next value that is set is valid again.
+    /// False if a node that could have set the bytes was lost. The holder must then read the information from storage
+    /// instead. Setting a value makes it valid again.
     pub valid: bool,
 }
 
 impl GlockValue {
-    /// Nobody has set one yet.
+    /// The value before any holder has set one.
     pub const UNSET: Self = Self {
         bytes: [0; VALUE_BYTES],
         valid: true,
     };
 
-    /// There is none that could be relied on.
+    /// No valid value.
     pub const NONE: Self = Self {
         bytes: [0; VALUE_BYTES],
         valid: false,
     };
 }
 
-/// A value as the glock knows it. Most have none, and take no memory for it.
+/// The glock's copy of its value. It is boxed because most glocks have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Carried {
-    /// `None`: nobody has set one yet.
+    /// `None` if no value has been set.
     known: Option<Box<GlockValue>>,
-    /// It was set here, and the lock manager does not have it.
+    /// Whether this node has set the value and the lock manager does not have it yet.
     pub(crate) unstored: bool,
 }
 
 impl Glock {
-    /// The value, as whoever holds the glock may use it; [`GlockValue::NONE`] where the glock is not
-    /// cached, or its type has no value.
+    /// Returns the value, or [`GlockValue::NONE`] if the glock is in UN, is lost, or has a type without a value.
     #[must_use]
     pub fn value(&self) -> GlockValue {
         if self.state == State::Un || self.is_lost() || !self.name.kind.has_value() {
@@ -66,8 +63,8 @@ impl Glock {
         known.copied().unwrap_or(GlockValue::UNSET)
     }
 
-    /// Sets the value, where somebody holds the glock in EX and its type has one; says whether that is so.
-    /// It goes to the lock manager with the message that gives EX up.
+    /// Sets the value, which goes to the lock manager with the message that gives up EX. Returns false and does nothing
+    /// if the glock has no holder in EX, is lost, or has a type without a value.
     #[must_use]
     pub fn set_value(&mut self, bytes: [u8; VALUE_BYTES]) -> bool {
         let held = self.queue.granted().next();
@@ -80,9 +77,8 @@ impl Glock {
         takes
     }
 
-    /// What goes along with the message that was last put out: the value that was set and that the lock
-    /// manager does not have. Only a conversion down from EX and an unlock find one; both carry `VALBLK`
-    /// then.
+    /// Returns the value to send with the message just emitted: one that was set and that the lock manager lacks. Only
+    /// a conversion down from EX or an unlock can have one, and then carries `VALBLK`.
     #[must_use]
     pub fn unstored_value(&self) -> Option<&[u8; VALUE_BYTES]> {
         let known = self.value.known.as_deref();
@@ -91,7 +87,7 @@ impl Glock {
             .map(|value| &value.bytes)
     }
 
-    /// `VALBLK`, where a change to `to` reads the value, or stores one that was set.
+    /// Returns `VALBLK` if a change to `to` reads the value, or stores one that was set.
     pub(super) fn value_flags(&self, to: Mode) -> RequestFlags {
         let moves = self.name.kind.has_value()
             && match Transfer::of(self.mode(), to) {
@@ -106,11 +102,11 @@ impl Glock {
         }
     }
 
-    /// An answer came, by which the state becomes `to`; it was a grant or not, and has read `read`. The
-    /// state is still the one before.
+    /// Updates the value for a reply that changes the state to `to`. `read` is the value that a grant has read. Call it
+    /// before changing the state.
     pub(super) fn value_moved(&mut self, to: State, granted: bool, read: Option<GlockValue>) {
         if to == State::Un {
-            // Whoever has the lock next may set another.
+            // The next node to hold the lock may change the value.
             self.value = Carried::default();
             return;
         }
@@ -127,7 +123,7 @@ impl Glock {
         }
     }
 
-    /// The mode of the lock, where there is one.
+    /// Returns the lock's mode, or `None` if the lock does not exist.
     fn mode(&self) -> Option<Mode> {
         self.linked.then(|| self.state.mode())
     }

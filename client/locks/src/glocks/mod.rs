@@ -270,7 +270,7 @@ impl Glocks {
         self.inner.adjust(name, &|glock| glock.lend(state));
     }
 
-    /// Lends a glock in SH to a cache that this node's own changes keep right, so that a promotion needs no recall.
+    /// Lends a glock in SH to a cache that this node's own writes keep current, so that a promotion needs no recall.
     /// [`Glocks::lend`] with UN ends the loan.
     pub fn lend_to_reader(&self, name: GlockName) {
         self.inner.adjust(name, &|glock| glock.lend_to_reader());

@@ -155,7 +155,7 @@ impl GlockTable {
     }
 
     pub(super) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, String>> {
-        // Inserting and removing leave it whole.
+        // A panic during an insertion or removal cannot leave it inconsistent.
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -214,7 +214,7 @@ impl GlockTable {
         self.enqueue_counting(request, 1)
     }
 
-    /// Works like [`Self::enqueue`], and counts so many `round_trips` if the holder has to wait for a server.
+    /// Works like [`Self::enqueue`], and adds `round_trips` to the count if the holder has to wait for a server.
     pub(super) fn enqueue_counting(
         self: &Arc<Self>,
         request: HolderRequest,

@@ -15,7 +15,7 @@ use glock_core::{Glock, GlockName, Input, State};
 use super::{Glocks, Holder};
 use crate::clock;
 
-/// With more kept glocks, those whose time is over are forgotten.
+/// Above this many kept glocks, the expired ones are forgotten.
 const KEPT_MAX: usize = 256;
 
 #[derive(Default)]

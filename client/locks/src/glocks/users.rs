@@ -28,7 +28,7 @@ impl Description {
         self.0.push((owner, Name::lossy(name)));
     }
 
-    /// Names the program behind an owner whose locks are no glocks, but requests of the same session.
+    /// Names the program behind an owner whose locks are plain requests of the same session, not glocks.
     pub fn program(&mut self, owner: Owner, name: &str) {
         self.note(Note::Program(owner), name);
     }

@@ -117,7 +117,7 @@ impl Glocks {
         asked.into_iter().map(is_granted).collect()
     }
 
-    /// Puts a holder into the queue, and notes for the lock graph whether its wait has an end.
+    /// Queues a holder, and records for the lock graph whether its wait has a timeout.
     fn enqueue_until(&self, request: HolderRequest, until: Option<Instant>) -> (Holder, Enqueued) {
         let (holder, enqueued) = self.enqueue(request);
         if matches!(enqueued, Enqueued::Waits(_))
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_woken_goes_on_and_who_is_not_gives_up() {
+    fn run_until_returns_the_result_or_times_out() {
         let now = Instant::now();
         let (sender, receiver) = oneshot::channel();
         let far = now.checked_add(Duration::from_secs(3600));

@@ -43,7 +43,7 @@ fn each_callback_has_its_state_and_its_hooks() {
 }
 
 #[test]
-fn a_sideways_demotion_that_cannot_be_granted_goes_all_the_way() {
+fn a_refused_demotion_between_sh_and_df_goes_to_un() {
     let mut play = Play::cached(State::Sh);
     play.callback(Mode::Cw);
     play.hook_done();
@@ -66,7 +66,7 @@ fn a_second_demand_for_another_state_makes_it_un() {
 }
 
 #[test]
-fn a_due_demotion_stands_before_new_local_holders() {
+fn a_due_demotion_precedes_new_local_holders() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Sh, PLAIN);
     assert_eq!(play.callback(Mode::Ex), vec![]);
@@ -114,7 +114,7 @@ fn a_fault_that_was_served_delays_a_callback_once() {
 }
 
 #[test]
-fn a_callback_before_the_answer_counts_from_the_answer() {
+fn a_callback_before_the_reply_is_delayed_from_the_reply() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
     play.enqueue(1, State::Ex, FAULT);
     assert_eq!(play.after(500).callback(Mode::Ex), vec![]);
@@ -128,7 +128,7 @@ fn a_callback_before_the_answer_counts_from_the_answer() {
 }
 
 #[test]
-fn a_local_change_does_not_push_the_time() {
+fn a_local_promotion_does_not_postpone_the_deadline() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
     play.enqueue(1, State::Sh, FAULT | HolderFlags::SKIP);
     play.granted(Mode::Pr);
@@ -154,7 +154,7 @@ fn a_fault_before_the_last_change_delays_nothing() {
 }
 
 #[test]
-fn a_holder_that_gives_way_ends_the_delay() {
+fn a_holder_that_yields_ends_the_delay() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
     play.enqueue(1, State::Sh, FAULT | HolderFlags::SKIP);
     play.granted(Mode::Pr);
@@ -163,7 +163,7 @@ fn a_holder_that_gives_way_ends_the_delay() {
 }
 
 #[test]
-fn who_was_asked_for_is_granted_before_the_demotion() {
+fn the_requesting_waiter_is_granted_before_the_demotion() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Ex, PLAIN);
     play.callback(Mode::Ex);
@@ -172,7 +172,7 @@ fn who_was_asked_for_is_granted_before_the_demotion() {
 }
 
 #[test]
-fn nocache_lets_go_when_it_is_released() {
+fn nocache_demotes_on_release() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Sh, HolderFlags::NOCACHE);
     assert_eq!(play.release(1), vec![invalidate(State::Un)]);
@@ -202,7 +202,7 @@ fn the_hold_time_adapts() {
 }
 
 #[test]
-fn the_node_can_take_its_cache_back_at_once() {
+fn a_local_demotion_ignores_the_hold_time() {
     let mut play = Play::cached_with_hold(State::Ex, HoldTime::GFS2);
     assert_eq!(play.step(Input::Demote), vec![Output::Sync]);
     let mut play = Play::cached(State::Un.join(State::Sh));
@@ -237,7 +237,7 @@ fn a_slow_page_fault_delays_a_due_demotion() {
 }
 
 #[test]
-fn a_callback_after_such_a_fault_waits_for_it_too() {
+fn a_callback_after_a_slow_fault_is_delayed_too() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
     play.enqueue(1, State::Ex, FAULT | HolderFlags::SKIP);
     play.granted(Mode::Ex);
@@ -251,7 +251,7 @@ fn a_callback_after_such_a_fault_waits_for_it_too() {
 }
 
 #[test]
-fn by_another_clock_it_goes_on_as_by_its_own() {
+fn rebasing_the_clock_preserves_the_deadline() {
     let mut play = Play::cached_with_hold(State::Ex, HoldTime::fixed(100));
     play.enqueue(1, State::Ex, FAULT);
     play.release(1);
@@ -389,7 +389,7 @@ fn an_uncontended_glocks_hold_time_counts_from_its_last_use() {
 
 /// If the glock has no holder, no operation needs it to be kept.
 #[test]
-fn what_nobody_holds_is_not_kept() {
+fn a_glock_without_holders_is_not_kept() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
     let until = play.glock.useful_until(play.now);
     play.step(Input::Keep { until });
@@ -418,7 +418,7 @@ fn a_series_of_operations_delays_another_node_by_one_turn() {
 }
 
 #[test]
-fn a_lingering_glock_goes_in_the_first_pause() {
+fn a_lingering_glock_is_demoted_in_the_first_pause() {
     let mut play = Play::cached(State::Ex);
     assert!(operate_and_linger(&mut play, 1));
     play.callback(Mode::Ex);

@@ -5,7 +5,7 @@ use dlm_core::Refusal;
 use super::*;
 
 #[test]
-fn an_interrupted_wait_takes_its_request_back() {
+fn an_interrupted_wait_cancels_its_request() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     assert_eq!(
@@ -52,7 +52,7 @@ fn a_message_that_another_waiter_wants_too_is_not_cancelled() {
 }
 
 #[test]
-fn a_waiter_that_goes_during_the_hooks_costs_no_message() {
+fn a_waiter_that_leaves_during_the_hooks_causes_no_message() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(
         play.enqueue(1, State::Df, PLAIN),
@@ -77,7 +77,7 @@ fn a_granted_holder_is_not_interrupted() {
 }
 
 #[test]
-fn a_refused_request_is_told_to_everyone_who_waits() {
+fn a_refused_request_fails_all_waiters() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     play.enqueue(2, State::Sh, PLAIN);
@@ -115,7 +115,7 @@ fn a_lost_session_fails_the_waiters_and_drops_the_cache_after_the_holders() {
 }
 
 #[test]
-fn a_loss_during_a_hook_waits_for_it() {
+fn cleanup_after_a_lost_session_waits_for_the_running_hook() {
     let mut play = Play::cached(State::Ex);
     assert_eq!(play.callback(Mode::Ex), vec![Output::Sync]);
     assert_eq!(play.step(Input::SessionLost), vec![]);

@@ -1,4 +1,4 @@
-//! Who is granted from the cached state, in what order, and what is asked for.
+//! Which holders are granted from the cached state, in what order, and which requests are sent.
 
 use super::*;
 
@@ -81,10 +81,10 @@ fn the_object_is_instantiated_once_unless_the_holder_skips_it() {
     assert_eq!(play.enqueue(4, State::Sh, PLAIN), vec![granted(4)]);
 }
 
-/// Another thread's fault on the same page wakes the task early: it comes again, to fault or for an I/O,
-/// while its first fault is still being served.
+/// Another thread's fault on the same page can wake the task early. The task may then fault again or start an I/O while
+/// its first fault is still being served.
 #[test]
-fn a_fault_is_no_recursion() {
+fn fault_holders_are_exempt_from_the_recursion_check() {
     let mut play = Play::cached(State::Sh);
     let task = |holder, flags| Input::Enqueue {
         holder: HolderId(holder),
@@ -103,7 +103,7 @@ fn a_fault_is_no_recursion() {
 }
 
 #[test]
-fn a_task_that_comes_twice_is_told() {
+fn a_second_holder_of_one_task_fails_with_recursion() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(play.enqueue(1, State::Sh, PLAIN), vec![granted(1)]);
     let again = Input::Enqueue {
@@ -123,13 +123,13 @@ fn a_task_that_comes_twice_is_told() {
         assert_eq!(
             play.step(nobody),
             vec![granted(id)],
-            "owner 0 is nobody in particular"
+            "owner 0 stands for no task at all"
         );
     }
 }
 
 #[test]
-fn what_cannot_be_asked_for() {
+fn requests_for_un_or_beyond_the_holder_limit_fail() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(
         play.enqueue(1, State::Un, PLAIN),
@@ -153,7 +153,7 @@ fn what_cannot_be_asked_for() {
 }
 
 #[test]
-fn a_conversion_that_is_refused_for_deadlock_lets_go_first() {
+fn a_deadlocked_conversion_drops_to_un_and_retries() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(
         play.enqueue(1, State::Ex, PLAIN),
@@ -172,8 +172,7 @@ fn a_conversion_that_is_refused_for_deadlock_lets_go_first() {
     );
 }
 
-/// Its master was lost while it converted between SH and DF, and the next one left it what both have in
-/// common.
+/// The master was lost during a conversion between SH and DF, and the new master left the lock in CR, which both imply.
 #[test]
 fn an_intermediate_mode_left_by_recovery_is_released_first() {
     for status in [Status::Deadlock, Status::TryFailed, Status::Cancelled] {
@@ -185,7 +184,7 @@ fn an_intermediate_mode_left_by_recovery_is_released_first() {
         assert_eq!(play.hook_done(), vec![convert(Mode::Cw, QUECVT, 1)]);
         let left = play.reply(status, Some(Mode::Cr));
         assert_eq!(left, vec![invalidate(State::Un)]);
-        // Nobody is granted SH meanwhile, though that is what was cached.
+        // No holder is granted SH meanwhile, although SH was cached.
         assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![]);
         assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
         assert_eq!(play.granted(Mode::Nl), vec![convert(Mode::Cw, QUECVT, 1)]);

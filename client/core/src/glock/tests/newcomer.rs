@@ -1,4 +1,4 @@
-//! A new lock that others are always ahead of.
+//! A request for a new lock that other nodes' conversions keep overtaking.
 
 use super::*;
 use crate::limits::NEWCOMER_WAITS_US_MAX;
@@ -23,7 +23,7 @@ fn a_long_waiting_request_is_retried_as_a_conversion_from_nl() {
 }
 
 #[test]
-fn a_grant_that_was_faster_counts() {
+fn a_grant_that_overtakes_the_cancel_is_used() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     assert_eq!(
@@ -34,7 +34,7 @@ fn a_grant_that_was_faster_counts() {
 }
 
 #[test]
-fn who_has_gone_meanwhile_needs_none() {
+fn no_nl_request_is_sent_if_the_waiter_has_left() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer);
@@ -47,9 +47,9 @@ fn who_has_gone_meanwhile_needs_none() {
     );
 }
 
-/// It asks for itself: what a try may wait for is bounded.
+/// A try sends its own request and skips the NL step, because its waits must be bounded.
 #[test]
-fn a_try_does_not_join() {
+fn a_try_skips_the_nl_request() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer);

@@ -1,4 +1,4 @@
-//! The short way and the long one come to the same.
+//! The fast path has the same effect as `Glock::step`.
 
 use super::*;
 
@@ -15,7 +15,7 @@ const FLAGS: [HolderFlags; 8] = [
     HolderFlags::NOBLOCK,
 ];
 
-/// Glocks in which something may be in the way of a new holder, and some in which nothing is.
+/// Returns glocks in various states, some of which block a new holder.
 fn glocks() -> Vec<Play> {
     let mut all = vec![Play::new()];
     for state in [State::Sh, State::Df, State::Ex] {
@@ -46,7 +46,7 @@ fn glocks() -> Vec<Play> {
 }
 
 #[test]
-fn the_short_way_ends_where_the_long_one_does() {
+fn the_fast_path_matches_step() {
     let mut short = 0;
     for play in glocks() {
         for (state, flags) in STATES
@@ -89,9 +89,9 @@ fn the_short_way_ends_where_the_long_one_does() {
     assert!(short > 100, "{short}");
 }
 
-/// Whoever else is about has a right to hear of it.
+/// The fast path would skip the pending demotion.
 #[test]
-fn who_is_wanted_goes_the_long_way() {
+fn a_pending_demand_disables_the_fast_path() {
     let mut play = Play::cached(State::Ex);
     play.enqueue(1, State::Ex, PLAIN);
     play.step(Input::Callback { wanted: Mode::Ex });

@@ -1,4 +1,4 @@
-//! Tries: when they fail at once, what they send, and that they wait for nobody.
+//! Tries: when they fail at once, what they send, and that they never wait for another task.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const NOQUEUE: RequestFlags = RequestFlags::NOQUEUE;
 const ONE_CALLBACK: RequestFlags = NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
 #[test]
-fn a_try_fails_behind_a_holder_in_its_way_and_behind_a_patient_waiter() {
+fn a_try_fails_behind_a_conflicting_holder_or_a_blocking_waiter() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Sh, PLAIN);
     assert_eq!(
@@ -102,7 +102,7 @@ fn a_try_that_was_refused_leaves_those_behind_it_grantable() {
 }
 
 #[test]
-fn noblock_takes_only_what_is_there() {
+fn noblock_is_granted_only_from_the_cached_state() {
     const NOBLOCK: HolderFlags = HolderFlags::NOBLOCK;
     let mut play = Play::new();
     assert_eq!(

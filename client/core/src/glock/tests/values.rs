@@ -1,4 +1,4 @@
-//! The value of a glock: when it is asked for, when it goes along, what is left of it.
+//! When a glock's value is read, stored and dropped.
 
 use super::*;
 use crate::{GlockValue, VALUE_BYTES};
@@ -19,7 +19,7 @@ impl Play {
         play
     }
 
-    /// Grants what was asked for, with what it read.
+    /// Delivers a grant of `mode` that has read `value`.
     fn reads(&mut self, mode: Mode, value: Option<GlockValue>) -> Vec<Output> {
         self.step(Input::Reply {
             status: Status::Granted,
@@ -29,7 +29,7 @@ impl Play {
         })
     }
 
-    /// A holder of a glock that nobody had before, which has read `read`.
+    /// Returns a new glock with one holder, whose grant has read `read`.
     fn holds(state: State, read: Option<GlockValue>) -> Self {
         let mut play = Self::with_value();
         let asked = play.enqueue(1, state, PLAIN);
@@ -41,7 +41,7 @@ impl Play {
 }
 
 #[test]
-fn a_value_that_was_set_goes_along_when_ex_is_given_up() {
+fn a_value_that_was_set_is_stored_on_leaving_ex() {
     let mut play = Play::holds(State::Ex, None);
     assert_eq!(play.glock.value(), GlockValue::UNSET);
     assert!(play.glock.set_value([7; VALUE_BYTES]));
@@ -79,12 +79,12 @@ fn a_value_that_was_only_read_is_not_stored() {
     play.release(1);
     play.callback(Mode::Ex);
     play.hook_done();
-    // The next one is told, too.
+    // No `VALBLK`, so the value stays invalid for the next holder.
     assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
 }
 
 #[test]
-fn an_unlock_takes_the_value_along() {
+fn an_unlock_stores_the_value() {
     let mut play = Play::holds(State::Ex, None);
     assert!(play.glock.set_value([7; VALUE_BYTES]));
     play.release(1);
@@ -98,7 +98,7 @@ fn an_unlock_takes_the_value_along() {
 }
 
 #[test]
-fn a_change_between_the_shared_states_keeps_or_reads_it() {
+fn a_change_between_sh_and_df_keeps_or_reads_the_value() {
     let mut play = Play::holds(State::Sh, Some(value(1)));
     play.release(1);
     play.enqueue(2, State::Df, PLAIN);
@@ -122,7 +122,7 @@ fn other_glock_types_have_no_value_block() {
 }
 
 #[test]
-fn with_the_session_the_value_is_gone() {
+fn a_lost_session_invalidates_the_value() {
     let mut play = Play::holds(State::Ex, Some(value(1)));
     play.step(Input::SessionLost);
     assert_eq!(play.glock.value(), GlockValue::NONE);
