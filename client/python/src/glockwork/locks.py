@@ -41,7 +41,7 @@ _RESTART_SECONDS = 20.0
 _ANSWER_SECONDS = 1.5
 # The longest sleep of a lock's thread. The clock of a sleep stops during suspend.
 _LOOK_SECONDS = 0.25
-# How long a process that was stalled past its lease waits for the agent's word.
+# How long a process that was stalled past its lease waits for a message from the agent.
 _CATCH_UP_SECONDS = 1.0
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -68,7 +68,7 @@ class AgentUnavailable(LockError):
 
 
 class _Broken(Exception):
-    """A connection has ended for a reason that may pass."""
+    """A connection has ended for a reason that may be temporary."""
 
 
 _locks: set[Lock] = set()
@@ -100,7 +100,7 @@ def _new_socket() -> socket.socket:
         _sockets.add(new)
         if forks == _forks:
             return new
-        # A child may have a copy that it knows nothing of.
+        # A child that was forked meanwhile may have an untracked copy of the socket.
         _close(new)
 
 
@@ -274,7 +274,7 @@ class Lock:
                 self._notify()
 
     def _repeat_call(self) -> None:
-        """Calls again while the agent restarts or has no servers."""
+        """Retries the request while the agent restarts or has no servers."""
         # Without its directory, no agent has run here since the machine started.
         give_up = self._began + (_RESTART_SECONDS if os.path.isdir(os.path.dirname(self._path)) else 0)
         while True:
@@ -294,7 +294,7 @@ class Lock:
             time.sleep(_RETRY_SECONDS)
 
     def _has_lapsed(self) -> bool:
-        """Returns whether the lease is over, given that the agent has said nothing new."""
+        """Returns whether the lease is over, given that the agent has sent no renewal."""
         now, looked, self._looked = _now(), self._looked, _now()
         if now - looked > 2 * _LOOK_SECONDS:
             self._catch_up_until = now + _CATCH_UP_SECONDS
@@ -333,7 +333,7 @@ class Lock:
                 _close(connection)
 
     def _read(self, connection: socket.socket, started: float) -> None:
-        """Follows the agent's replies until the last."""
+        """Handles the agent's replies up to the final one."""
         rest = b""
         while True:
             left = self._until - _now()
