@@ -265,7 +265,7 @@ fn ordered_never_deadlocks_and_cycles_at_most_once_a_mapping() {
 }
 
 #[test]
-fn the_other_policies_that_end_never_deadlock() {
+fn nofault_and_try_cycle_never_deadlock() {
     for policy in [Policy::Nofault, Policy::TryCycle] {
         for seed in 0..SEEDS {
             assert!(

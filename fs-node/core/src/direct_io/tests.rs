@@ -66,7 +66,7 @@ impl Script {
 }
 
 #[test]
-fn ordered_waits_for_what_is_above() {
+fn ordered_waits_for_a_higher_lock() {
     let mut script = Script::begun(Policy::Ordered, Direction::Read);
     assert_eq!(script.page(7, false), [lock(7, State::Ex)]);
     assert_eq!(script.step(Event::Granted), [Action::Pin]);
@@ -87,7 +87,7 @@ fn ordered_waits_for_what_is_above() {
 }
 
 #[test]
-fn ordered_tries_what_is_below_and_keeps_it() {
+fn ordered_tries_a_lower_lock_and_keeps_it() {
     let mut script = Script::begun(Policy::Ordered, Direction::Write);
     let attempt = Action::Try(held(2, State::Sh), Trial::OneCallback);
     assert_eq!(script.page(2, false), [attempt]);
@@ -97,7 +97,7 @@ fn ordered_tries_what_is_below_and_keeps_it() {
 }
 
 #[test]
-fn ordered_cycles_where_the_trylock_fails() {
+fn ordered_cycles_if_the_trylock_fails() {
     let mut script = Script::begun(Policy::Ordered, Direction::Write);
     script.page(7, false);
     script.step(Event::Granted);
@@ -134,7 +134,7 @@ fn ordered_cycles_where_the_trylock_fails() {
 }
 
 #[test]
-fn ordered_never_converts_inside_a_record() {
+fn ordered_retakes_a_weak_lock_instead_of_converting_it() {
     let mut script = Script::begun(Policy::Ordered, Direction::Write);
     script.page(7, false);
     script.step(Event::Granted);
@@ -150,7 +150,7 @@ fn ordered_never_converts_inside_a_record() {
 }
 
 #[test]
-fn the_same_mapping_leaves_with_nothing_held() {
+fn a_buffer_mapped_from_the_target_leaves_the_direct_path() {
     for policy in [Policy::Block, Policy::TryCycle, Policy::Ordered] {
         let mut script = Script::begun(policy, Direction::Read);
         assert_eq!(
@@ -256,7 +256,7 @@ fn nofault_faults_in_with_nothing_held() {
 }
 
 #[test]
-fn nofault_pins_the_targets_own_page_where_it_is_there() {
+fn nofault_pins_the_targets_own_page_if_it_is_resident() {
     let mut script = Script::begun(Policy::Nofault, Direction::Write);
     assert_eq!(script.page(5, true), [Action::Pin]);
     assert_eq!(script.page(5, false), [Action::Submit]);
@@ -292,7 +292,7 @@ fn nofault_bounds_a_read() {
 }
 
 #[test]
-fn nofault_stops_where_nothing_can_be_faulted_in() {
+fn nofault_stops_if_nothing_can_be_faulted_in() {
     let mut script = Script::begun(Policy::Nofault, Direction::Write);
     script.page(7, false);
     assert_eq!(script.step(Event::Prefaulted { bytes: 0 }), [Action::Stop]);
@@ -313,14 +313,14 @@ fn an_interrupt_releases_what_is_held() {
 
 #[test]
 #[should_panic(expected = "does not answer")]
-fn an_answer_that_nobody_asked_for_is_a_fault() {
+fn an_unexpected_event_panics() {
     let mut script = Script::begun(Policy::Ordered, Direction::Read);
     script.step(Event::Granted);
 }
 
 /// The write starts in allocated blocks, and finds a hole only after a cycle.
 #[test]
-fn a_target_that_needs_ex_is_left_whatever_was_asked_for_meanwhile() {
+fn a_target_that_needs_ex_leaves_the_direct_path_even_during_a_cycle() {
     for policy in Policy::ALL {
         let mut script = Script::begun(policy, Direction::Write);
         let leave = [unlock(5, false), Action::Leave(Why::Exclusive)];
@@ -347,7 +347,7 @@ fn a_target_that_needs_ex_is_left_whatever_was_asked_for_meanwhile() {
 }
 
 #[test]
-fn without_a_bound_nothing_ends_the_rounds_and_they_are_not_counted() {
+fn rounds_without_a_limit_are_endless_and_not_counted() {
     let mut script = Script::begun(Policy::TryCycle, Direction::Read);
     script.set = script.set.clone().with_rounds_max(None);
     let mut before = None;

@@ -28,13 +28,13 @@ pub(super) const DELEGATE: Owner = Owner(0);
 /// How many shared locks in a row earn a delegation. Ending one costs a writer three round trips.
 const STREAK_MIN: u32 = 16;
 
-/// Ends every delegation, so that the lock graph shows who keeps a lock for long, and an idle node holds none.
+/// The lifetime of a delegation. It is limited so that the lock graph shows long-term holders and idle nodes hold none.
 const DELEGATION_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The most files that have a delegation or are earning one.
 const DELEGATIONS_MAX: usize = 1024;
 
-/// The pause after the lock manager has refused to publish for one of its limits.
+/// The pause before a retry if publishing has hit a limit of the lock manager.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ enum Delegation {
 /// An owner whose locks a delegation covers. Dropping it unlocks them.
 pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
 
-/// Nobody waits for the door with this locked, so it cannot keep a delegation from ending.
+/// No task waits for the door while it holds this mutex, so the mutex cannot keep a delegation from ending.
 struct Delegated {
     owner: Owner,
     blocks: Blocks,
@@ -98,7 +98,7 @@ impl Member {
     pub(super) async fn join(asker: &Asker<'_>, blocks: &mut Blocks) -> Option<Self> {
         let (locks, inode) = (asker.place, asker.inode);
         if locks.delegations.earn(inode) {
-            // The owner's own request meets an error again.
+            // An error can be ignored here, because the owner's own request will get it too.
             let Ok(guards) = acquire(asker).await else {
                 locked(&locks.delegations.0).remove(&inode);
                 return None;
@@ -175,7 +175,7 @@ async fn acquire(asker: &Asker<'_>) -> Result<[Guard; 2], IoError> {
     Ok([door, whole.await?])
 }
 
-/// Keeps a delegation until it is in somebody's way or its time is over, and then ends it.
+/// Keeps a delegation until it blocks a request or expires, and then ends it.
 async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut door, mut whole]: [Guard; 2]) {
     tokio::select! {
         _ = door.blocked() => {}
@@ -206,7 +206,7 @@ async fn publish(
         return Ok(());
     };
     let mut delegated = member.lock().await;
-    // The owner's locks are lost too, and it must get no more this way.
+    // The owner's locks are lost too, and the delegation must not grant it any more.
     if whole.is_lost() {
         delegated.is_published = true;
     }

@@ -24,8 +24,8 @@ const RANGE_OPERATIONS_MAX: usize = 4096;
 
 pub(super) const DOOR: &str = " door";
 
-/// A door takes this long only in a recovery. If interrupts counted earlier, frequent signals would keep a program
-/// from a free range.
+/// A wait for a door lasts this long only during a recovery. If interrupts ended it earlier, frequent signals could
+/// keep a program from locking a free range.
 const DOOR_GRACE: Duration = Duration::from_millis(500);
 
 /// The node's side of all locks on ranges.

@@ -52,7 +52,7 @@ impl Bounce {
         })
     }
 
-    /// Copies a piece of user memory in, to `to`; returns the bytes copied.
+    /// Copies a piece of user memory into this buffer at offset `to`. Returns the bytes copied.
     ///
     /// # Errors
     /// If the page cannot be locked or read.
@@ -82,7 +82,7 @@ impl Bounce {
         Ok(piece.len)
     }
 
-    /// Copies from `from` out to a piece of user memory; returns the bytes copied.
+    /// Copies from offset `from` of this buffer to a piece of user memory. Returns the bytes copied.
     ///
     /// # Errors
     /// If the page cannot be locked or read.
@@ -126,7 +126,7 @@ fn spare() -> MutexGuard<'static, Vec<Arc<Memory>>> {
     SPARE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A page under a glock that is held for it.
+/// A page, and the hold on the glock that protects it.
 struct LockedPage<'a> {
     inode: &'a CachedInode,
     offset: usize,
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_again_is_no_new_memory() {
+    fn pooled_buffers_are_distinct_and_new_buffers_are_zeroed() {
         let word = |bounce: &Bounce| {
             let mut word = [0; 4];
             bounce.memory.copy_to(0, &mut word);

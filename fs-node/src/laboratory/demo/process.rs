@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_told_before_its_backtrace() {
+    fn a_panic_is_reported_without_its_backtrace() {
         let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
         let panic = lines("warning\nthread 'x' panicked at y.rs:3:4:\nno\nstack backtrace:\n 0: z");
         assert_eq!(

@@ -1,11 +1,10 @@
-//! What one sees while the demo runs: one line that changes on a terminal, a line a second elsewhere.
-//! All of that goes to standard error. What is told on the way goes there too where standard output is
-//! for one JSON document, and to standard output otherwise.
+//! The demo's progress display, on standard error: one line that is overwritten on a terminal, otherwise a line a
+//! second. Messages go to standard output, or to standard error if standard output is reserved for JSON.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// How often a line is printed where it cannot be overwritten.
+/// How often a line is printed if standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -16,7 +15,7 @@ pub(crate) struct Display {
 }
 
 impl Display {
-    /// The display; `json` keeps standard output free.
+    /// Creates the display. With `json`, it writes nothing to standard output.
     pub(crate) fn new(json: bool) -> Self {
         Self {
             terminal: io::stderr().is_terminal(),
@@ -25,7 +24,7 @@ impl Display {
         }
     }
 
-    /// Shows where things stand.
+    /// Shows the current progress.
     pub(crate) fn show(&mut self, line: &str) {
         let is_due = self.printed.is_none_or(|at| at.elapsed() >= LINE_EVERY);
         if self.terminal {
@@ -36,7 +35,7 @@ impl Display {
         }
     }
 
-    /// Removes what is shown.
+    /// Erases the progress line.
     pub(crate) fn clear(&mut self) {
         if self.terminal {
             print(format_args!("\r\x1b[K"));
@@ -44,11 +43,11 @@ impl Display {
         self.printed = None;
     }
 
-    /// Prints something that stays.
+    /// Prints a message that is not overwritten.
     pub(crate) fn say(&mut self, text: &str) {
         self.clear();
         if self.story_on_stdout {
-            // A reader who has gone away is found out when the result is written.
+            // A closed pipe is detected later, when the result is written.
             let _ = writeln!(io::stdout(), "{text}");
         } else {
             print(format_args!("{text}\n"));
@@ -57,7 +56,7 @@ impl Display {
 }
 
 fn print(text: std::fmt::Arguments<'_>) {
-    // Nobody who can be told is there where standard error is gone.
+    // If standard error is closed, there is nowhere to report that.
     let _ = io::stderr().write_fmt(text);
     let _ = io::stderr().flush();
 }

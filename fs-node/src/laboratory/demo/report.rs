@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_block_may_deadlock_and_nobody_may_lose_data() {
+    fn only_block_may_deadlock_and_no_policy_may_lose_data() {
         let fails = |record: Record| {
             let mut document = Document::default();
             document.policies.push(record);
