@@ -88,7 +88,7 @@ fn a_killed_mount_is_rescued_and_then_replayed() {
 }
 
 #[test]
-fn all_others_of_the_machine_are_kept_out() {
+fn other_programs_of_the_machine_are_kept_out() {
     let Some(stage) = Stage::new() else { return };
     fs::create_dir(stage.path("two")).unwrap();
     let second = |way| stage.fs_node(&["mount", "--foreground", way, "volume", "two"]);
@@ -113,7 +113,7 @@ fn all_others_of_the_machine_are_kept_out() {
 }
 
 #[test]
-fn only_its_own_machine_takes_a_mount_for_dead() {
+fn only_a_mounts_own_machine_treats_it_as_dead() {
     const REBOOT: &str = "echo new >boot; mount --bind boot /proc/sys/kernel/random/boot_id";
     const RENAME: &str = "hostname elsewhere";
     let Some(stage) = Stage::new() else { return };

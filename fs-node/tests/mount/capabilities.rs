@@ -1,4 +1,4 @@
-//! A change of a file's contents removes its capabilities, whoever makes it and whichever node has set them.
+//! Changing a file's contents removes its capabilities, for any user and whichever node set them.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! What common works cost for each file, in counts that do not depend on the machine's speed.
+//! The cost per file of common workloads, in counts that do not depend on the machine's speed.
 //!
 //! The bounds leave room for a node's periodic work.
 

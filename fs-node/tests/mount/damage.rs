@@ -268,7 +268,7 @@ fn many_damaged_blocks_do_not_flood_the_log() {
 }
 
 #[test]
-fn a_damaged_group_gives_no_block_away() {
+fn no_block_is_allocated_from_a_damaged_group() {
     const OLD: &str = "yes old | head -c 13M";
     let Some(stage) = Stage::small() else { return };
     // With small blocks, a bitmap has several.
@@ -334,7 +334,7 @@ fn a_block_that_is_freed_twice_closes_only_its_group() {
 }
 
 #[test]
-fn a_file_with_a_name_is_not_freed_on_the_word_of_the_bitmap() {
+fn a_linked_file_is_not_freed_if_the_bitmap_marks_it_unlinked() {
     let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
     stage.sh(&one.dir, "seq 9999 >kept; sync kept .");

@@ -116,7 +116,7 @@ fn a_node_refuses_a_device_that_another_program_has_claimed() {
 }
 
 #[test]
-fn the_claim_goes_to_nobody_who_has_not_opened_the_device() {
+fn the_claim_is_passed_only_to_a_process_that_opened_the_device() {
     let Some((stage, device)) = with_device() else {
         return;
     };

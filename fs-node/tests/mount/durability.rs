@@ -1,4 +1,4 @@
-//! Every way to ask for durability, on every kind of handle: a call returns, the daemon is killed, and we look.
+//! Every way to ask for durability, on every kind of handle. After each call the daemon is killed and the data checked.
 //!
 //! Each case has a kill of its own, because a commit for one file takes all earlier changes along.
 
@@ -350,14 +350,14 @@ fn changes_survive_under_the_sync_flag_and_new_files_inherit_it() {
             trial.script("chattr +S d", row);
         }
         trial.script(":", ("chattr +S g", "lsattr g | grep -q S"));
-        // gfs2 has no place for this flag, so accepting it would be an empty promise.
+        // gfs2 cannot store this flag, so the mount must refuse it.
         let refused = sys::ioctl_setflags(File::open(&trial.mount.dir).unwrap(), IFlags::DIRSYNC);
         assert_eq!(refused, Err(Errno::INVAL));
     });
 }
 
 #[test]
-fn changes_that_ask_for_nothing_wait_for_no_commit() {
+fn unsynced_changes_wait_for_no_commit() {
     let Some(stage) = Stage::new() else { return };
     let http = &free_address();
     let mount = stage.mount("one", &["--alone", "-o", "sync", "--http-listen", http]);

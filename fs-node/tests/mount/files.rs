@@ -1,4 +1,4 @@
-//! What a file can have and do, set on one node and seen on the other.
+//! File features and attributes, set on one node and checked on the other.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

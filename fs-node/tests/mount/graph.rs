@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::stage::{Plan, Stage, run};
 
-/// Has what a terminal, Graphviz or a browser would act on.
+/// Contains characters that a terminal, Graphviz or a browser would interpret.
 const ODD: &str = "<b>\"\\\u{1b}[2J\n\u{202e}";
 const ODD_AS_TEXT: &str = "<b>\"\\?[2J?\\u202e";
 

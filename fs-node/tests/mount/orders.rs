@@ -1,4 +1,4 @@
-//! Who may give a node orders.
+//! Which users may send commands to a node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -510,7 +510,7 @@ fn rewound(directory: &mut Dir) -> BTreeSet<usize> {
 
 /// Side 0 lists all the time, so that the changes of side 1 fall into its listings.
 #[test]
-fn a_rewound_directory_shows_the_names_of_now() {
+fn a_rewound_directory_shows_its_current_names() {
     const KEPT: usize = 5;
     on_two_mounts(|site| {
         let (asked, made) = (AtomicUsize::new(0), AtomicUsize::new(0));

@@ -1,4 +1,4 @@
-//! A mount whose lease runs out waits for the cluster's word.
+//! A mount whose lease runs out pauses until the cluster renews its session or declares it dead.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};

@@ -1,5 +1,5 @@
-//! Sessions that are provably over need no fence, and no others go without one. All nodes need a confirmation here,
-//! and no test gives one.
+//! A session needs no fence if it has provably ended; every other session needs one. All nodes here are fenced by
+//! confirmation, and no test confirms.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

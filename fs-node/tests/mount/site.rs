@@ -39,10 +39,10 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Tells a thread whether to go on. The argument says whether it has done its own share.
+/// Tells a thread whether to continue. The argument says whether the thread has done its own share.
 type GoesOn<'a> = &'a dyn Fn(bool) -> bool;
 
-/// Runs `work` for each side. Those that ask go on until all have done their share, so they really compete.
+/// Runs `work` for each side. Sides that ask continue until all have done their share, so they really compete.
 pub(crate) fn together<const SIDES: usize, T: Send>(
     work: impl Fn(usize, GoesOn<'_>) -> T + Sync,
 ) -> [T; SIDES] {

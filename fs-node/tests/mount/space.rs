@@ -55,7 +55,7 @@ fn df_never_shows_more_free_space_than_the_volume_has() {
 }
 
 #[test]
-fn the_locks_of_removed_files_go_on_all_nodes() {
+fn the_locks_of_removed_files_are_released_on_all_nodes() {
     let Some(stage) = Stage::new() else { return };
     let mounts = stage.pair(&[]);
     stage.sh(&mounts[0].path(""), "mkdir d; cd d; touch $(seq 200)");

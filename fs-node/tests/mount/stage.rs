@@ -407,7 +407,7 @@ impl Mounted {
         self.daemon.wait().expect("a child");
     }
 
-    /// Unmounts, and checks that the daemon ends well.
+    /// Unmounts, and checks that the daemon exits successfully.
     pub(crate) fn unmount(self) {
         umount(&self.dir);
         let status = self.wait();
@@ -428,7 +428,7 @@ pub(crate) fn appender(path: &Path) -> File {
     file.expect("a file")
 }
 
-/// Returns whether this process is root's. If not, skips the test, and says `why`.
+/// Returns whether this process runs as root. If not, skips the test and prints `why`.
 pub(crate) fn has_root(why: &str) -> bool {
     let is_root = rustix::process::geteuid().is_root();
     has("root", is_root.then_some(()).ok_or(why))

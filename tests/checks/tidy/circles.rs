@@ -9,7 +9,7 @@ use syn::{ItemMod, ItemUse, UseTree, Visibility};
 
 use crate::tidy::{read, sources};
 
-/// The words by which a comment defends a circle.
+/// The phrase with which a comment justifies a circle.
 const DEFENCE: &str = "import each other";
 
 /// A path as written, or an absolute one whose first segment is the crate's source folder.
@@ -150,7 +150,7 @@ fn circles(files: impl IntoIterator<Item = (String, String)>) -> BTreeSet<Vec<St
 }
 
 #[test]
-fn every_circle_is_defended() {
+fn every_import_circle_is_justified() {
     let defends = |file: &String| read(file).replace("\n//!", "").contains(DEFENCE);
     let mut groups = circles(
         sources()

@@ -74,7 +74,7 @@ fn read(path: &str) -> String {
 }
 
 #[test]
-fn the_node_takes_the_server_by_its_one_door() {
+fn the_node_uses_only_the_servers_embedded_module() {
     for path in sources()
         .iter()
         .filter(|path| path.starts_with("fs-node/src"))
@@ -93,7 +93,7 @@ fn the_node_takes_the_server_by_its_one_door() {
 }
 
 #[test]
-fn unsafe_is_at_the_border_only() {
+fn unsafe_occurs_only_in_the_listed_files() {
     for path in sources() {
         let text = read(&path);
         let code = text
@@ -113,7 +113,7 @@ fn unsafe_is_at_the_border_only() {
 }
 
 #[test]
-fn files_say_what_they_are() {
+fn files_have_a_header_a_clear_name_and_a_bounded_length() {
     for path in sources() {
         let text = read(&path);
         assert!(text.starts_with("//!"), "{path} does not open with //!");

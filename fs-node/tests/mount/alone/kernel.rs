@@ -1,4 +1,4 @@
-//! Volumes that the kernel's gfs2 wrote show through a mount what they showed there.
+//! Volumes that the kernel's gfs2 wrote have the same contents through a mount as they had in the kernel.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -20,7 +20,7 @@ const BEGUN: usize = 0;
 const DONE: usize = 1;
 const RECORDS: usize = 2;
 
-/// Makes a record of its head: the writer, the record's number, its length, and the least offset that it may get.
+/// Builds a record from its header: the writer, the record's number, its length, and its lowest possible offset.
 fn record(head: [usize; 4]) -> Vec<u8> {
     let mut bytes = head.map(|field| (field as u32).to_le_bytes()).concat();
     bytes.resize(head[2], 0);

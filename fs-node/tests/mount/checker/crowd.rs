@@ -23,7 +23,7 @@ const DONE: usize = 1;
 
 pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     fs::write(dir.join(NAME), [b'x'; BYTES])?;
-    // busybox goes by the name under which it is started.
+    // busybox chooses its applet by the name under which it is started.
     fs::copy(
         installed("true").map_err(io::Error::other)?,
         dir.join("program"),

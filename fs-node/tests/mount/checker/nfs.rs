@@ -1,6 +1,6 @@
 //! The kernel's NFS server on one mount, and its client as a further caller. Only for a guest: it sets the machine up.
 //!
-//! The server's threads hold a file's lock while they ask for its permissions, and they are no program's.
+//! The server's threads hold a file's lock while they ask for its permissions, and they belong to no program.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;

@@ -28,10 +28,10 @@ const DIARY_LINES_MAX: usize = 2000;
 /// A program makes this many steps even if the round is over, so that a slow machine checks something too.
 const STEPS_MIN: usize = 5;
 
-/// A longer wait is no violation, but worth a look.
+/// A longer wait is not a violation, but is worth investigating.
 const SLOW: Duration = Duration::from_secs(8);
 
-/// Says what no local filesystem would have done.
+/// Describes a result that no local filesystem could have given.
 pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// Counters in shared memory, and files beside them. None of it is on the volume.
@@ -161,7 +161,7 @@ impl Program {
         self.number % 2
     }
 
-    /// Chooses what all programs of the round choose.
+    /// Makes a random choice that is the same for all programs of the round.
     pub(super) fn rule<T: Copy>(&self, choices: &[T]) -> T {
         let rule = choices.choose(&mut self.rules.borrow_mut());
         *rule.expect("a choice")

@@ -15,8 +15,8 @@ const BUSY_LOOPS: usize = 4;
 /// How many stalls go on at once. A daemon has many threads, and few of them matter at any moment.
 const STALLERS: u64 = 4;
 
-/// Starves the processes for as long as `goes_on` says so. Nobody may wait for them meanwhile: `wait` would report a
-/// stopped thread, and the number of a process that has ended could pass to another.
+/// Starves the processes while `goes_on` returns true. The caller must not wait for them meanwhile: `wait` would report
+/// a stopped thread, and the ID of a reaped process could be reused.
 pub(super) fn starve(seed: u64, processes: &[u32], goes_on: &(impl Fn() -> bool + Sync)) {
     thread::scope(|scope| {
         for _ in 0..BUSY_LOOPS {
@@ -52,7 +52,7 @@ fn stall(process: u32, random: &mut SmallRng) {
         .into_iter()
         .filter(|_| random.random_bool(share))
         .collect();
-    // A thread may have ended meanwhile, or be in the hands of another staller, so these calls may fail.
+    // These calls may fail if the thread has ended, or if another staller has stopped it.
     match random.random_range(0..5) {
         0 => {
             let process = Pid::from_raw(process.cast_signed()).expect("a process");

@@ -17,7 +17,7 @@ use crate::page::PAGE_BYTES;
 
 const NAME: &str = "file";
 const WRITERS: usize = 4;
-/// The board's counter of those who hold the lock. A writer counts as `EXCLUSIVE`.
+/// The board's counter of lock holders. A writer counts as `EXCLUSIVE`.
 const HOLDERS: usize = COUNTERS;
 const EXCLUSIVE: usize = 1000;
 /// The counter that is set once a turn has found a violation. The model no longer fits the file then.

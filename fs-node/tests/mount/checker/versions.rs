@@ -215,7 +215,7 @@ impl<'a> Versions<'a> {
         leeway
     }
 
-    /// Tells what the last changes of a range have left there.
+    /// Describes what the last changes wrote to a range.
     fn story(&self, range: Range<usize>, newest: usize) -> String {
         let versions = newest.saturating_sub(KEPT / 2)..=newest;
         let mut parts: Vec<_> = versions.map(|one| (one, self.part(one, &range))).collect();
@@ -225,7 +225,7 @@ impl<'a> Versions<'a> {
         lines.concat()
     }
 
-    /// Tells whether the place of a version may have been used again. One more may be on its way than has begun.
+    /// Returns whether a version's slot may have been reused. One more version may be in progress than have begun.
     fn has_forgotten(&self, version: usize) -> bool {
         self.board.get(BEGUN) + 1 >= version + KEPT
     }

@@ -41,7 +41,7 @@ impl Get {
         Self::Load,
     ];
 
-    /// Tells whether the kernel asks for the size first. Otherwise it uses the one that it has last heard of.
+    /// Returns whether the kernel asks for the size first. Otherwise it uses its cached size.
     pub(super) fn asks_for_size(self) -> bool {
         matches!(self, Self::Read | Self::Pread | Self::Direct)
     }
@@ -146,7 +146,7 @@ impl Opened {
         Ok(opened.expect("it is open"))
     }
 
-    /// Reads a range, and notes how much has come.
+    /// Reads a range, and records how many bytes it got.
     pub(super) fn get(&self, by: &Program, way: Get, range: Range<usize>) -> io::Result<Vec<u8>> {
         let began = by.board.tick();
         let got = self.read(way, range.clone());

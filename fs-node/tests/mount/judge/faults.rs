@@ -64,7 +64,7 @@ const KINDS: [(Kind, u32, u32); 14] = [
     (Kind::BusyProcessors, 500, 2000),
 ];
 
-/// So many faults have one of each kind.
+/// The number of faults that includes one of each kind.
 pub(super) const ROUND: usize = KINDS.len();
 
 #[derive(Clone, Copy, Debug)]
@@ -150,7 +150,7 @@ impl Striker<'_> {
         }
     }
 
-    /// Waits until the writers have got somewhere, so that a cluster that only fails cannot pass.
+    /// Waits until the writers have made progress, so that a cluster that only fails cannot pass.
     pub(super) fn await_progress(&self) {
         let changes = || self.ledger.changes.load(SeqCst);
         let before = changes();

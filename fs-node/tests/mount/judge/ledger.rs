@@ -41,7 +41,7 @@ type State = [Option<Vec<u64>>; 2];
 struct Slot {
     names: [PathBuf; 2],
     acknowledged: State,
-    /// The aim of a call that failed. It may have taken effect, and a write may have done so in part.
+    /// The intended state of a call that failed. The call may have taken effect, and a write may have done so in part.
     attempted: Option<State>,
 }
 
@@ -172,7 +172,7 @@ impl Slot {
         })
     }
 
-    /// Gives an existing file so many sectors, by a `call` that gets them in bytes.
+    /// Resizes an existing file to a number of sectors. `call` gets the size in bytes.
     fn resize(
         &mut self,
         root: &Path,

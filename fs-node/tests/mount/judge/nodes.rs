@@ -21,11 +21,11 @@ pub(super) struct Node<'a> {
     stage: &'a Stage,
     directory: &'static str,
     device: Device,
-    /// Whoever uses the mount holds this for reading, and so never reaches the directory beneath it.
+    /// Each user of the mount holds this for reading, and so never reaches the directory beneath it.
     life: RwLock<Option<Life>>,
-    /// How often the volume was mounted here, or that was tried.
+    /// The number of mount attempts on this node.
     pub(super) mounts: AtomicUsize,
-    /// Whether the writers take a break.
+    /// Whether the writers are paused.
     pub(super) rests: AtomicBool,
     /// Whether the administrator mounts the volume here.
     pub(super) is_wanted: AtomicBool,
@@ -82,7 +82,7 @@ impl<'a> Node<'a> {
 
     pub(super) fn mount_command(&self, name: &str) -> Command {
         let mut flags = vec!["--allow-faults", "--wait", "30", "--name", name];
-        // Every second life of a node has it, and so does the first of one node.
+        // Every second mount of a node uses this flag. One node begins with it, the others without.
         if (self.mounts.load(SeqCst) % 2 == 1) == (self.directory == "b") {
             flags.push("--async-direct-io");
         }

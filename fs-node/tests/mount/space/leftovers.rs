@@ -1,4 +1,4 @@
-//! What a dead node leaves is cleaned up by the next mount, whoever has made its journal clean.
+//! The next mount cleans up after a dead node, whichever program replayed its journal.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};

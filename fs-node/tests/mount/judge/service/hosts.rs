@@ -62,7 +62,7 @@ const UNITS: [Unit; 2] = [Unit::Server, Unit::Mount];
 #[derive(Default)]
 struct Service {
     process: Option<Child>,
-    /// When it starts if it does not run. `None` means that it is being stopped, or stays so.
+    /// When to start it if it is not running. `None` while it is being stopped or must stay stopped.
     due: Option<Instant>,
     ended: Option<ExitStatus>,
 }
@@ -116,7 +116,7 @@ impl Host {
         self.machine().services[unit as usize].due = Some(Instant::now());
     }
 
-    /// Stops a unit, first by `gently` and then by SIGTERM, and returns whether it has ended well.
+    /// Stops a unit, first by `gently` and then by SIGTERM, and returns whether it exited successfully.
     pub(super) fn stop(&self, unit: Unit, gently: impl FnOnce()) -> bool {
         self.machine().services[unit as usize].due = None;
         gently();
@@ -128,7 +128,7 @@ impl Host {
         ended.is_some_and(|status| status.success())
     }
 
-    /// Keeps the host from booting, or lets it.
+    /// Prevents or allows the host's boot.
     pub(super) fn keep_down(&self, stays_down: bool) {
         self.machine().stays_down = stays_down;
     }
@@ -199,7 +199,8 @@ impl<'a> Cluster<'a> {
         self.stage.path(&format!("{}.{ending}", name(host)))
     }
 
-    /// Is a host's power supply and its systemd for as long as it `goes_on`. The host's end then frees all callers.
+    /// Acts as a host's power supply and systemd while `goes_on` returns true. The host then ends, which unblocks all
+    /// callers.
     pub(super) fn run(&self, host: usize, goes_on: impl Fn() -> bool) {
         while goes_on() {
             let mut machine = self.hosts[host].machine();

@@ -88,7 +88,7 @@ impl<'a> Network<'a> {
         self.change(hosts, |port| port.cut = cut);
     }
 
-    /// Keeps the packets of hosts that are down in, because this kernel would close their connections for them.
+    /// Blocks the outgoing packets of hosts that are down, because the shared kernel would close their connections.
     pub(super) fn set_up(&self, hosts: &[usize], is_up: bool) {
         self.change(hosts, |port| port.is_host_up = is_up);
     }

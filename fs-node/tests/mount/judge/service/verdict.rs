@@ -53,7 +53,7 @@ impl<'a> Judge<'a> {
         let (cluster, ended) = (self.striker.cluster, Instant::now());
         cluster.note("the faults are over");
         let mut fates = <[Fate; 3]>::default();
-        // An error and its cause belong to one round, so this ends only with a look that finds no news.
+        // An error and its cause must fall into one round, so repeat until a check finds nothing new.
         loop {
             let served = self.await_service(ended + RECOVERY_MAX);
             self.weigh_switches(round);
