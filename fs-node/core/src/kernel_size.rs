@@ -62,6 +62,12 @@ pub struct Timing {
     pub extension: u64,
 }
 
+impl Default for Timing {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
 impl Timing {
     pub const DEFAULT: Self = Self {
         look: 200,
@@ -150,6 +156,8 @@ pub enum Input {
         kernel_end: u64,
         file_end: u64,
     },
+    /// The driver answers an append whose `kernel_end` was beyond its `file_end`.
+    Overshot,
     /// A write that needs no loan begins. The kernel may take this end for its size.
     DirectBegun(u64),
     DirectEnded(Thread, u64),
@@ -241,11 +249,13 @@ struct Correction {
     awaits_direct: bool,
     cut: Option<Cut>,
     is_probing: bool,
+    /// Whether that probe has begun after the last answer and notification. An earlier one proves nothing about them.
+    is_probe_new: bool,
     is_armed: bool,
 }
 
 /// What the driver knows of one inode in the kernel. The module's documentation has the rules.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KernelSize {
     timing: Timing,
     /// As last seen, with this node's changes since.
@@ -271,13 +281,9 @@ pub struct KernelSize {
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
+    /// Whether [`Input::Overshot`] is still to come. The kernel discards all answers, even if it has their size.
+    will_overshoot: bool,
     work: Correction,
-}
-
-impl Default for KernelSize {
-    fn default() -> Self {
-        Self::new(Timing::DEFAULT)
-    }
 }
 
 impl KernelSize {
@@ -286,21 +292,7 @@ impl KernelSize {
     pub fn new(timing: Timing) -> Self {
         Self {
             timing,
-            file: Attributes::default(),
-            is_current: false,
-            floor: 0,
-            least: 0,
-            most: 0,
-            rights: [0; 3],
-            lately: (0, 0),
-            coming: None,
-            imposed: None,
-            is_contested: false,
-            changer: None,
-            change: None,
-            direct_writes: 0,
-            is_hidden: false,
-            work: Correction::default(),
+            ..Self::default()
         }
     }
 
@@ -380,6 +372,7 @@ impl KernelSize {
                 kernel_end,
                 file_end,
             } => self.note_change(thread, kernel_end, file_end),
+            Input::Overshot => self.will_overshoot = false,
             Input::DirectBegun(end) => {
                 self.direct_writes += 1;
                 self.note_direct(end);
@@ -404,12 +397,15 @@ impl KernelSize {
             }
             Input::Raised(size) => self.note_raise(size, size),
             Input::Asked(call) => *self.stage(call) = Stage::Asked(self.file),
+            Input::Ended(call, Outcome::Applied) if self.will_overshoot => {
+                self.end_call(call, Outcome::Discarded, out)
+            }
             Input::Ended(call, outcome) => self.end_call(call, outcome, out),
             Input::Probed(size) => self.note_probe(now, size),
             Input::Timer => self.work.is_armed = false,
         }
         // The holder of the kernel's lock has made progress.
-        if let Input::Locked | Input::Changed { .. } | Input::Imposed(_) = input {
+        if let Input::Locked | Input::Changed { .. } | Input::Imposed(_) | Input::Overshot = input {
             self.work.since = self.work.since.map(|_| now);
         }
         self.answer_calls(now, out);
@@ -591,7 +587,7 @@ impl KernelSize {
             return;
         }
         self.resize(self.file.size.max(file_end));
-        self.most = self.most.max(kernel_end);
+        (self.most, self.will_overshoot) = (self.most.max(kernel_end), kernel_end > file_end);
         let coming = self.coming.map_or(kernel_end, |it| kernel_end.max(it.1));
         (self.coming, self.changer) = (Some((thread, coming)), thread);
         self.lately = (self.lately.0.max(kernel_end.min(self.file.size)), self.most);
@@ -623,6 +619,9 @@ impl KernelSize {
 
     fn note_probe(&mut self, now: Tick, size: Option<u64>) {
         self.work.is_probing = false;
+        if !self.work.is_probe_new {
+            return;
+        }
         // Without a probe, only time suggests that a notification has got as far as the last page.
         let guess = (self.has_waited(now, self.timing.extension)).then_some(u64::MAX);
         if let (Some(raise), Some(size)) = (self.work.raise, size.or(guess)) {
@@ -634,6 +633,7 @@ impl KernelSize {
         for call in [Call::Locked, Call::Unlocked] {
             if let Stage::Answered(attributes) = *self.stage(call)
                 && size == Some(attributes.size)
+                && !self.will_overshoot
             {
                 let rights = self.rights;
                 *self.stage(call) = Stage::Applied;
@@ -684,6 +684,7 @@ impl KernelSize {
                     });
                 }
                 (work.unlocked, work.direct_end) = (Stage::Answered(attributes), 0);
+                work.is_probe_new = false;
                 work.awaits_direct |= cuts && self.direct_writes > 0;
                 self.widen(size);
                 out.push(Output::Answer(Call::Unlocked));
@@ -710,7 +711,7 @@ impl KernelSize {
                 return out.push(Output::Refuse(Call::Locked));
             }
             (self.work.locked, self.work.cut) = (Stage::Answered(attributes), None);
-            self.work.awaits_direct = false;
+            (self.work.awaits_direct, self.work.is_probe_new) = (false, false);
             self.lately = (attributes.size, attributes.size);
             self.widen(attributes.size);
             out.push(Output::Answer(Call::Locked));
@@ -719,6 +720,7 @@ impl KernelSize {
 
     fn raise(&mut self, size: u64, out: &mut Vec<Output>) {
         (self.work.raise, self.most) = (Some(size), self.most.max(size));
+        self.work.is_probe_new = false;
         out.push(Output::Raise(size));
     }
 
@@ -771,7 +773,7 @@ impl KernelSize {
             out.push(Output::Start(Call::Unlocked));
         }
         if is_due && may_hold_pages && (is_answered || work.raise.is_some()) && !work.is_probing {
-            work.is_probing = true;
+            (work.is_probing, work.is_probe_new) = (true, true);
             out.push(Output::Probe);
         }
         // A notification ends by itself unless a waiter has the last page.

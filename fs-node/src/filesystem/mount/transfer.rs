@@ -175,7 +175,7 @@ impl Daemon {
         inode: &Arc<Inode>,
         write: &Write,
         landed: Option<&Range<u64>>,
-        reply: Reply<u32>,
+        mut reply: Reply<u32>,
     ) -> Reply<u32> {
         let (caller, is_append) = (write.caller, write.cached && write.append);
         let len = landed.map_or(0, |it| it.end - it.start);
@@ -194,10 +194,13 @@ impl Daemon {
             state.end_append(caller);
         }
         self.act_on_size(inode, state);
-        let reply = match kernel_end > file_end {
-            true => self.note_late_answer(inode, (caller, kernel_end), reply),
-            false => reply,
-        };
+        if kernel_end > file_end {
+            let (daemon, inode, inner) = (Arc::clone(self), Arc::clone(inode), reply);
+            reply = Box::new(move |result| {
+                daemon.step_size(&inode, size::Input::Overshot);
+                inner(result);
+            });
+        }
         let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
         if may_continue {
             let (loan, ends) = (self.keep(inode.number).ok(), (kernel_end, file_end));
@@ -216,26 +219,6 @@ impl Daemon {
                 state.await_size(&daemon, (Caller::default(), Need::Answer), drop);
             }
             daemon.act_on_size(&inode, state);
-        })
-    }
-
-    /// Returns a function that tells the machine once more which size the kernel is about to take, and then answers. The
-    /// answer waits for a repair, and a read may have had the size corrected meanwhile.
-    fn note_late_answer(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        (caller, kernel_end): (Caller, u64),
-        reply: Reply<u32>,
-    ) -> Reply<u32> {
-        let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
-        Box::new(move |result| {
-            let changed = size::Input::Changed {
-                thread: caller.thread(),
-                kernel_end,
-                file_end: 0,
-            };
-            daemon.step_size(&inode, changed);
-            reply(result);
         })
     }
 

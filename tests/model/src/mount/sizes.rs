@@ -80,7 +80,7 @@ pub enum Sabotage {
     KeepsAttributes,
     /// Notes only after a direct write that it may raise the kernel's size.
     LateExtension,
-    /// Notes the kernel's end of a misplaced append only when it serves the append, and not again with the answer.
+    /// Takes a misplaced append for answered while its repair still runs.
     ForgetsAppend,
 }
 

@@ -163,7 +163,7 @@ fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
         }
     }
     let sabotage = Some(Sabotage::ForgetsAppend);
-    assert_found(after(2, Truncate(1), &[Stat]), sabotage, Fault::StaleSize);
+    assert_found(after(2, Truncate(1), &[Read]), sabotage, Fault::StaleSize);
 }
 
 #[test]
@@ -229,10 +229,8 @@ fn a_correction_goes_on_if_an_answer_has_undone_its_notification() {
     for input in [Input::Revoked, seen(2), Input::Imposed(None), read] {
         machine.step(Tick(0), input, &mut out);
     }
-    machine.step(
-        Tick(Timing::DEFAULT.extension),
-        Input::Probed(Some(2)),
-        &mut out,
-    );
+    for input in [Input::Timer, Input::Probed(Some(2))] {
+        machine.step(Tick(Timing::DEFAULT.extension), input, &mut out);
+    }
     assert!(out.contains(&Output::Start(Call::Locked)), "{out:?}");
 }

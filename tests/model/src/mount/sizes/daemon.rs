@@ -203,6 +203,9 @@ impl Pair {
         self.require(!has_zeros, Fault::ZeroedWrite);
         self.resize(id, self.size + 1);
         self.change(id, &[], [end, self.size.into()]);
+        if self.sabotage == Some(Sabotage::ForgetsAppend) {
+            self.step_machine(node, Input::Overshot);
+        }
         if at + 1 == self.size {
             self.step_machine(node, Input::Hidden(false));
             self.then(id, &[Step::EndWrite(at + 1)]);
@@ -226,14 +229,7 @@ impl Pair {
 
     fn answer_append(&mut self, id: usize, end: u8) {
         self.then(id, &[Step::EndWrite(end)]);
-        if end > self.size && self.sabotage != Some(Sabotage::ForgetsAppend) {
-            let changed = Input::Changed {
-                thread: self.has_ids.then_some(id as u32),
-                kernel_end: end.into(),
-                file_end: 0,
-            };
-            self.step_machine(self.threads[id].node, changed);
-        }
+        self.step_machine(self.threads[id].node, Input::Overshot);
     }
 
     fn write_direct(&mut self, id: usize, at: u8) {
