@@ -7,12 +7,13 @@ use glockwork_testing::repository;
 use super::{files, read, sources};
 
 fn documents() -> Vec<String> {
-    let mut all = ["docs", "deploy", "tests"]
+    let mut all = ["docs", "deploy", "tests/data"]
         .map(|folder| files(folder, ".md"))
         .concat();
     let top = repository("").read_dir().expect("the workspace");
     let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());
     all.extend(names.filter(|name| name.ends_with(".md")));
+    all.push("tests/PROMISES.md".into());
     all
 }
 
