@@ -82,6 +82,7 @@ impl Row {
         let nodes = turns().map(|turn| turn.nodes.len()).max().unwrap_or(1);
         let per_second = spread(turns().map(Turn::rate)).unwrap_or_default();
         let tallies = turns().flat_map(|turn| &turn.nodes);
+        let longest = tallies.clone().map(|one| one.longest).max();
         let mut latencies: Vec<u32> = tallies.flat_map(|one| &one.latencies).copied().collect();
         latencies.sort_unstable();
         let us = |part: f64| at(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
@@ -94,7 +95,7 @@ impl Row {
             per_second_and_node: per_second[1] / nodes as f64,
             p50_us: us(0.5),
             p99_us: us(0.99),
-            longest_us: us(1.0),
+            longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
             floor_us: spread(floors).map(|[_, median, _]| median),
             times_floor: spread(turns().filter_map(Turn::times_floor)),
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),

@@ -27,8 +27,10 @@ impl Case {
 pub(super) struct Tally {
     /// The total time spent in operations.
     pub(super) took: Duration,
-    /// How long each operation took, in nanoseconds.
+    /// How long each operation took, in nanoseconds. The values saturate at 4.3 s.
     pub(super) latencies: Vec<u32>,
+    /// The exact time of the slowest operation.
+    pub(super) longest: Duration,
 }
 
 impl Tally {
@@ -43,7 +45,9 @@ impl Tally {
         for number in 0..count {
             operation(number)?;
             let now = Instant::now();
-            let ns = (now - before).as_nanos();
+            let took = now - before;
+            self.longest = self.longest.max(took);
+            let ns = took.as_nanos();
             self.latencies.push(ns.try_into().unwrap_or(u32::MAX));
             before = now;
         }
