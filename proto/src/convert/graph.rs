@@ -44,7 +44,8 @@ fn lock(now: Tick, wire: &wire::GraphLock) -> Result<LockView, WireError> {
     })
 }
 
-/// Decodes a view's coverage. An older server omits the field, which decodes as covering no slots.
+/// Decodes a coverage. An absent field decodes as no slots, so a peer that omits it adds nothing to a merged reply.
+/// Clients use `glockwork_views::Coverage::read`, which counts an absent field as all slots.
 ///
 /// # Errors
 /// [`WireError::Slot`].

@@ -27,8 +27,9 @@ pub struct Unreachable {
 }
 
 impl Coverage {
-    /// Decodes a server's coverage. An absent field means full coverage, because only an older, standalone server omits
-    /// it.
+    /// Decodes the coverage of a reply to a client. If the field is absent, the result covers all slots: only an older,
+    /// standalone server omits it, and such a server masters every slot. [`convert::coverage`], with which servers add
+    /// up their peers' parts, counts an absent field as no slots.
     ///
     /// # Errors
     /// [`WireError`] if a field is out of range.
