@@ -53,13 +53,11 @@ impl Call {
         match read {
             Ok(Progress::Ready(dinode, may_cache)) => reply(Ok((dinode, may_cache))),
             Ok(Progress::NeedsNames) => {
-                daemon.await_names(
-                    (inode.number, names::Need::Search),
-                    |verdict| match verdict {
-                        names::Verdict::Go => self.spawn(|call| call.attributes(true, reply)),
-                        names::Verdict::Fail => reply(Err(ESTALE)),
-                    },
-                );
+                let need = (inode.number, names::Need::Search);
+                daemon.await_names(need, |verdict| match verdict {
+                    names::Verdict::Go => self.spawn(|call| call.attributes(true, reply)),
+                    names::Verdict::Fail => reply(Err(ESTALE)),
+                });
             }
             Ok(Progress::NeedsSize(dinode)) => {
                 let mut state = inode.state();
@@ -152,12 +150,8 @@ impl Call {
     ) -> Result<Dinode, Errno> {
         self.change(|filesystem, owner, number| {
             // The kernel does not know the inode's flags. An append-only file may only be touched.
-            if names_a_time
-                && filesystem
-                    .attributes(owner, number)?
-                    .flags
-                    .contains(DinodeFlags::APPEND_ONLY)
-            {
+            let flags = || filesystem.attributes(owner, number).map(|it| it.flags);
+            if names_a_time && flags()?.contains(DinodeFlags::APPEND_ONLY) {
                 return Err(Error::NotPermitted.into());
             }
             if drops_privileges {
@@ -241,20 +235,13 @@ impl Call {
             FS_IOC_FSGETXATTR => {
                 let flags = flags()?;
                 let set = XFLAGS.iter().filter(|(flag, _)| flags & flag != 0);
-                let mut output = set
-                    .map(|(_, xflag)| xflag)
-                    .sum::<u32>()
-                    .to_ne_bytes()
-                    .to_vec();
-                output.resize(FSXATTR_BYTES, 0);
-                Ok(output)
+                let xflags: u32 = set.map(|(_, xflag)| xflag).sum();
+                Ok([&xflags.to_ne_bytes()[..], &[0; FSXATTR_BYTES - 4]].concat())
             }
             _ if command == libc::FS_IOC_GETFLAGS as u32 => Ok(flags()?.to_ne_bytes().to_vec()),
             _ if command == libc::FS_IOC_SETFLAGS as u32 => {
                 let flags = u32::from_ne_bytes(*input.first_chunk().ok_or(Errno(libc::EINVAL))?);
-                self.change(|filesystem, owner, number| {
-                    filesystem.set_flags(owner, number, flags)
-                })?;
+                self.change(|fs, owner, number| fs.set_flags(owner, number, flags))?;
                 // A crash must not take the flag from a file whose writers rely on it.
                 if flags & IFlags::SYNC.bits() != 0 {
                     self.sync_changes()?;
@@ -279,9 +266,8 @@ impl Call {
         };
         let [from, bytes, least] = [start, length, length_min].map(u64::from_ne_bytes);
         self.daemon.free_forgotten();
-        let trimmed =
-            self.filesystem()
-                .trim(self.owner, from..from.saturating_add(bytes), least)?;
+        let range = from..from.saturating_add(bytes);
+        let trimmed = self.filesystem().trim(self.owner, range, least)?;
         Ok([start, trimmed.to_ne_bytes(), length_min].concat())
     }
 }

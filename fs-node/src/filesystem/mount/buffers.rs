@@ -132,9 +132,8 @@ impl Call {
         let dirty = &mut file.state().dirty;
         let is_due = |it: &(Caller, Instant)| it.1.elapsed() < ASLEEP_MAX;
         let is_other = |it: &(Caller, Instant)| it.0.pid != self.caller.pid;
-        dirty
-            .readers
-            .retain(|it| is_due(it) && (is_other(it) || it.0.pid == 0));
+        let stays = |it: &(Caller, Instant)| is_due(it) && (is_other(it) || it.0.pid == 0);
+        dirty.readers.retain(stays);
         if dirty.last_written_back > before_pin {
             dirty.readers.retain(is_other);
             dirty.readers.push((self.caller, Instant::now()));
@@ -160,7 +159,7 @@ impl Call {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);
         daemon.spawn(&daemon.helpers, move |daemon: &Arc<Daemon>, _| {
-            let device = daemon.kernel().place().device;
+            let device = daemon.kernel().place.device;
             let _ = done.send(mapped_files(thread, device, (number, bytes)));
         });
         files.recv_timeout(ASLEEP_MAX).ok()?
@@ -185,12 +184,8 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
         && !is_async
         && let Some(buffers) = buffers_of(thread, read_of)
     {
-        let overlaps = |it: &Range<u64>| {
-            buffers
-                .iter()
-                .any(|one| it.start.max(one.start) < it.end.min(one.end))
-        };
-        mappings.retain(|(addresses, _)| overlaps(addresses));
+        let overlap = |a: &Range<u64>, b: &Range<u64>| a.start.max(b.start) < a.end.min(b.end);
+        mappings.retain(|(addresses, _)| buffers.iter().any(|it| overlap(it, addresses)));
     }
     Some(mappings.into_iter().map(|(_, number)| number).collect())
 }
@@ -216,11 +211,8 @@ fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Ran
         }
         _ => return None,
     };
-    let buffers = Vec::from_iter(
-        pieces
-            .chunks(2)
-            .map(|it| it[0]..it[0].saturating_add(it[1])),
-    );
+    let range = |piece: &[u64]| piece[0]..piece[0].saturating_add(piece[1]);
+    let buffers = Vec::from_iter(pieces.chunks(2).map(range));
     let room = (buffers.iter()).fold(0, |sum: u64, it| sum.saturating_add(it.end - it.start));
     let is_file = read(thread, &format!("fdinfo/{file}"))?.contains(&format!("\nino:\t{number}\n"));
     (is_file && room >= bytes.end - bytes.start).then_some(buffers)

@@ -87,10 +87,6 @@ impl Caller {
         })
     }
 
-    pub(super) fn has_ended(self) -> bool {
-        has_ended(self.pid)
-    }
-
     pub(super) fn is_unmounting(self) -> bool {
         (["umount", "fusermount3", "fusermount"].iter()).any(|name| is_named(self.pid, name))
     }
@@ -144,7 +140,7 @@ fn state_of(thread: u32) -> Option<char> {
     Status::of(thread)?.field("State")?.chars().next()
 }
 
-fn has_ended(thread: u32) -> bool {
+pub(super) fn has_ended(thread: u32) -> bool {
     Pid::from_raw(thread.cast_signed()).is_some_and(|id| test_kill_process(id) == Err(Errno::SRCH))
 }
 

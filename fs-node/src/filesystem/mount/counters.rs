@@ -1,8 +1,10 @@
 //! Counts a mount's requests, invalidations and waits by kind.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::filesystem::locked;
 
 /// Event counts since the volume was mounted. A kind appears with its first event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,17 +43,13 @@ impl Tally {
     }
 
     fn add(&self, kind: &'static str, time: Duration) {
-        let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = locked(&self.0);
         let sum = kinds.entry(kind).or_default();
         *sum = (sum.0 + 1, sum.1 + time);
     }
 
     fn read(&self) -> impl Iterator<Item = (&'static str, u64, Duration)> {
-        let kinds = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let kinds = locked(&self.0).clone();
         kinds.into_iter().map(|(kind, sum)| (kind, sum.0, sum.1))
     }
 }

@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -31,7 +32,6 @@ use super::options::MountOptions;
 use super::own_calls::OwnCalls;
 use super::pause::Pause;
 use super::rejoin::Changes;
-use super::synchronous::SyncOption;
 use super::users::Users;
 use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
@@ -80,6 +80,7 @@ pub(super) struct Daemon {
     pub(super) node: Node,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) options: MountOptions,
+    pub(super) mount_point: PathBuf,
     /// Whether other nodes can change the volume.
     pub(super) is_shared: bool,
     pub(super) inodes: Arc<Inodes>,
@@ -95,7 +96,6 @@ pub(super) struct Daemon {
     pub(super) abilities: OnceLock<Abilities>,
     pub(super) buffers: Buffers,
     pub(super) own_calls: Arc<OwnCalls>,
-    pub(super) sync_option: OnceLock<Arc<SyncOption>>,
     pub(super) counters: Arc<Counters>,
     pub(super) failure: OnceLock<String>,
     /// If set, only write-back is still served.
@@ -121,7 +121,7 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    pub(super) fn new(node: &Node, options: &MountOptions) -> io::Result<Self> {
+    pub(super) fn new(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let filesystem = Arc::clone(&node.inner().filesystem);
         let is_shared = node.sharing() == Sharing::Cluster;
         let hold = u64::try_from(options.hold.as_micros()).unwrap_or(u64::MAX);
@@ -142,6 +142,7 @@ impl Daemon {
             walks: Walks::new(filesystem.glocks.task("read-ahead")),
             filesystem,
             options,
+            mount_point: at.into(),
             is_shared,
             inodes: Arc::new(inodes),
             locks,
@@ -154,7 +155,6 @@ impl Daemon {
             abilities: OnceLock::new(),
             buffers: Buffers::default(),
             own_calls: Arc::default(),
-            sync_option: OnceLock::new(),
             counters: Arc::default(),
             failure: OnceLock::new(),
             is_closing: AtomicBool::new(false),
@@ -175,28 +175,21 @@ impl Daemon {
 
     /// Makes a daemon for a new node, with this one's connection to the kernel and its inodes.
     pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
-        let new = Self {
+        Ok(Self {
             inodes: Arc::clone(&self.inodes),
             first_handle: self.new_handle(),
             kernel: self.kernel.clone(),
             abilities: self.abilities.clone(),
             own_calls: Arc::clone(&self.own_calls),
-            sync_option: self.sync_option.clone(),
             counters: Arc::clone(&self.counters),
             started: self.started,
             last_id: self.new_id().into(),
-            ..Self::new(node, &self.options)?
-        };
-        if let Some(at) = self.users.mount_point.get() {
-            new.users.mount_point.get_or_init(|| at.clone());
-        }
-        Ok(new)
+            ..Self::new(node, &self.mount_point, &self.options)?
+        })
     }
 
     pub(super) fn kernel(&self) -> &Kernel {
-        self.kernel
-            .get()
-            .expect("it is set before the first request")
+        self.kernel.get().expect("set before the first request")
     }
 
     pub(super) fn abilities(&self) -> Abilities {
@@ -383,14 +376,11 @@ impl Call {
     }
 
     pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
-        let pin = self.filesystem().open_inode(self.inode.number)?;
+        let (filesystem, number) = (self.filesystem(), self.inode.number);
+        let pin = filesystem.open_inode(number)?;
         let (_holder, dinode) = self.look_at_any()?;
         // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
-        match dinode.links > 0
-            || self
-                .filesystem()
-                .is_unlinked(self.owner, self.inode.number)?
-        {
+        match dinode.links > 0 || filesystem.is_unlinked(self.owner, number)? {
             true => Ok(pin),
             false => Err(self.gone()),
         }
@@ -413,7 +403,7 @@ impl Call {
         let (seen, daemon) = (self.seen()?, &self.daemon);
         Ok(seen.has_sync_flag
             || seen.is_directory && daemon.options.dirsync
-            || daemon.sync_option.get().is_some_and(|it| it.is_set()))
+            || daemon.kernel().sync_option.is_set())
     }
 
     /// Makes the inode's changes durable, without its glock.

@@ -102,10 +102,8 @@ impl Call {
     fn drop_outdated(&self, bytes: &Range<u64>, bypass: InService) {
         let (daemon, inode) = (&self.daemon, &self.inode);
         let mut state = inode.state();
-        state.step_size(
-            daemon.now(),
-            Input::DirectEnded(self.caller.thread(), bytes.end),
-        );
+        let ended = Input::DirectEnded(self.caller.thread(), bytes.end);
+        state.step_size(daemon.now(), ended);
         let shown = state.attributes_shown;
         let has_attributes = state.attributes_dropped != shown;
         daemon.act_on_size(inode, state);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
-use fs_core::gfs2::namespace::{Content, New, RenameMode};
+use fs_core::gfs2::namespace::{Content, New};
 use fs_core::kernel_cache::Input;
 use fs_core::kernel_size as size;
 
@@ -30,22 +30,18 @@ const HANDLE_BITS: u32 = 5;
 pub(super) struct Directory(pub(super) u64);
 
 impl Call {
-    /// Opens the file with the flags of `open(2)`, and answers with a handle.
+    /// Opens the file with the flags of `open(2)`, and answers with a handle once the kernel has its size.
     pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
         if !can_write(flags) {
             self.prepare_access();
         }
-        let pin = self
+        let pin = match self
             .pin()
-            .and_then(|pin| self.check_open(flags).map(|()| pin));
-        match pin {
-            Ok(pin) => self.open_sized(pin, flags, reply),
-            Err(errno) => reply(Err(errno)),
-        }
-    }
-
-    /// Opens the file once the kernel has its size.
-    fn open_sized(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
+            .and_then(|it| self.check_open(flags).map(|()| it))
+        {
+            Ok(pin) => pin,
+            Err(errno) => return reply(Err(errno)),
+        };
         let (daemon, this) = (&self.daemon, self.clone());
         let look = daemon.look_if_outdated(self.owner, &self.inode);
         daemon.with_size(&self.inode, (self.caller, look), move |sized| match sized {
@@ -58,10 +54,8 @@ impl Call {
     fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
-        let shown = state
-            .shown
-            .as_ref()
-            .filter(|_| is_first && self.daemon.options.atime);
+        let is_due = is_first && self.daemon.options.atime;
+        let shown = state.shown.as_ref().filter(|_| is_due);
         let request = shown.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
         state.has_tried_for_access = request.is_some();
         drop(state);
@@ -99,7 +93,7 @@ impl Call {
         state.handles += 1;
         self.daemon.act_on_size(&self.inode, state);
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
-        let opened = move |result: Result<(), Errno>| {
+        let opened: Reply<()> = Box::new(move |result| {
             let mut state = inode.state();
             state.handles -= u32::from(result.is_err());
             if result.is_ok() {
@@ -111,11 +105,9 @@ impl Call {
             }
             drop(state);
             reply(result.map(|()| handle));
-        };
+        });
         match can_write(flags) {
-            true => self
-                .daemon
-                .submit(self.inode.number, Job::Open(Box::new(opened))),
+            true => self.daemon.submit(self.inode.number, Job::Open(opened)),
             false => opened(Ok(())),
         }
     }
@@ -183,9 +175,7 @@ impl Call {
             return reply(Err(Errno(libc::EISDIR)));
         }
         // The kernel would take this answer's size without a lock, and cut the pages of other handles.
-        let is_unused = self
-            .with(number)
-            .is_ok_and(|it| it.inode.state().handles == 0);
+        let is_unused = matches!(self.with(number), Ok(it) if it.inode.state().handles == 0);
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
         let is_allowed = is_unused && self.look().is_ok_and(may_open);
         let (pin, file) = match self.pin_child(number, Some(name)) {
@@ -270,22 +260,6 @@ impl Call {
                 Err(errno)
             }
         }
-    }
-
-    /// Works like [`Self::rename`], which heeds only this directory's flag of `chattr +S`, and heeds the target's too.
-    pub(super) fn move_child(
-        &self,
-        from: &[u8],
-        to: (u64, &[u8]),
-        how: (RenameMode, Option<(u32, u32)>),
-    ) -> Result<(), Errno> {
-        let target = self.with(to.0)?;
-        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
-        self.rename(from, to, how)?;
-        if is_synchronous {
-            target.sync_changes()?;
-        }
-        Ok(())
     }
 
     /// Serves `fsync`, `fdatasync` and `msync`.

@@ -1,7 +1,8 @@
 //! The fcntl(2) and flock(2) locks of a mount's programs.
 //!
 //! A request waits as a task of the node's runtime, so it costs no thread and no method blocks. The caller must
-//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
+//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks. A reply must
+//! not block, because it runs on the thread that renews the lease.
 
 mod believed;
 mod call;
@@ -9,7 +10,7 @@ mod owners;
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 use self::believed::Believed;
 use self::call::{Call, Table};
 use self::owners::{Conflict, Who};
+use super::inodes::{EIO, Errno, Reply};
 use crate::Node;
 use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
@@ -53,22 +55,10 @@ impl LockRequest {
     }
 }
 
-/// Takes a result or an errno. It must not block, because it runs on the thread that renews the lease.
-pub(super) type Done<T> = Box<dyn FnOnce(Result<T, i32>) + Send>;
-
-/// The interrupts of the blocking requests, by their ids.
-#[derive(Clone, Default)]
-struct Waits(Arc<Mutex<HashMap<u64, watch::Sender<bool>>>>);
-
-impl Waits {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, watch::Sender<bool>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 pub(super) struct FileLocks {
     table: Arc<Table>,
-    waits: Waits,
+    /// The interrupts of the blocking requests, by their ids.
+    waits: Arc<Mutex<HashMap<u64, watch::Sender<bool>>>>,
     closed: watch::Sender<bool>,
     believed: Arc<Mutex<Believed>>,
     may_rejoin: bool,
@@ -78,7 +68,7 @@ impl FileLocks {
     pub(super) fn new(node: &Node, may_rejoin: bool) -> Self {
         Self {
             table: Arc::new(Table::new(node)),
-            waits: Waits::default(),
+            waits: Arc::default(),
             closed: watch::Sender::default(),
             believed: Arc::default(),
             may_rejoin,
@@ -96,21 +86,21 @@ impl FileLocks {
     }
 
     /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
-    pub(super) fn set(&self, request: LockRequest, done: Done<()>) {
+    pub(super) fn set(&self, request: LockRequest, done: Reply<()>) {
         match request.range() {
             Some(range) => self.change(Who::Fcntl(request.owner), range, request, done),
-            None => done(Err(libc::EINVAL)),
+            None => done(Err(Errno(libc::EINVAL))),
         }
     }
 
-    pub(super) fn flock(&self, request: LockRequest, done: Done<()>) {
+    pub(super) fn flock(&self, request: LockRequest, done: Reply<()>) {
         self.change(Who::Flock(request.handle), 0..END, request, done);
     }
 
     /// Serves `F_GETLK` and `F_OFD_GETLK`.
-    pub(super) fn test(&self, request: LockRequest, done: Done<Option<Conflict>>) {
+    pub(super) fn test(&self, request: LockRequest, done: Reply<Option<Conflict>>) {
         let (Some(range), Some(kind)) = (request.range(), request.kind) else {
-            return done(Err(libc::EINVAL));
+            return done(Err(Errno(libc::EINVAL)));
         };
         let call = Call::new(&self.table, request.inode, Who::Fcntl(request.owner));
         self.spawn(request.inode, call.test(range, kind), done);
@@ -118,23 +108,20 @@ impl FileLocks {
 
     /// Ends a blocking request with `EINTR`, unless its grant comes first. Ignores all other requests.
     pub(super) fn interrupt(&self, id: u64) {
-        if let Some(interrupted) = self.waits.lock().get(&id) {
+        if let Some(interrupted) = locked(&self.waits).get(&id) {
             interrupted.send_replace(true);
         }
     }
 
     /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
-    pub(super) fn flush(&self, inode: u64, owner: u64, done: Done<()>) {
+    pub(super) fn flush(&self, inode: u64, owner: u64, done: Reply<()>) {
         let who = Who::Fcntl(owner);
         self.believed().unlock((inode, who), 0..END);
         if !self.holds(inode, owner) {
             return done(Ok(()));
         }
-        self.spawn(
-            inode,
-            Call::new(&self.table, inode, who).unlock(0..END),
-            done,
-        );
+        let call = Call::new(&self.table, inode, who);
+        self.spawn(inode, call.unlock(0..END), done);
     }
 
     /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
@@ -160,68 +147,56 @@ impl FileLocks {
         self.table.owners().users(most)
     }
 
-    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, mut done: Done<()>) {
-        let call = Call::new(&self.table, request.inode, who);
+    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, mut done: Reply<()>) {
+        let (id, inode, by) = (request.id, request.inode, (request.handle, request.pid));
+        let call = Call::new(&self.table, inode, who);
         let Some(kind) = request.kind else {
-            self.believed().unlock((request.inode, who), range.clone());
-            return self.spawn(request.inode, call.unlock(range), done);
+            self.believed().unlock((inode, who), range.clone());
+            return self.spawn(inode, call.unlock(range), done);
         };
-        self.table.owners().asks(request.inode, who, request.pid);
-        let by = (request.handle, request.pid);
+        self.table.owners().asks(inode, who, request.pid);
         if self.may_rejoin {
-            let (believed, key, range) = (
-                Arc::clone(&self.believed),
-                (request.inode, who),
-                range.clone(),
-            );
+            let (believed, range) = (Arc::clone(&self.believed), range.clone());
             done = Box::new(move |result| {
                 if result.is_ok() {
-                    locked(&believed).grant(key, range, by);
+                    locked(&believed).grant((inode, who), range, by);
                 }
                 done(result);
             });
         }
         if !request.wait {
-            return self.spawn(
-                request.inode,
-                call.lock(range, kind, IfHeld::Fail, by),
-                done,
-            );
+            return self.spawn(inode, call.lock(range, kind, IfHeld::Fail, by), done);
         }
-        let waits = self.waits.clone();
-        if waits.lock().len() >= LOCK_WAITS_MAX {
-            return done(Err(libc::ENOLCK));
+        let waits = Arc::clone(&self.waits);
+        if locked(&waits).len() >= LOCK_WAITS_MAX {
+            return done(Err(Errno(libc::ENOLCK)));
         }
-        waits.lock().insert(request.id, call.interrupted.clone());
-        let done = move |result| {
-            waits.lock().remove(&request.id);
+        locked(&waits).insert(id, call.interrupted.clone());
+        let done = Box::new(move |result| {
+            locked(&waits).remove(&id);
             done(result);
-        };
-        self.spawn(
-            request.inode,
-            call.lock(range, kind, IfHeld::Wait, by),
-            Box::new(done),
-        );
+        });
+        self.spawn(inode, call.lock(range, kind, IfHeld::Wait, by), done);
     }
 
     fn spawn<T: Send + 'static>(
         &self,
         inode: u64,
         work: impl Future<Output = Result<T, IoError>> + Send + 'static,
-        done: Done<T>,
+        done: Reply<T>,
     ) {
         let (node, mut closed) = (self.table.node.clone(), self.closed.subscribe());
         let mut request = Box::pin(async move {
             let result = tokio::select! {
                 biased;
-                _ = closed.wait_for(|&closed| closed) => Err(libc::EIO),
+                _ = closed.wait_for(|&closed| closed) => Err(EIO),
                 result = work => result.map_err(errno),
             };
             // A grant is worth nothing unless the lease runs.
             while result.is_ok() && node.is_paused() {
                 sleep(PAUSED_LOOK).await;
             }
-            done(node.lease().map_err(|_| libc::EIO).and(result));
+            done(node.lease().map_err(|_| EIO).and(result));
         });
         let locks = self.table.node.range_locks();
         let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
@@ -232,13 +207,13 @@ impl FileLocks {
     }
 }
 
-fn errno(error: IoError) -> i32 {
+fn errno(error: IoError) -> Errno {
     match error {
         // A limit or a refusal of the lock manager. The program learns no reason.
         IoError::Lock(why) => {
             tracing::warn!(why, "a program's lock fails with ENOLCK");
-            libc::ENOLCK
+            Errno(libc::ENOLCK)
         }
-        error => error.errno(),
+        error => error.into(),
     }
 }

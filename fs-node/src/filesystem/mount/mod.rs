@@ -105,8 +105,7 @@ impl Mount {
     /// # Errors
     /// If the kernel or `fusermount3` refuses, or if the node has had a mount before.
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
-        let daemon = Arc::new(Daemon::new(node, options)?);
-        daemon.users.mount_point.get_or_init(|| at.into());
+        let daemon = Arc::new(Daemon::new(node, at, options)?);
         attach(&daemon)?;
         let current = Arc::new(Mutex::new(Arc::clone(&daemon)));
         let ended = Arc::new(OnceLock::new());
@@ -203,13 +202,11 @@ impl Mount {
     #[must_use]
     pub fn may_rejoin(&self) -> bool {
         let daemon = self.daemon();
+        let lease = daemon.node.lease();
         daemon.options.may_rejoin
             && !self.flags.stays_out.load(Ordering::SeqCst)
             && self.ended.get().is_none()
-            && daemon
-                .node
-                .lease()
-                .is_err_and(|lost| has_expired(&lost.why))
+            && lease.is_err_and(|lost| has_expired(&lost.why))
     }
 
     /// Says what a failed mount waits for before its node may be replaced, if anything.
@@ -282,10 +279,7 @@ impl Mount {
                 Ok(lease) => lease,
                 Err(lost) => {
                     let withdrawn = daemon.filesystem.volume.withdrawn();
-                    return fail(
-                        daemon,
-                        &withdrawn.map_or_else(|| lost.to_string(), str::to_owned),
-                    );
+                    return fail(daemon, withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
             look = daemon.follow_lease(lease).min(LOOK);

@@ -88,9 +88,7 @@ impl Daemon {
             until(|| {
                 let may_wait = since.elapsed() < REFUSAL_MAX && daemon.check_serving().is_ok();
                 let locked = doubt().filter(|_| may_wait);
-                locked
-                    .map(|directory| daemon.sweep_doubts(directory))
-                    .is_none()
+                locked.inspect(|&it| daemon.sweep_doubts(it)).is_none()
             });
             reply();
         });
@@ -127,11 +125,8 @@ impl Call {
                 false => Way::Blocked(Obstacle::Doubt(directory)),
             };
         }
-        let answer = daemon
-            .inodes
-            .places
-            .lock()
-            .answer(self.inode.number, number, waited.probe);
+        let (places, parent) = (&daemon.inodes.places, self.inode.number);
+        let answer = places.lock().answer(parent, number, waited.probe);
         match answer {
             Answer::Itself => Way::Clear,
             Answer::StandIn => Way::StandIn,
@@ -182,13 +177,10 @@ impl Call {
         if let Some(call) = self.own_call() {
             call.last_found.store(number, Ordering::SeqCst);
         }
+        let places = &self.daemon.inodes.places;
         match is_directory {
             true => drop(self.found_directory(number, name, Answer::Itself)),
-            false => self
-                .daemon
-                .inodes
-                .places
-                .note(Input::FoundFile(self.place(name))),
+            false => places.note(Input::FoundFile(self.place(name))),
         }
     }
 
@@ -204,12 +196,9 @@ impl Call {
             spare: OwnCall::new(Errand::LookUp),
         };
         let asker = self.own_call().map_or_else(program, Asker::Driver);
-        let (found, mut outputs) = (
-            Input::Found(self.place(name), number, answer, asker),
-            Vec::new(),
-        );
+        let found = Input::Found(self.place(name), number, answer, asker);
+        let (mut outputs, mut awaited) = (Vec::new(), None);
         self.daemon.inodes.places.lock().step(found, &mut outputs);
-        let mut awaited = None;
         for output in outputs {
             match output {
                 Output::Start(call) => self.fetch(&call, name),

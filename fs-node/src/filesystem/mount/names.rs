@@ -34,10 +34,6 @@ pub(super) struct Entry {
 }
 
 impl Call {
-    fn is_contended(&self) -> bool {
-        self.inode.state().is_contended()
-    }
-
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
             (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
@@ -62,7 +58,8 @@ impl Call {
                 continue;
             }
             (daemon.users).found(self.owner, number, self.inode.number, name);
-            let pin = self.is_contended().then(|| filesystem.open_inode(number));
+            let is_contended = self.inode.state().is_contended();
+            let pin = is_contended.then(|| filesystem.open_inode(number));
             let pin = pin.transpose()?;
             let held = daemon.hold_attributes(self.owner, number)?;
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
@@ -161,15 +158,14 @@ impl Call {
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
         self.note_lock();
+        let directory = self.inode.number;
         if self.is_walking()
-            && let Ok(found) = self
-                .filesystem()
-                .look_up(self.owner, self.inode.number, name)
+            && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
             && self.walks_to(found, true)
         {
             self.fetch_from(name, found);
         }
-        let removed = kernel_names::Input::Removed((self.inode.number, name), self.caller.asker());
+        let removed = kernel_names::Input::Removed((directory, name), self.caller.asker());
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
@@ -177,7 +173,7 @@ impl Call {
         Ok(())
     }
 
-    /// Moves a name. `whiteout` has the user and group of a whiteout that takes its place.
+    /// Moves a name, durably if either directory is synchronous. `whiteout` owns the whiteout that takes its place.
     pub(super) fn rename(
         &self,
         from: &[u8],
@@ -185,7 +181,8 @@ impl Call {
         (mode, whiteout): (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
         let target = self.with(to.0)?;
-        let _pin = target.pin()?;
+        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
+        let pin = target.pin()?;
         self.note_lock();
         target.note_lock();
         let note = |[inode, other]: [Option<u64>; 2]| {
@@ -202,15 +199,13 @@ impl Call {
             fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &note)
         })?;
         self.daemon.note_change(to.0);
-        self.daemon
-            .inodes
-            .places
-            .note(kernel_places::Input::Renamed {
-                from: self.place(from),
-                to: target.place(to.1),
-                forth: moved.forth,
-                back: moved.back,
-            });
+        let renamed = kernel_places::Input::Renamed {
+            from: self.place(from),
+            to: target.place(to.1),
+            forth: moved.forth,
+            back: moved.back,
+        };
+        self.daemon.inodes.places.note(renamed);
         let links = [(moved.forth, to), (moved.back, (self.inode.number, from))];
         for (number, (directory, name)) in links {
             if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
@@ -218,6 +213,10 @@ impl Call {
             }
         }
         self.daemon.lost_last_name(moved.gone);
+        drop(pin);
+        if is_synchronous {
+            target.sync_changes()?;
+        }
         Ok(())
     }
 
@@ -235,7 +234,7 @@ impl Call {
         };
         drop(holder);
         self.inode.state().lister = self.caller.pid;
-        if self.daemon.options.atime && names.is_empty() && !self.is_contended() {
+        if self.daemon.options.atime && names.is_empty() && !self.inode.state().is_contended() {
             // A removed directory can be listed but not changed.
             if let Ok(_pin) = self.pin() {
                 filesystem.accessed(self.owner, &dinode);
@@ -248,9 +247,7 @@ impl Call {
 impl Daemon {
     /// Makes an answer whose name the kernel may cache only if there are no other nodes.
     pub(super) fn entry(&self, dinode: Option<Dinode>) -> Entry {
-        let is_root = dinode
-            .iter()
-            .any(|one| one.inum.address == self.filesystem.root());
+        let is_root = dinode.as_ref().map(|it| it.inum.address) == Some(self.filesystem.root());
         Entry {
             dinode,
             name_lifetime: match self.options.name_cache && !self.is_shared {

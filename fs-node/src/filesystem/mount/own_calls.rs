@@ -154,7 +154,7 @@ impl Daemon {
     ) -> Receiver<io::Result<T>> {
         let (done, result) = channel();
         // The thread must not own the daemon: dropping it there would close descriptors in the wrong table.
-        let (calls, place) = (Arc::clone(&self.own_calls), self.kernel().place().clone());
+        let (calls, place) = (Arc::clone(&self.own_calls), self.kernel().place.clone());
         let (own, failed, places) = (Arc::clone(call), done.clone(), self.inodes.places.clone());
         let run = move || {
             let thread = *own.thread.get_or_init(own_thread);

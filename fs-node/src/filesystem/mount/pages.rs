@@ -137,9 +137,8 @@ impl Daemon {
                 state.loans += 1;
                 state.first_read.take_if(|_| loan == State::Un);
                 state.is_revoked &= loan != State::Ex;
-                self.filesystem
-                    .glocks
-                    .lend(GlockName::inode(inode.number), loan);
+                let name = GlockName::inode(inode.number);
+                self.filesystem.glocks.lend(name, loan);
             }
         }
         let is_forgotten = state.lookups == 0;

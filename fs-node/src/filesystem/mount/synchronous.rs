@@ -12,7 +12,7 @@ use crate::filesystem::locked;
 
 const TABLE: &str = "/proc/self/mountinfo";
 
-pub(super) struct SyncOption {
+pub(crate) struct SyncOption {
     /// `None` without `/proc`.
     table: Option<File>,
     /// The mount's device number, as the table has it.

@@ -127,10 +127,8 @@ impl Daemon {
             Job::Read(..) | Job::Resize(_) => Caller::default(),
             _ => return Some(job),
         };
-        let (look, is_read) = (
-            self.look_if_outdated(owner, inode),
-            matches!(job, Job::Read(..)),
-        );
+        let look = self.look_if_outdated(owner, inode);
+        let is_read = matches!(job, Job::Read(..));
         let (mut state, now) = (inode.state(), self.now());
         if is_read {
             state.first_read.get_or_insert(id);
@@ -272,13 +270,9 @@ impl Daemon {
         write: &Write,
         patches: &mut Vec<Patch>,
     ) -> Result<u32, Errno> {
-        let (at, end) = (
-            WritePosition::At(write.offset),
-            write.offset + write.data.len() as u64,
-        );
-        let landed = self
-            .filesystem
-            .write_from_kernel(owner, file, at, &write.data, write.kind)?;
+        let (at, end) = (WritePosition::At(write.offset), write.bytes().end);
+        let (filesystem, data) = (&self.filesystem, &write.data);
+        let landed = filesystem.write_from_kernel(owner, file, at, data, write.kind)?;
         self.has_write_backs.store(true, Ordering::SeqCst);
         // The kernel ignores a short count here, so a full volume has to be an error.
         if landed.end < end {
@@ -303,14 +297,8 @@ impl Daemon {
         patches: &mut Vec<Patch>,
     ) -> Result<Range<u64>, Errno> {
         let (filesystem, number) = (&self.filesystem, file.number());
-        let &Write {
-            offset,
-            ref data,
-            kind,
-            cached,
-            append,
-            ..
-        } = write;
+        let (offset, data, kind) = (write.offset, &write.data, write.kind);
+        let (cached, append) = (write.cached, write.append);
         let overdue = inode.state().overdue.take().filter(|_| append);
         if let Some(overdue) = overdue
             && overdue.is_torn_by(write, filesystem.attributes(owner, number)?.size)

@@ -3,8 +3,7 @@
 //! Requests leave only numbers and a file's last name. Paths and the programs' names are found when a server asks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
 
 use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockType, Owner};
@@ -24,12 +23,9 @@ pub(super) type Link = (u64, Box<[u8]>);
 
 /// Whom the daemon's tasks work for.
 #[derive(Default)]
-pub(super) struct Users {
-    pub(super) mount_point: OnceLock<PathBuf>,
-    tasks: Mutex<HashMap<Owner, Served>>,
-}
+pub(super) struct Users(Mutex<HashMap<Owner, Served>>);
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Served {
     thread: u32,
     /// The inode that a lookup has found, which the kernel may not know yet.
@@ -39,33 +35,25 @@ struct Served {
 impl Users {
     /// Notes that a task works for a program's thread, until [`Self::end`].
     pub(super) fn begin(&self, owner: Owner, thread: u32) {
-        locked(&self.tasks).insert(
-            owner,
-            Served {
-                thread,
-                found: None,
-            },
-        );
+        let found = None;
+        locked(&self.0).insert(owner, Served { thread, found });
     }
 
     /// Notes the name of an inode that a task is about to lock.
     pub(super) fn found(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
-        if let Some(served) = locked(&self.tasks).get_mut(&owner) {
+        if let Some(served) = locked(&self.0).get_mut(&owner) {
             served.found = Some((number, (directory, name.into())));
         }
     }
 
     pub(super) fn end(&self, owner: Owner) {
-        locked(&self.tasks).remove(&owner);
+        locked(&self.0).remove(&owner);
     }
 }
 
 impl InodeState {
     pub(super) fn set_link(&mut self, directory: u64, name: &[u8]) {
-        let is_known = self
-            .link
-            .as_ref()
-            .is_some_and(|link| link.0 == directory && *link.1 == *name);
+        let is_known = matches!(&self.link, Some(link) if (link.0, &*link.1) == (directory, name));
         if !is_known && name != b"." {
             self.link = Some((directory, name.into()));
         }
@@ -74,21 +62,16 @@ impl InodeState {
 
 impl Daemon {
     pub(super) fn describe_users(&self, users: &[User], description: &mut Description) {
-        let tasks = locked(&self.users.tasks).clone();
+        let tasks = locked(&self.users.0).clone();
         let mut programs = HashMap::new();
         let mut program = |thread| {
-            programs
-                .entry(thread)
-                .or_insert_with(|| program_of(thread))
-                .clone()
+            let name = programs.entry(thread).or_insert_with(|| program_of(thread));
+            name.clone()
         };
         let mut files = BTreeMap::new();
         // Every open file has a holder of its iopen glock, for no particular task.
-        let mut users = Vec::from_iter(
-            users
-                .iter()
-                .filter(|user| user.owner != Owner::default() || !user.granted),
-        );
+        let mut users = Vec::from_iter(users);
+        users.retain(|user| user.owner != Owner::default() || !user.granted);
         users.sort_by_key(|user| user.granted);
         for user in users.into_iter().take(DESCRIBED_MAX) {
             let served = tasks.get(&user.owner);
@@ -126,7 +109,7 @@ impl Daemon {
             number = directory;
         }
         let top = match number == root {
-            true => self.users.mount_point.get()?.to_string_lossy(),
+            true => self.mount_point.to_string_lossy(),
             false => names.first().map(|_| "…".into())?,
         };
         names.push(top.into_owned());

@@ -114,21 +114,14 @@ impl Call {
         let listed = directory::list_from(&*filesystem.volume, &dinode, cookie, AHEAD_MAX);
         drop(holder);
         let is_wanted = |one: &&Listed| {
-            let cached = || {
-                filesystem
-                    .glocks
-                    .cached(GlockName::inode(one.found.inum.address))
-            };
+            let glock = GlockName::inode(one.found.inum.address);
             (one.found.kind == FileType::Directory) == is_directory
                 && !matches!(&one.name[..], b"." | b"..")
-                && !cached().covers(state)
+                && !filesystem.glocks.cached(glock).covers(state)
         };
         let names = listed.map(|batch| batch.names).unwrap_or_default();
-        let numbers = names
-            .iter()
-            .filter(is_wanted)
-            .map(|one| one.found.inum.address);
-        let numbers = Vec::from_iter(numbers.take(credit));
+        let wanted = names.iter().filter(is_wanted).take(credit);
+        let numbers = Vec::from_iter(wanted.map(|one| one.found.inum.address));
         self.with_walk(|walk| {
             let credit = &mut walk.credits[usize::from(is_directory)];
             *credit = credit.saturating_sub(numbers.len());

@@ -127,12 +127,9 @@ fn forget(entry: &Entry, handle: Option<u64>, daemon: &Arc<Daemon>) {
 }
 
 fn open_flags(handle: u64) -> FopenFlags {
-    let mut chosen = FopenFlags::FOPEN_KEEP_CACHE;
+    let (mut chosen, is_parallel) = (FopenFlags::FOPEN_KEEP_CACHE, writes_at_once(handle));
     chosen.set(FopenFlags::FOPEN_DIRECT_IO, bypasses_cache(handle));
-    chosen.set(
-        FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
-        writes_at_once(handle),
-    );
+    chosen.set(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES, is_parallel);
     chosen
 }
 
@@ -141,25 +138,17 @@ const fn lifetime(may_cache: bool) -> Duration {
 }
 
 fn parts(entry: &Entry, shift: u32) -> (Duration, Duration, FileAttr, Generation) {
-    let (found, formal) = match &entry.dinode {
-        Some(dinode) if entry.is_root => (
-            FileAttr {
-                ino: INodeNo::ROOT,
-                ..attributes(dinode, shift)
-            },
-            0,
-        ),
+    let (mut found, mut formal) = match &entry.dinode {
         Some(dinode) => (attributes(dinode, shift), dinode.inum.formal),
         None => (ABSENT, 0),
     };
+    if entry.is_root {
+        (found.ino, formal) = (INodeNo::ROOT, 0);
+    }
     // The kernel keeps 32 bits, and compares them with all 64.
     let generation = Generation(formal & u64::from(u32::MAX));
-    (
-        lifetime(entry.may_cache_attributes),
-        entry.name_lifetime,
-        found,
-        generation,
-    )
+    let kept = lifetime(entry.may_cache_attributes);
+    (kept, entry.name_lifetime, found, generation)
 }
 
 /// Inode 0 lets the kernel cache that a name does not exist.

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use fs_core::gfs2::namespace::New;
 use fs_core::{kernel_names, kernel_size};
-use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyCreate, ReplyEmpty, Request};
+use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
 use super::answers::Answer;
 use super::readers::{Turn, resume};
@@ -14,7 +13,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
-use crate::filesystem::mount::locks::{Done, FileLocks, LockRequest};
+use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::Errand;
 use crate::filesystem::mount::pause::Gate;
 use crate::filesystem::mount::sizes::REFUSED;
@@ -202,14 +201,13 @@ impl Arrival {
     pub(super) fn lock_with<T: 'static>(
         &self,
         reply: Reply<T>,
-        submit: impl FnOnce(&FileLocks, Done<T>) + Send + 'static,
+        submit: impl FnOnce(&FileLocks, Reply<T>) + Send + 'static,
     ) {
         if let Some(errno) = self.refusal {
             return reply(Err(errno));
         }
-        let done = Box::new(|result: Result<T, i32>| reply(result.map_err(Errno)));
         let id = Some(self.caller.request);
-        (self.daemon).admit(id, Gate::Open, |daemon| submit(&daemon.locks, done));
+        (self.daemon).admit(id, Gate::Open, |daemon| submit(&daemon.locks, reply));
     }
 
     /// Works like [`Self::lock_with`] for a request that may get a lock, and with it the file's size.
@@ -217,7 +215,7 @@ impl Arrival {
         self,
         lock: LockRequest,
         reply: ReplyEmpty,
-        submit: fn(&FileLocks, LockRequest, Done<()>),
+        submit: fn(&FileLocks, LockRequest, Reply<()>),
     ) {
         let this = self.with(Effect::Lock).through(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
@@ -250,17 +248,5 @@ impl Arrival {
             last: i64::MAX.cast_unsigned(),
             wait: false,
         }
-    }
-
-    pub(super) fn create_file(
-        self,
-        name: Option<Vec<u8>>,
-        new: New<'static>,
-        (umask, flags): (u32, i32),
-        reply: ReplyCreate,
-    ) {
-        self.begin(reply, move |call, reply| {
-            call.create(name.as_deref(), &new, umask, flags, reply);
-        });
     }
 }

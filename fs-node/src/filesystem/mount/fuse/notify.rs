@@ -12,6 +12,7 @@ use fuser::{INodeNo, Notifier};
 
 use super::readers::Readers;
 use super::session::Place;
+use crate::filesystem::mount::synchronous::SyncOption;
 
 /// What differs between the kernels that we support.
 #[derive(Clone, Copy, Default)]
@@ -27,15 +28,12 @@ pub(crate) struct Abilities {
 pub(crate) struct Kernel {
     pub(super) notifier: Notifier,
     pub(crate) readers: Arc<Readers>,
-    pub(super) place: Place,
+    pub(crate) place: Place,
+    pub(crate) sync_option: SyncOption,
     pub(super) root: u64,
 }
 
 impl Kernel {
-    pub(crate) const fn place(&self) -> &Place {
-        &self.place
-    }
-
     /// Drops a name, and detaches what is mounted on it. Waits for the kernel's lock on the directory.
     pub(crate) fn drop_name(&self, directory: u64, name: &[u8]) {
         let name = OsStr::from_bytes(name);

@@ -69,10 +69,8 @@ impl fuser::Filesystem for Requests {
             prunes: config.kernel_abi() >= Version(7, 45),
         });
         // Read-ahead that waits for a glock shares this quota with the write-back that an invalidation waits for.
-        config.set_max_background(u16::MAX).expect("it is not 0");
-        config
-            .set_max_write(WRITE_BYTES_MAX)
-            .expect("it is in range");
+        config.set_max_background(u16::MAX).expect("not 0");
+        config.set_max_write(WRITE_BYTES_MAX).expect("in range");
         Ok(())
     }
 
@@ -249,9 +247,9 @@ impl fuser::Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let new = new(Content::Regular, mode, owner);
-        let it = self.change(request, "create", parent);
-        it.create_file(Some(owned(name)), new, (umask, flags), reply);
+        let (name, new) = (owned(name), new(Content::Regular, mode, owner));
+        let create = move |call: Call, reply| call.create(Some(&name), &new, umask, flags, reply);
+        self.change(request, "create", parent).begin(reply, create);
     }
 
     fn tmpfile(
@@ -266,8 +264,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        let it = self.change(request, "create", parent);
-        it.create_file(None, new, (umask, flags), reply);
+        let create = move |call: Call, reply| call.create(None, &new, umask, flags, reply);
+        self.change(request, "create", parent).begin(reply, create);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -303,7 +301,7 @@ impl fuser::Filesystem for Requests {
         let (from, new, to) = (owned(from), number(&it.daemon, new), owned(to));
         it.serve(reply, move |call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
-            call.move_child(&from, (new, &to), (mode?, whiteout))
+            call.rename(&from, (new, &to), (mode?, whiteout))
         });
     }
 
@@ -436,9 +434,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let it = self.take(request, "flush", node);
         let (stale, reply) = (it.check(handle), it.accept(reply));
-        let done = Box::new(move |result: Result<(), i32>| {
-            reply(stale.and_then(|()| result.map_err(Errno)))
-        });
+        let done = Box::new(move |result| reply(stale.and(result)));
         // A close without locks need not wait in a pause, and that of a killed program still has to unlock.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
             true => Gate::Open,
@@ -534,10 +530,8 @@ impl fuser::Filesystem for Requests {
         let it = self.take(request, "statfs", node);
         if it.caller.is_own {
             // The daemon only wants to know that it has read all earlier requests.
-            return reply.answer(
-                Ok(StatfsChange::default()),
-                it.daemon.filesystem.block_shift(),
-            );
+            let shift = it.daemon.filesystem.block_shift();
+            return reply.answer(Ok(StatfsChange::default()), shift);
         }
         it.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
     }

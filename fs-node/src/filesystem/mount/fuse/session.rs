@@ -94,17 +94,13 @@ pub(in crate::filesystem::mount) fn start(
         notifier: session.notifier(),
         readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
         place: place.clone(),
+        sync_option: SyncOption::new(device, options.sync),
         root: daemon.filesystem.root(),
     };
     daemon.kernel.get_or_init(|| kernel.into());
-    daemon
-        .sync_option
-        .get_or_init(|| SyncOption::new(device, options.sync).into());
     // Only root may do this, and the default is merely slower.
-    let _ = fs::write(
-        format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"),
-        READ_AHEAD_KIB,
-    );
+    let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
+    let _ = fs::write(setting, READ_AHEAD_KIB);
     let unmounter = Unmounter {
         session: Mutex::new(session.unmount_callable()),
         place,

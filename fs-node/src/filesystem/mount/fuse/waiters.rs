@@ -14,7 +14,7 @@ use fuser::ReplyWrite;
 
 use super::answers::{Answer, Refuse};
 use crate::filesystem::locked;
-use crate::filesystem::mount::caller::Caller;
+use crate::filesystem::mount::caller::{Caller, has_ended};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{EIO, Errno};
 
@@ -169,7 +169,7 @@ impl Daemon {
                 // The error makes the kernel forget the write's pages, even if another program has stored into them.
                 Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
-                Effect::Read if caller.has_ended() => EINTR,
+                Effect::Read if has_ended(caller.pid) => EINTR,
                 // umount(8) looks at the mount first, and does without if that fails.
                 Effect::None if inode == self.filesystem.root() && caller.is_unmounting() => EIO,
                 // The kernel would go on showing the pages behind the first dirty one.
@@ -189,9 +189,7 @@ impl Daemon {
 
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
-        let size_max = inode
-            .as_ref()
-            .map_or(0, |inode| inode.state().size.bounds().1);
+        let size_max = inode.as_ref().map_or(0, |it| it.state().size.bounds().1);
         let mut waiters = locked(&self.waiters.0);
         let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
             waiter.size_max = size_max;

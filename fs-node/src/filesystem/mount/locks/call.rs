@@ -1,7 +1,7 @@
 //! One lock request from its arrival to its result.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Semaphore, watch};
 
@@ -9,6 +9,7 @@ use super::owners::{Conflict, Held, Owners, Turns, Who};
 use crate::Node;
 use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 
 /// The lock manager's locks for all programs on a mount: an eighth of a session's default limit, so that the glocks
 /// keep their room. A whole file takes one, and a reader of an SQLite database about 40.
@@ -34,7 +35,7 @@ impl Table {
     }
 
     pub(super) fn owners(&self) -> MutexGuard<'_, Owners> {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.owners)
     }
 }
 
@@ -72,9 +73,8 @@ impl Call {
         let mut displaced = false;
         loop {
             let mut held = self.turns.take(displaced).await;
-            let done = self
-                .change(&mut held, range.clone(), Some(kind), if_held)
-                .await;
+            let change = self.change(&mut held, range.clone(), Some(kind), if_held);
+            let done = change.await;
             if done.is_ok() {
                 (held.handle, held.pid) = (handle, pid);
             }
@@ -160,9 +160,8 @@ impl Call {
         match (self.who, kind) {
             (Who::Fcntl(_), _) => {
                 let (locks, change) = (node.range_locks(), self.plan(held, range, kind)?);
-                held.ranges
-                    .apply(locks, inode, caller, change, if_held)
-                    .await
+                let ranges = &mut held.ranges;
+                ranges.apply(locks, inode, caller, change, if_held).await
             }
             (Who::Flock(_), Some(kind)) => {
                 held.reserve(&self.table.room, 1)?;

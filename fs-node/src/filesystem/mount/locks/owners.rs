@@ -127,23 +127,21 @@ impl Owners {
 
     /// Notes the process behind a request that has entered.
     pub(super) fn asks(&mut self, inode: u64, who: Who, pid: u32) {
-        if let Some(entry) = self
-            .0
-            .get_mut(&inode)
-            .and_then(|file| file.entries.get_mut(&who))
-        {
+        if let Some(entry) = self.entry(inode, who) {
             entry.asker = pid;
         }
+    }
+
+    fn entry(&mut self, inode: u64, who: Who) -> Option<&mut Entry> {
+        self.0.get_mut(&inode)?.entries.get_mut(&who)
     }
 
     /// See [`super::FileLocks::users`]. Those with a request come first.
     pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
         let all = |asks: bool| {
             self.0.iter().flat_map(move |(&inode, file)| {
-                let entries = file
-                    .entries
-                    .iter()
-                    .filter(move |(_, entry)| (entry.requests > 0) == asks);
+                let entries = file.entries.iter();
+                let entries = entries.filter(move |(_, entry)| (entry.requests > 0) == asks);
                 entries.map(move |(who, entry)| (who.owner(), inode, entry.asker))
             })
         };
@@ -152,9 +150,7 @@ impl Owners {
 
     /// Copies the state at the end of a turn.
     pub(super) fn note(&mut self, inode: u64, who: Who, held: &Held) {
-        if let Some(file) = self.0.get_mut(&inode)
-            && let Some(entry) = file.entries.get_mut(&who)
-        {
+        if let Some(entry) = self.entry(inode, who) {
             entry.handle = (held.locks() > 0).then_some(held.handle);
             entry.pid = held.pid;
             entry.ranges.clone_from(held.ranges.ranges());
@@ -190,9 +186,7 @@ impl Owners {
     }
 
     pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<Who> {
-        let found = self
-            .of(inode)
-            .filter(|(_, entry)| entry.handle == Some(handle));
+        let found = self.of(inode).filter(|(_, it)| it.handle == Some(handle));
         found.map(|(&who, _)| who).collect()
     }
 
@@ -211,10 +205,7 @@ impl Owners {
     }
 
     fn of(&self, inode: u64) -> impl Iterator<Item = (&Who, &Entry)> {
-        self.0
-            .get(&inode)
-            .into_iter()
-            .flat_map(|file| &file.entries)
+        self.0.get(&inode).into_iter().flat_map(|it| &it.entries)
     }
 }
 
