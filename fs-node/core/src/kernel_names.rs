@@ -1,8 +1,9 @@
-//! Keeps the kernel's names right, under a FUSE mount whose directories other nodes change.
+//! Keeps the kernel's cached names (dentries) correct, under a FUSE mount whose directories other nodes change.
 //!
-//! No other node waits for any of this. The kernel checks a directory's permissions before it uses a name in it, and asks
-//! for them if it lacks the attributes. The driver drops those when the glock goes, so the next search of the directory
-//! sends a request. That request waits until the names are right:
+//! This is a pure state machine, and its *driver* is the FUSE daemon. No other node waits for it. When the node gives
+//! up a directory's *glock* (its cluster lock), the driver drops the directory's attributes. The kernel needs them for
+//! a permission check before it uses any name there, so it sends a request, the *search*. That waits while a *check*
+//! finds the stale names, and a *sweep* drops them. A name's *lifetime* is its entry timeout.
 //!
 //! ```text
 //! other node    program          machine                    driver
@@ -12,9 +13,10 @@
 //!               looks "a" up  ◄  Release               ◄──  Swept: the kernel has dropped "a"
 //! ```
 //!
-//! A *sweep* needs the kernel's lock on the directory, so its end also shows that all earlier holders of that lock are
-//! done. A `rename` holds it while it looks its two names up. If it finds the same inode under both, it reports success
-//! without a request:
+//! A sweep takes the kernel's lock on the directory, so its end also shows that all earlier holders of that lock are
+//! done. A `rename` holds the lock while it looks up its two names. If it finds one inode under both, it reports
+//! success without a request. So the machine records each lookup as a *find*, which is *in doubt* once the glock has
+//! gone. A lookup may then get a *stand-in*: the inode's attributes under another number.
 //!
 //! ```text
 //! other node       rename("a", "b")        machine
@@ -29,11 +31,11 @@
 //! |---|---|
 //! | A sweep drops the stale names, and no others. | Dropping a name detaches what is mounted on it. Merely expiring it would let a late answer revive it. |
 //! | A stale name also ends when its lifetime has run out. | The waiting request's thread may hold the lock that the sweep needs. |
-//! | A lifetime counts from the thread's next request. A thread without an id gets none. | A starved thread begins the lifetime when it applies the answer. |
-//! | If neither ends a stale name, the search fails. | It would hang, or use the name. |
-//! | A search waits while this node's own change of a cached name is not applied. | Another node could see the change before this one does. |
-//! | A name keeps its lifetime through a rename, and an inode gets none under a name that it has left. | The kernel moves a name with its lifetime, and gives a late answer's to the name that has moved. |
-//! | A lookup gives no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
+//! | A lifetime counts from the thread's next request. A thread without an id gets none. | The kernel starts the lifetime when the thread applies the answer, and a starved thread does so late. |
+//! | If neither a sweep nor its lifetime ends a stale name, the search fails. | It would hang, or use the name. |
+//! | A search waits until the kernel has applied this node's own change of a cached name. | Another node could see the change before this one does. |
+//! | A name keeps its lifetime through a rename, and an inode gets none under a name that it has left. | The kernel moves a name with its lifetime, and gives a late answer's lifetime to the moved name. |
+//! | A lookup returns no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
 //!
 //! `tests/model/src/mount/names.rs` runs this machine against a model of the kernel.
 
@@ -48,10 +50,10 @@ use crate::gfs2::disk::Inum;
 /// The most names of a directory that are cached at once. A check looks each of them up.
 pub const NAMES_MAX: usize = 16_384;
 
-/// With more finds in a directory, a sweep ends them.
+/// If a directory has more finds, a sweep clears them.
 const FINDS_MAX: usize = 4096;
 
-/// The most threads that have yet to show that they have applied an answer.
+/// The most threads that may not have applied their last answer yet.
 const UNAPPLIED_MAX: usize = 4096;
 
 pub type Name = Vec<u8>;
@@ -76,7 +78,7 @@ pub enum Need {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// A search may go on, and a lookup has to ask [`KernelNames::doubt`] once more.
+    /// A search may go on. A lookup has to ask [`KernelNames::doubt`] again.
     Go,
     /// The kernel may still have a stale name.
     Fail,
@@ -84,14 +86,14 @@ pub enum Verdict {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<'a> {
-    /// A lookup is about to be answered, under the directory's holder. If there is an asker, the answer has a lifetime,
-    /// and the driver has asked [`KernelNames::may_cache`].
+    /// The driver is about to answer a lookup, and holds the directory's glock. If there is an asker, the answer has a
+    /// lifetime, and the driver has asked [`KernelNames::may_cache`].
     Found(Place<'a>, Inum, Option<Asker>),
     /// A request has arrived whose thread holds the kernel's lock on this directory, in order to change it.
     Locked(u64),
-    /// This node has removed a name, and still has its holder.
+    /// This node has removed a name, and still holds the glock.
     Removed(Place<'a>, Option<Asker>),
-    /// This node has renamed the inode `forth`, and still has its holders. `back` is the other inode of an exchange.
+    /// This node has renamed the inode `forth`, and still holds the glocks. `back` is the other inode of an exchange.
     Renamed {
         from: Place<'a>,
         to: Place<'a>,
@@ -101,7 +103,7 @@ pub enum Input<'a> {
     },
     /// The driver has sent this request's answer.
     Sent(Asker),
-    /// This thread has sent another request.
+    /// This thread has sent another request, so it has applied its last answer.
     Heard(u32),
     /// The thread of this answer has been seen asleep, or has ended, since [`KernelNames::unapplied`] listed it.
     Applied(Asker),
@@ -109,9 +111,9 @@ pub enum Input<'a> {
     Revoked(u64),
     /// The kernel has evicted this inode.
     Forgotten(u64),
-    /// A request waits for a directory. It gets one [`Output::Release`].
+    /// The request with this id waits for this directory. It gets one [`Output::Release`].
     Wait(u64, u64, Need),
-    /// Ends an [`Output::Check`], under the directory's holder. These names have lost their inodes.
+    /// Ends an [`Output::Check`], under the directory's glock. These names no longer refer to their inodes.
     Checked(u64, Vec<Name>),
     /// This directory's sweep waits for the lock. The driver repeats this while it does.
     Stuck(u64),
@@ -122,7 +124,7 @@ pub enum Input<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Drop this directory's attributes, before the holder goes.
+    /// Drop this directory's attributes, before releasing its glock.
     DropAttributes(u64),
     /// Take this directory's glock, and look up all [`KernelNames::cached`] names.
     Check(u64),
@@ -131,7 +133,7 @@ pub enum Output {
     Release(u64, Verdict),
 }
 
-/// Under which name a thread may have found an inode.
+/// The name under which a thread may have found an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Find {
     /// The name's hash.
@@ -150,7 +152,7 @@ struct Waiter {
     id: u64,
     need: Need,
     since: Tick,
-    /// Whether the names were checked, and whether a sweep has begun, since it came.
+    /// Whether the names were checked, and whether a sweep has begun, since the request arrived.
     has_check: bool,
     has_sweep: bool,
 }
@@ -160,7 +162,7 @@ struct Sweep {
     stale: Vec<(Name, u64)>,
     /// The inodes whose doubts it ends.
     doubted: BTreeSet<u64>,
-    /// The finds that it ends, unless the glock goes meanwhile.
+    /// The finds that it ends, unless the node gives up the glock meanwhile.
     finds: BTreeMap<u64, Find>,
     ends_change: bool,
     is_stuck: bool,
@@ -170,11 +172,11 @@ struct Sweep {
 struct Directory {
     /// The names that may have a lifetime in the kernel.
     cached: BTreeMap<Name, Inum>,
-    /// Those that have lost their inodes.
+    /// The cached names that no longer refer to their inodes.
     stale: Vec<(Name, u64)>,
     /// The inodes whose names this node has just changed, until the kernel has applied that.
     changed: Vec<u64>,
-    /// The inodes that a rename under way may have found here, by a lookup or under a name that has run out since.
+    /// The inodes that a rename under way may have found here, by a lookup or under a name that has expired since.
     finds: BTreeMap<u64, Find>,
     /// The inodes that have an entry in [`KernelNames::doubts`].
     doubted: BTreeSet<u64>,
@@ -199,7 +201,7 @@ impl Directory {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Lifetime {
     ends_at: Tick,
-    /// The answers that may still begin a later one.
+    /// The number of answers that may still start a later lifetime.
     unapplied: u32,
 }
 
@@ -216,17 +218,17 @@ struct Unapplied {
     is_sent: bool,
 }
 
-/// What the driver knows of all names in the kernel. The module's documentation has the rules.
+/// The driver's knowledge of all names in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KernelNames {
     /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
     lifetime: u64,
     directories: BTreeMap<u64, Directory>,
-    /// By inode. Without an entry, all its names have run out.
+    /// By inode. Without an entry, all its names have expired.
     lifetimes: BTreeMap<u64, Lifetime>,
     /// By inode and directory: the finds from before another node had that directory.
     doubts: BTreeMap<(u64, u64), Find>,
-    /// By inode, the formal number under which the kernel has found it.
+    /// By inode, its [`Inum::formal`] when the kernel found it, which tells apart the inodes that a block has held.
     formals: BTreeMap<u64, u64>,
     /// By inode, a bit for each place from which this node has renamed it. Places that share a bit only lose caching.
     left: BTreeMap<u64, u64>,
@@ -282,7 +284,7 @@ impl KernelNames {
         names.map(|(name, inum)| (name.clone(), *inum)).collect()
     }
 
-    /// Lists the answers that were sent, and may not be applied.
+    /// Lists the answers that were sent, but that their threads may not have applied yet.
     #[must_use]
     pub fn unapplied(&self) -> Vec<Asker> {
         let sent = self.unapplied.iter().filter(|(_, it)| it.is_sent);
@@ -406,7 +408,10 @@ impl KernelNames {
     fn confirm(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
         match self.unapplied.remove(&thread).map(|it| it.effect) {
             Some(Effect::BeginsLifetime(inode)) => {
-                let lifetime = self.lifetimes.get_mut(&inode).expect("the answer keeps it");
+                let lifetime = self
+                    .lifetimes
+                    .get_mut(&inode)
+                    .expect("an unapplied answer keeps its lifetime");
                 lifetime.unapplied -= 1;
                 lifetime.ends_at = now.plus(self.lifetime);
             }
@@ -441,8 +446,7 @@ impl KernelNames {
         number
     }
 
-    /// Takes a name away that this node has changed. Returns the inode that it is known to have had in the kernel's
-    /// cache, and those that it may have had instead.
+    /// Removes a name that this node has changed. Returns the inodes that the kernel may have cached under it.
     fn take_names(&mut self, place: Place<'_>, out: &mut Vec<Output>) -> Taken {
         let Some(directory) = self.directories.get_mut(&place.0) else {
             return Taken::default();
@@ -524,7 +528,7 @@ impl KernelNames {
 
     fn note_check(&mut self, number: u64, stale: Vec<Name>) -> u64 {
         let directory = self.directories.get_mut(&number);
-        let directory = directory.expect("a check keeps it");
+        let directory = directory.expect("a directory stays during its check");
         (directory.needs_check, directory.is_checking) = (false, false);
         for name in stale {
             let inum = directory.cached.remove(&name);
@@ -537,14 +541,14 @@ impl KernelNames {
         self.end_names(now, number);
         let known = self.directories.get_mut(&number);
         let sweep = known.and_then(|it| it.sweep.as_mut());
-        sweep.expect("it has not ended").is_stuck = true;
+        sweep.expect("a sweep is running").is_stuck = true;
         number
     }
 
     fn note_sweep(&mut self, number: u64, out: &mut Vec<Output>) -> u64 {
         let directory = self.directories.get_mut(&number);
-        let directory = directory.expect("a sweep keeps it");
-        let sweep = directory.sweep.take().expect("it was begun");
+        let directory = directory.expect("a directory stays during its sweep");
+        let sweep = directory.sweep.take().expect("a sweep is running");
         let swept = BTreeSet::from_iter(sweep.stale);
         directory.stale.retain(|it| !swept.contains(it));
         for &inode in sweep.doubted.difference(&directory.doubted) {
@@ -561,7 +565,7 @@ impl KernelNames {
         number
     }
 
-    /// Forgets the names of a directory that have run out. A rename may have found them before they did.
+    /// Forgets a directory's expired names. A rename may have found them before they expired.
     fn end_names(&mut self, now: Tick, number: u64) {
         let Some(directory) = self.directories.get_mut(&number) else {
             return;
@@ -581,7 +585,7 @@ impl KernelNames {
         }
     }
 
-    /// Releases the waiters of a directory that can go, and starts what the others need.
+    /// Releases the waiters of a directory that can go on, and starts a check or sweep for the others.
     fn advance(&mut self, now: Tick, number: u64, out: &mut Vec<Output>) {
         let Some(directory) = self.directories.get_mut(&number) else {
             return;
@@ -592,7 +596,7 @@ impl KernelNames {
         let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
         directory.waiters.retain_mut(|waiter| {
             waiter.has_check |= !directory.needs_check;
-            // A search waits for doubts only to spare its lookup a stand-in.
+            // A search waits for doubts only so that the lookup after it needs no stand-in.
             let is_swept = is_stuck || !has_doubts || waiter.has_sweep && !is_sweeping;
             let verdict = match waiter.need {
                 Need::Move => is_swept.then_some(Verdict::Go),
@@ -621,7 +625,7 @@ impl KernelNames {
         }
         assert!(
             directory.waiters.is_empty() || directory.is_checking || directory.sweep.is_some(),
-            "something ends every wait"
+            "a waiter needs a check or a sweep"
         );
         if *directory == Directory::default() {
             self.directories.remove(&number);
@@ -629,7 +633,7 @@ impl KernelNames {
     }
 }
 
-/// What the kernel may have cached under a name.
+/// The inodes that the kernel may have cached under a name.
 #[derive(Default)]
 struct Taken {
     cached: Option<Inum>,
@@ -692,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_is_cached_while_too_many_threads_are_silent() {
+    fn no_name_is_cached_while_too_many_answers_are_unapplied() {
         let (mut names, mut out) = (KernelNames::new(10), Vec::new());
         let (place, formal, address) = ((1, &b"name"[..]), 1, 7);
         for thread in 0..UNAPPLIED_MAX as u32 {

@@ -1,8 +1,10 @@
-//! Follows where the kernel has each directory, under a FUSE mount whose directories other nodes move.
+//! Tracks each directory's *place* in the kernel, its parent and name, under a FUSE mount that other nodes change.
 //!
-//! The kernel keeps one place for a directory. If a lookup finds it under a new parent, the kernel only tries the locks
-//! that a move needs. If it misses one, as it always does inside a rename, the lookup gives `ESTALE`, and the call starts
-//! over once. So the driver *fetches* the directory: it looks the new name up on a thread of its own, until that works.
+//! This is a pure state machine, and its *driver* is the FUSE daemon. The kernel keeps one dentry for a directory. If a
+//! lookup finds it under a new parent, the kernel only trylocks for the move. If that fails, as it always does inside a
+//! rename, the lookup gives `ESTALE`, and the system call starts over once. So the driver *fetches* the directory: it
+//! looks up the new name on a thread of its own, until that works. A *search* is the request for a parent's attributes
+//! that precedes a lookup, and a *probe* is a wait to see whether the fetch gets that parent's lock.
 //!
 //! ```text
 //! program                           machine                   fetching thread
@@ -11,17 +13,17 @@
 //! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
 //! ```
 //!
-//! A *stand-in* has the directory's attributes under another number, so the kernel moves nothing for it. After a rename,
-//! the kernel moves what it had looked up, even a stand-in, or a directory that another node has replaced since. That is
-//! a *blind* rename.
+//! A *stand-in* has the directory's attributes under another inode number, so the kernel moves nothing for it. After a
+//! rename, the kernel moves the dentry that it had looked up. The rename is *blind* if that may be a stand-in, or a
+//! directory that another node has replaced since.
 //!
 //! | rule | without it |
 //! |---|---|
 //! | A lookup under a new parent gets a stand-in if that parent stays locked. | A rename fails, unless it can start over. |
-//! | A thread's next search of the parent waits for its fetch. | The second attempt misses the same locks. |
-//! | A directory may be anywhere until its fetch has found it, and after a blind rename. | Its next lookup gets no fetch. |
-//! | A fetch proves nothing if it began beside an earlier one of that directory. | A late answer for the earlier name moves it back unnoticed. |
-//! | A fetch begins again if a blind rename has overtaken it. | The kernel has moved the directory away again. |
+//! | A thread's next search of the parent waits for its fetch. | The second attempt fails on the same locks. |
+//! | A directory's place is unknown until its fetch has found it, and after a blind rename. | Its next lookup gets no fetch. |
+//! | A fetch proves nothing if it began during an earlier one of that directory. | A late answer for the earlier name moves it back unnoticed. |
+//! | A fetch starts again after a blind rename. | The kernel has moved the directory away again. |
 //!
 //! `tests/model/src/mount/places.rs` runs this machine against a model of the kernel.
 
@@ -29,14 +31,13 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem::take;
 
-/// A directory, and a name in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     pub parent: u64,
     pub name_hash: u64,
 }
 
-/// What a lookup's fetch has shown about the parent's lock.
+/// Whether a lookup's fetch has got the parent's lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Probe {
     #[default]
@@ -45,7 +46,7 @@ pub enum Probe {
     Taken,
 }
 
-/// What a lookup gives the kernel for a directory.
+/// The inode with which a lookup for a directory is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     Itself,
@@ -54,7 +55,7 @@ pub enum Answer {
     Later,
 }
 
-/// Who looks a name up. `C` is the driver's handle for one of its own calls.
+/// The sender of a lookup. `C` is the driver's handle for a system call on its own mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asker<C> {
     /// A program's thread. The machine uses the `spare` handle if it starts a fetch.
@@ -67,9 +68,9 @@ pub enum Asker<C> {
 pub enum Input<C> {
     /// This node has made this directory.
     Made(Place, u64),
-    /// A lookup has found this directory, under the glocks.
+    /// A lookup has found this directory, and holds the cluster locks.
     Found(Place, u64, Answer, Asker<C>),
-    /// A lookup has found something else.
+    /// A lookup has found an inode that is not a directory.
     FoundFile(Place),
     /// This node has moved the inode `forth`, and in an exchange `back`. The kernel has both parents locked.
     Renamed {
@@ -80,7 +81,7 @@ pub enum Input<C> {
     },
     /// One of the driver's calls has ended.
     Ended(C, Outcome),
-    /// The kernel has the inode no longer.
+    /// The kernel has evicted the inode.
     Forgotten(u64),
 }
 
@@ -90,7 +91,7 @@ pub enum Outcome {
     Found(u64),
     /// The name was gone, or the kernel has kept refusing the move.
     Missed,
-    /// The driver cannot look names up there, as without root.
+    /// The driver cannot look up names there, for example without root.
     Unable,
 }
 
@@ -104,7 +105,7 @@ pub enum Output<C> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Whereabouts<C> {
-    /// After the fetch, if there is one.
+    /// The place after the fetch, if there is one.
     place: Place,
     fetch: Option<Fetch<C>>,
     /// Whether the next rename may move a stand-in, and leave the directory itself behind.
@@ -115,14 +116,13 @@ struct Whereabouts<C> {
 struct Fetch<C> {
     call: C,
     outcome: Option<Outcome>,
-    /// Whether a program has got the directory itself, which usually moves it. Only a driver that cannot fetch relies
-    /// on that.
+    /// Whether a program has got the directory itself, which usually moves it. Used only if the driver cannot fetch.
     is_shown: bool,
-    /// Whether an earlier fetch still ran at its start. That one outlasts all earlier lookups of its name.
+    /// Whether an earlier fetch was still running at its start. That fetch outlasts all earlier lookups of its name.
     has_rival: bool,
 }
 
-/// A directory on its way, and a thread that needs it.
+/// A thread that waits for the fetch of a directory in `parent`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Arrival<C> {
     parent: u64,
@@ -154,7 +154,7 @@ impl<C> Default for KernelPlaces<C> {
 }
 
 impl<C: Clone + PartialEq> KernelPlaces<C> {
-    /// Decides about a program's lookup that finds the directory `number` in `parent`.
+    /// Chooses the answer to a program's lookup that finds the directory `number` in `parent`.
     #[must_use]
     pub fn answer(&self, parent: u64, number: u64, probe: Probe) -> Answer {
         let is_there =
@@ -188,7 +188,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         found.map(|it| &it.call)
     }
 
-    /// Counts the blind renames. A fetch has worked only if this stood still during its last lookup.
+    /// Counts the blind renames. A fetch has worked only if this count did not change during its last lookup.
     #[must_use]
     pub const fn blind_renames(&self) -> u64 {
         self.blind_renames
@@ -329,10 +329,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         }
     }
 
-    /// Checks that the tables agree, and that none has entries that nothing would remove.
-    ///
-    /// # Panics
-    /// If not.
+    /// Panics if the tables disagree, or if one has entries that nothing would remove.
     pub fn check_invariants(&self) {
         for (place, number) in &self.found {
             assert_eq!(

@@ -1,17 +1,20 @@
-//! Keeps the kernel's size and permissions of one inode right, under a FUSE mount.
+//! Keeps the kernel's size (`i_size`) and permissions of one inode correct, under a FUSE mount that other nodes share.
 //!
-//! Page faults, `sendfile` and `RWF_APPEND` use that size without a request. An answer to a program cannot be trusted to
-//! change it. The kernel discards the answer if anything has touched the inode since the request. If it takes a new
-//! size, the program's thread *cuts* the cache there, at any later time: it drops the pages behind the end, and zeroes
-//! the rest of the last one. So requests wait while the driver sets the size by means whose end it can see:
+//! This is a pure state machine, and its *driver* is the FUSE daemon. [`crate::kernel_cache`] defines glock and loan.
+//!
+//! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. An answer to a program cannot
+//! correct it reliably, because the kernel discards the answer if anything has touched the inode since the request. If
+//! it does accept a new size, the program's thread *cuts* the cache there, at any later time: it drops the pages past
+//! the end, and zeroes the rest of the last one. So requests wait while the driver sets the size in a way whose end it
+//! can observe. A *call* is the driver's system call on its own mount, and the *inode lock* is `i_rwsem`.
 //!
 //! | means | used if | because |
 //! |---|---|---|
-//! | a notification | the size is too small | It cuts nothing. |
-//! | [`Call::Locked`] | the size is too large | It holds the kernel's lock on the file, so no write is in the pages that it cuts. A notification goes before its answer, which would zero the old last page if it raised the size. |
-//! | [`Call::Unlocked`] | that lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests. |
+//! | a *raise*: `FUSE_NOTIFY_STORE` | the size is too small | It cuts nothing. |
+//! | [`Call::Locked`] | the size is too large | It holds the inode lock, so no write is in the pages that it cuts. A raise precedes its answer, which would zero the old last page if it increased the size. |
+//! | [`Call::Unlocked`] | the inode lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests. |
 //!
-//! No rule depends on who has sent a request. `lseek` after another node's truncation:
+//! No rule depends on which thread sent a request. This is `lseek` after another node's truncation:
 //!
 //! ```text
 //! program                  machine                          driver's threads
@@ -23,25 +26,16 @@
 //! unlocks                                              ◄──  Asked(Locked), which changes nothing more
 //! ```
 //!
-//! The lock's holder can also be a writer that waits for the page of a read. That write is refused if the cut can have
-//! hit its bytes:
+//! The lock's holder can also be a writer that waits for a page which a waiting read has locked. The unlocked call then
+//! lowers the size, and blocks on that page too. So a *probe* reads the kernel's size without a request, and once that
+//! is right, the read goes on. If the cut may then have zeroed the writer's bytes, the write gets [`Verdict::Retry`].
 //!
-//! ```text
-//! reader           writer               machine                       driver's threads
-//! locks the page                        Wait(Pages)
-//!                  locks the file       Start(Locked)            ──►  waits for the lock
-//!                  waits for the page   Start(Unlocked), later   ──►  lowers the size, waits for the page
-//! gets the page                    ◄──  Release                  ◄──  Probed
-//!                  copies its bytes                                   zeroes them
-//!                  sends them      ──►  Verdict::Retry
-//! ```
+//! The machine cannot tell two other cases from those:
 //!
-//! Two cases remain that the machine cannot tell from those:
-//!
-//! - The kernel discards all answers while a call extends the file. If such a call waits for a read's page, the read goes
-//!   on after [`Timing::extension`], and sees the zeros that the extension is about to add.
-//! - The lock's holder may be starved before it has applied the answer to its own change. It then brings its size back,
-//!   until the locked call follows it.
+//! - The kernel discards all answers while a program extends the file. If that program waits for a read's page, the
+//!   read goes on after [`Timing::extension`], and sees the zeros that the extension is about to add.
+//! - The lock's holder may be starved before it has applied the answer to its own change. It then restores its outdated
+//!   size, until the locked call corrects that.
 //!
 //! `tests/model/src/mount/sizes.rs` runs this machine against a model of the kernel.
 
@@ -51,12 +45,12 @@ use core::mem::take;
 
 use glock_core::Tick;
 
-/// Delays in microseconds. They choose the means, and a wrong choice costs time or a retry.
+/// Delays in microseconds. They select the means, and a wrong choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// The shortest pause between two probes or attempts.
+    /// The shortest interval between two probes or calls.
     pub look: u64,
-    /// How long requests wait for the holder of the kernel's lock, before the machine suspects that it waits for them.
+    /// How long requests wait for the holder of the inode lock, before the machine assumes that it waits for them.
     pub holder: u64,
     /// How long a read waits while the kernel discards every answer.
     pub extension: u64,
@@ -90,22 +84,21 @@ pub type Thread = Option<u32>;
 /// What a request is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Need {
-    /// Answers with attributes, a handle or a lock. Its thread may hold the kernel's lock on the file.
+    /// Answers with attributes, a handle or a file lock. Its thread may hold the inode lock.
     Answer,
-    /// Grants a lock, after [`Need::Answer`]. No cut is left that could make a write under it fail.
+    /// Grants a file lock, after [`Need::Answer`]. It waits until no cut could make a write under that lock fail.
     Grant,
     /// Fills pages, which the kernel keeps locked meanwhile.
     Pages,
-    /// Truncates, allocates, or writes past the cache. Its thread holds the kernel's lock.
+    /// Truncates, allocates, or writes without the cache. Its thread holds the inode lock.
     Change,
-    /// Writes bytes that the kernel has copied into its pages. `has_zeros` is about those within [`KernelSize::cuts`].
+    /// Writes bytes that the kernel has copied into its pages. `has_zeros` refers to those within [`KernelSize::cuts`].
     Write { end: u64, has_zeros: bool },
 }
 
-/// A system call of the driver on its own mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    /// Sets a time. The kernel locks the file for it, and never discards the answer.
+    /// Sets a timestamp. The kernel takes the inode lock for it, and never discards the answer.
     Locked,
     /// Asks for the attributes.
     Unlocked,
@@ -130,7 +123,7 @@ pub enum Verdict {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The driver has read these under a holder, which it still has.
+    /// The driver has read these attributes, and still holds the glock.
     Seen(Attributes),
     /// A lookup's answer has the attributes last seen. Unless [`KernelSize::is_exact`], the driver makes the kernel
     /// discard them, so they count only if the kernel has just evicted the inode.
@@ -140,13 +133,13 @@ pub enum Input {
     /// A program's answer carries the attributes last seen, because the kernel lacks the inode, or because nobody has it
     /// open and the driver cannot reach it.
     Assumed,
-    /// Another node may change the file from now on.
+    /// The node has given up the glock, so another node may change the file.
     Revoked,
-    /// A thread has sent a request outside a write, so its earlier calls have ended.
+    /// A thread has sent a request outside a write, so its earlier system calls have ended.
     Heard(Thread),
-    /// No handle is open, or only one that its program does not have yet.
+    /// No handle is open, except one whose `open` has not returned yet.
     Unused,
-    /// A request has arrived whose thread holds the kernel's lock on the file.
+    /// A request has arrived whose thread holds the inode lock.
     Locked,
     /// The driver begins a change that has got [`Verdict::Go`].
     Changing,
@@ -158,18 +151,18 @@ pub enum Input {
     },
     /// The driver answers an append whose `kernel_end` was beyond its `file_end`.
     Overshot,
-    /// A write that needs no loan begins. The kernel may take this end for its size.
+    /// A direct write that needs no loan begins. The kernel may raise its size to this end.
     DirectBegun(u64),
     DirectEnded(Thread, u64),
-    /// A change has ended whose answer the kernel has not got. Its size was at most this before.
+    /// A change has ended, but the kernel has not got its answer. The kernel's size was at most this before.
     Unanswered(u64),
     /// Whether a larger size would show pages that lack an append or a direct write.
     Hidden(bool),
-    /// A request has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
+    /// The request with this id has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
     Wait(u64, Thread, Need),
     /// Ends an [`Output::Raise`].
     Raised(u64),
-    /// The call's request has arrived. The driver has sent `Seen`, and keeps the file until `Ended`.
+    /// The call's request has arrived. The driver has sent `Seen`, and keeps the loan until `Ended`.
     Asked(Call),
     Ended(Call, Outcome),
     /// Ends an [`Output::Probe`], with the kernel's size if the driver could read it.
@@ -188,7 +181,7 @@ pub enum Output {
     Refuse(Call),
     /// Read the kernel's size without a request.
     Probe,
-    /// For all needs but `Answer`, `Go` means that the driver has to ask for the verdict again.
+    /// Ends an [`Input::Wait`]. For all needs but `Answer`, `Go` means that the driver must ask for the verdict again.
     Release(u64, Verdict),
     ArmTimer(Tick),
 }
@@ -199,9 +192,9 @@ enum Stage {
     Idle,
     Started,
     Asked(Attributes),
-    /// The locked call waits for the notification that goes before its answer.
+    /// The locked call waits for the raise that precedes its answer.
     Raising(Attributes),
-    /// The locked call has had the lock, and gets no attributes.
+    /// The locked call has had the inode lock, and gets an error.
     Refused,
     Answered(Attributes),
     /// The kernel has the answer's size, and may still be cutting.
@@ -217,12 +210,12 @@ struct Waiter {
     floor: u64,
 }
 
-/// Cuts without the kernel's lock. They are a danger until [`Call::Locked`] has the lock.
+/// The range of sizes at which unlocked calls have cut. They can zero writes until [`Call::Locked`] has the inode lock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Cut {
     least: u64,
     most: u64,
-    /// The threads that have waited for the end of the last one, and so were not writing.
+    /// The threads that waited for the end of the last cut, and so were not writing.
     witnesses: BTreeSet<u32>,
 }
 
@@ -232,56 +225,57 @@ struct Change {
     was_too_large: bool,
 }
 
-/// A correction that requests wait for.
+/// The work on the kernel's size that requests wait for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Correction {
     waiters: Vec<Waiter>,
-    /// Since when the holder of the kernel's lock has made no progress.
+    /// When the holder of the inode lock last made progress.
     since: Option<Tick>,
     raise: Option<u64>,
     locked: Stage,
     unlocked: Stage,
     cannot_lock: bool,
     was_discarded: bool,
-    /// The most that direct writes have added since a call's answer.
+    /// The highest end of the direct writes since a call's answer.
     direct_end: u64,
-    /// Whether one of them was under way at a cut, and may undo it.
+    /// Whether a direct write was under way during a cut, and may undo it.
     awaits_direct: bool,
     cut: Option<Cut>,
     is_probing: bool,
-    /// Whether that probe has begun after the last answer and notification. An earlier one proves nothing about them.
+    /// Whether the probe began after the last answer and raise. An earlier one proves nothing about them.
     is_probe_new: bool,
     is_armed: bool,
 }
 
-/// What the driver knows of one inode in the kernel. The module's documentation has the rules.
+/// The driver's knowledge of one inode's size and permissions in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KernelSize {
     timing: Timing,
-    /// As last seen, with this node's changes since.
+    /// The attributes last seen, with this node's changes since.
     file: Attributes,
-    /// Whether no other node has had the file since.
+    /// Whether the node has kept the glock since then.
     is_current: bool,
-    /// The size that the last other node has left, or less after a truncation.
+    /// The size that the last other node left, or less after a truncation.
     floor: u64,
-    /// The least and the most that the kernel's size can be.
+    /// The lower and upper bound of the kernel's size.
     least: u64,
     most: u64,
     rights: [u32; 3],
-    /// The least and the most that it can have been since the last change ended.
-    lately: (u64, u64),
-    /// The thread that will raise it once it gets a processor, and to what.
+    /// Its bounds over the whole time since the last change ended.
+    recent: (u64, u64),
+    /// The thread that will raise the kernel's size once it runs, and the new size.
     coming: Option<(Thread, u64)>,
     /// The same for a thread that will set it.
     imposed: Option<(Thread, u64)>,
-    /// Whether a thread may still set it to a size that is outdated.
+    /// Whether a thread may still set an outdated size.
     is_contested: bool,
-    /// The last thread with such an answer, until something shows that it has applied it.
+    /// The last thread whose answer changes the size, until it is known to have applied that answer.
     changer: Thread,
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
-    /// Whether [`Input::Overshot`] is still to come. The kernel discards all answers, even if it has their size.
+    /// Whether [`Input::Overshot`] is still to come. Until then the kernel discards all answers, even with its own
+    /// size.
     will_overshoot: bool,
     work: Correction,
 }
@@ -317,13 +311,13 @@ impl KernelSize {
             && work.raise.is_none()
     }
 
-    /// Returns the least and the most that the kernel's size can be.
+    /// Returns the lower and upper bound of the kernel's size.
     #[must_use]
     pub const fn bounds(&self) -> (u64, u64) {
         (self.least, self.most)
     }
 
-    /// Returns the least and the most of the sizes behind which a cut may have zeroed a write's bytes.
+    /// Returns the lowest and highest size past which a cut may have zeroed a write's bytes.
     #[must_use]
     pub fn cuts(&self) -> Option<(u64, u64)> {
         self.work.cut.as_ref().map(|cut| (cut.least, cut.most))
@@ -335,10 +329,10 @@ impl KernelSize {
         self.changer
     }
 
-    /// Returns whether the kernel can have chosen this offset for an append. If not, the call has `RWF_NOAPPEND`.
+    /// Returns whether the kernel can have chosen this offset for an append. If not, the write has `RWF_NOAPPEND`.
     #[must_use]
     pub fn may_append_at(&self, offset: u64) -> bool {
-        (self.lately.0..=self.lately.1).contains(&offset)
+        (self.recent.0..=self.recent.1).contains(&offset)
     }
 
     /// Returns what a request may do now, or `None` if it has to wait.
@@ -354,13 +348,13 @@ impl KernelSize {
             Input::Imposed(thread) => self.impose(thread),
             Input::Assumed => {
                 self.settle(self.file);
-                self.lately = self.bounds();
+                self.recent = self.bounds();
             }
             Input::Revoked => self.is_current = false,
             Input::Heard(thread) => self.confirm(thread),
             Input::Unused => {
                 self.least = (self.coming.take()).map_or(self.least, |it| it.1.max(self.least));
-                self.lately = (self.least.min(self.file.size), self.most);
+                self.recent = (self.least.min(self.file.size), self.most);
             }
             Input::Locked => self.note_lock(),
             Input::Changing => {
@@ -386,7 +380,7 @@ impl KernelSize {
                 }
             }
             Input::Unanswered(most) => {
-                (self.least, self.most, self.lately.0) = (0, self.most.max(most), 0);
+                (self.least, self.most, self.recent.0) = (0, self.most.max(most), 0);
                 (self.coming, self.imposed, self.is_current) = (None, None, false);
                 self.rights = [u32::MAX; 3];
             }
@@ -404,18 +398,17 @@ impl KernelSize {
             Input::Probed(size) => self.note_probe(now, size),
             Input::Timer => self.work.is_armed = false,
         }
-        // The holder of the kernel's lock has made progress.
+        // The holder of the inode lock has made progress.
         if let Input::Locked | Input::Changed { .. } | Input::Imposed(_) | Input::Overshot = input {
             self.work.since = self.work.since.map(|_| now);
         }
         self.answer_calls(now, out);
         self.release(now, out);
         self.correct(now, input == Input::Timer, out);
-        self.lately.1 = self.lately.1.max(self.most);
+        self.recent.1 = self.recent.1.max(self.most);
         self.check();
     }
 
-    /// Checks what holds after every step.
     fn check(&self) {
         let work = &self.work;
         assert!(self.least <= self.most && self.floor <= self.file.size);
@@ -425,7 +418,7 @@ impl KernelSize {
         );
         assert!(
             work.waiters.is_empty() || work.is_armed || work.raise.is_some(),
-            "something ends every wait"
+            "a waiter needs a timer or a raise"
         );
     }
 
@@ -465,7 +458,7 @@ impl KernelSize {
     }
 
     fn waiter(&self, id: u64, thread: Thread, need: Need) -> Waiter {
-        // A program must not hear of a write's new size before the kernel has it.
+        // A program must not learn of a write's new size before the kernel has it.
         let floor = match need {
             Need::Answer => self.file.size,
             _ => self.floor,
@@ -491,7 +484,7 @@ impl KernelSize {
             Need::Pages if self.may_be_too_large() => {
                 self.work.was_discarded && self.has_waited(now, self.timing.extension)
             }
-            // The repair that ends the hiding may be waiting for these pages.
+            // The repair ([`crate::kernel_cache`]) that clears `is_hidden` may be waiting for these pages.
             Need::Pages => is_raised || self.is_hidden && self.has_waited(now, self.timing.holder),
             Need::Change if self.is_cutting() => {
                 return (self.has_waited(now, self.timing.extension)).then_some(Verdict::Retry);
@@ -523,11 +516,11 @@ impl KernelSize {
         self.resize(size);
         self.is_contested |= self.imposed.take_if(|it| it.1 != size).is_some();
         (self.file, self.is_current) = (attributes, true);
-        self.lately.0 = self.lately.0.min(size);
+        self.recent.0 = self.recent.0.min(size);
     }
 
     fn resize(&mut self, size: u64) {
-        // The kernel's size may lie between the old one and this, and be none that the file has had meanwhile.
+        // The kernel's size may lie between the old size and this one, and be a size that the file never had meanwhile.
         let was_too_large = self.most > self.file.size;
         for waiter in &mut self.work.waiters {
             let is_misled = was_too_large && waiter.need == Need::Answer;
@@ -551,8 +544,8 @@ impl KernelSize {
         if self.change.is_some_and(|it| !it.was_too_large) {
             self.most = size;
         }
-        (self.rights, self.lately, self.coming) = (self.file.rights, (size, size), None);
-        // A notification that is on its way may land before the answer or after it.
+        (self.rights, self.recent, self.coming) = (self.file.rights, (size, size), None);
+        // A raise under way may take effect before the answer or after it.
         self.is_contested = self.work.raise.is_some_and(|raise| raise != size);
         (self.imposed, self.changer) = ((!self.is_contested).then_some((thread, size)), thread);
     }
@@ -568,8 +561,8 @@ impl KernelSize {
         self.changer.take_if(|it| Some(*it) == thread);
     }
 
-    /// Notes that every earlier holder of the kernel's lock has applied its answer. The new holder's request may be the
-    /// next part of a write, whose size is still to come.
+    /// Notes that every earlier holder of the inode lock has applied its answer. The new holder's request may be the
+    /// next part of a write, which sets the size only at its end.
     fn note_lock(&mut self) {
         if let Stage::Answered(attributes) = self.work.locked {
             self.work.locked = Stage::Applied;
@@ -590,8 +583,8 @@ impl KernelSize {
         (self.most, self.will_overshoot) = (self.most.max(kernel_end), kernel_end > file_end);
         let coming = self.coming.map_or(kernel_end, |it| kernel_end.max(it.1));
         (self.coming, self.changer) = (Some((thread, coming)), thread);
-        self.lately = (self.lately.0.max(kernel_end.min(self.file.size)), self.most);
-        // An append that has landed elsewhere leaves the kernel short of the other node's records.
+        self.recent = (self.recent.0.max(kernel_end.min(self.file.size)), self.most);
+        // The append has landed after another node's data, which the kernel's size does not cover.
         if kernel_end < file_end {
             self.floor = self.file.size;
         }
@@ -603,7 +596,7 @@ impl KernelSize {
         self.most = self.most.max(end);
     }
 
-    /// Ends a raise to `size` if the kernel's size has reached that.
+    /// Ends a raise to `size` if the kernel's size has reached it.
     fn note_raise(&mut self, size: u64, reached: u64) {
         let is_done = |raise: &mut u64| *raise == size && size <= reached;
         if self.work.raise.take_if(is_done).is_some() && !self.is_contested {
@@ -622,12 +615,12 @@ impl KernelSize {
         if !self.work.is_probe_new {
             return;
         }
-        // Without a probe, only time suggests that a notification has got as far as the last page.
+        // If the probe failed, assume after a long wait that the raise has set the size and waits for the last page.
         let guess = (self.has_waited(now, self.timing.extension)).then_some(u64::MAX);
         if let (Some(raise), Some(size)) = (self.work.raise, size.or(guess)) {
             self.note_raise(raise, size);
         }
-        // An answer with a smaller size may have hidden the notification's, so that no probe will ever show that.
+        // An answer with a smaller size may have overwritten the raise, so that no probe will ever show it.
         let is_outdated = |raise: &mut u64| guess.is_some() && *raise > self.file.size;
         self.work.raise.take_if(is_outdated);
         for call in [Call::Locked, Call::Unlocked] {
@@ -705,14 +698,14 @@ impl KernelSize {
         if let Stage::Raising(attributes) = self.work.locked
             && self.work.raise.is_none()
         {
-            // A direct write needs no lock, and may have extended the file since the call has asked.
+            // A direct write needs no inode lock, and may have extended the file since the call's request.
             if take(&mut self.work.direct_end) > attributes.size || self.file != attributes {
                 self.work.locked = Stage::Refused;
                 return out.push(Output::Refuse(Call::Locked));
             }
             (self.work.locked, self.work.cut) = (Stage::Answered(attributes), None);
             (self.work.awaits_direct, self.work.is_probe_new) = (false, false);
-            self.lately = (attributes.size, attributes.size);
+            self.recent = (attributes.size, attributes.size);
             self.widen(attributes.size);
             out.push(Output::Answer(Call::Locked));
         }
@@ -734,7 +727,7 @@ impl KernelSize {
         self.work.waiters = waiters;
     }
 
-    /// Starts what the waiters need. Probes and repeated attempts wait for the timer.
+    /// Starts the raises, calls and probes that the waiters need. Probes and repeated calls wait for the timer.
     fn correct(&mut self, now: Tick, is_due: bool, out: &mut Vec<Output>) {
         let Some(floor) = self.work.waiters.iter().map(|it| it.floor).max() else {
             if self.is_idle() && !self.is_hidden {
@@ -758,7 +751,7 @@ impl KernelSize {
         let stages = [self.work.locked, self.work.unlocked];
         let is_answered = stages.iter().any(|it| matches!(it, Stage::Answered(_)));
         let may_raise = !is_answered && !self.is_hidden && !self.is_contested;
-        // The answer to a change under way could undo it.
+        // The answer to a change under way could undo the raise.
         if self.least < floor && may_raise && self.work.raise.is_none() && self.change.is_none() {
             self.raise(self.file.size, out);
         }
@@ -776,7 +769,7 @@ impl KernelSize {
             (work.is_probing, work.is_probe_new) = (true, true);
             out.push(Output::Probe);
         }
-        // A notification ends by itself unless a waiter has the last page.
+        // A raise ends by itself unless a waiter has locked the last page.
         if !work.is_armed && (may_hold_pages || work.raise.is_none()) {
             work.is_armed = true;
             let pause = (now.since(since) / 8).clamp(self.timing.look, self.timing.holder);

@@ -1,4 +1,4 @@
-//! The inputs and outputs of the machine.
+//! The inputs and outputs of [`super::KernelCache`], whose module defines loan, pass, repair, suspect and bypass.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -12,12 +12,12 @@ use super::patch::Patch;
 pub struct Request {
     pub id: u64,
     pub kind: Kind,
-    /// The bytes as the kernel named them. Empty for `Open` and `Resize`.
+    /// Empty for `Open` and `Resize`.
     pub bytes: Range<u64>,
 }
 
 impl Request {
-    /// Makes a request of the driver's own, which keeps the loan while it is served.
+    /// Makes a request with which the driver itself keeps the loan, for as long as the request is in service.
     #[must_use]
     pub const fn keep(id: u64) -> Self {
         let (kind, bytes) = (Kind::Read, 0..0);
@@ -29,7 +29,7 @@ impl Request {
 pub enum Kind {
     /// Opens the file for writing. Once it is served, the handle counts until [`Input::Closed`].
     Open,
-    /// Truncates, allocates or punches. The kernel may hold write-back until the answer.
+    /// Truncates, allocates or punches a hole. The kernel may suspend write-back until the answer.
     Resize,
     /// Fills pages, which the kernel keeps locked until the answer.
     Read,
@@ -44,9 +44,9 @@ pub enum Kind {
 pub enum Input {
     /// Requests must arrive in the order in which the kernel sent them.
     Arrived(Request),
-    /// The driver has the holder that [`Output::Acquire`] asked for. It keeps it until it has acted on the outputs.
+    /// The driver has got the glock for [`Output::Acquire`], and holds it until it has acted on this step's outputs.
     Granted,
-    /// The driver did not get the holder.
+    /// The driver did not get the glock.
     Refused,
     /// The driver has answered a request other than a write, or has ended a bypass. For a write-back it may send
     /// `Written` instead.
@@ -54,40 +54,39 @@ pub enum Input {
     /// The driver has applied a write, or failed to, and waits for [`Output::Answer`].
     Written {
         id: u64,
-        /// The places where the kernel's pages may now be wrong: those of a suspect write, those of a write that the
-        /// kernel did not copy to where it landed, and the rest of a page whose write-back ended before the file.
+        /// The ranges in which cached pages may now be wrong: a suspect write, a write that landed at another offset
+        /// than its cached copy, and the rest of a page whose write-back ended before the end of the file.
         patches: Vec<Patch>,
     },
     /// The kernel has released a handle that can write.
     Closed,
-    /// The glock wants its loan back.
+    /// The glock recalls the loan.
     Recalled,
-    /// Stores are lost if this overtakes a write-back. Since Linux 6.16 an invalidation waits for them all, and before
-    /// that the driver has to.
+    /// An invalidation has ended, and so have the write-backs that it caused; otherwise stores are lost. Since Linux
+    /// 6.16 the kernel waits for them, and before that the driver has to.
     Invalidated(Purpose),
     /// The kernel has evicted the inode with all its pages.
     Evicted,
     /// A late or spurious timer is harmless.
     Timer,
-    /// The node has lost its session or has withdrawn.
+    /// The node has lost its session with the lock servers, or has stopped using the volume.
     Lost,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// One pass of returning the loan.
     Pass,
-    /// Dropping pages that may lack this write. The numbers from 2^63 on are those of a pause's sweeps.
+    /// The repair of the write with this id. The ids from 2^63 on are the sweeps of `pause.rs`.
     Repair(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Wait for a holder of the inode's glock.
+    /// Acquire the inode's glock in this state.
     Acquire(State),
     /// Call [`glock_core::Glock::lend`], before the next step.
     Lend(State),
-    /// Serve a request under a holder of its own. The loan ensures that no other node delays it.
+    /// Take the glock and serve a request. The loan ensures that no other node delays it.
     Serve {
         id: u64,
         /// For a write: the kernel may have pages that lack it, so read the old bytes for a [`Patch`].
@@ -97,7 +96,7 @@ pub enum Output {
     },
     /// Answer a write that was applied.
     Answer(u64),
-    /// Answer a request that was not served with EIO. A write-back's stores are lost.
+    /// Fail an unserved request with EIO. If it is a write-back, its stores are lost.
     Fail(u64),
     /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` is open.
     Invalidate(Purpose, Vec<Range<u64>>),

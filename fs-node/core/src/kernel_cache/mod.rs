@@ -1,24 +1,29 @@
-//! Keeps the kernel's pages of one file coherent with other nodes, under a FUSE mount.
+//! Keeps the kernel's page cache of one file coherent with other nodes, under a FUSE mount.
 //!
-//! The kernel tells the daemon of no load or store, so the glock is lent to it for as long as it may have pages
-//! ([`glock_core::Glock::lend`]).
+//! This is a pure state machine, and its *driver* is the FUSE daemon. The kernel reports no load or store. So while
+//! pages may be cached, the node keeps the file's *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX
+//! (exclusive). That is the *loan* ([`glock_core::Glock::lend`]). If another node wants the file, a *recall* empties
+//! the cache and ends the loan. A recall invalidates in rounds, the *passes*, and *parks* (delays) new requests.
+//!
+//! A write is *suspect* if a cached page may lack its bytes. A *repair* invalidates such pages, and until it ends, a
+//! [`Patch`] corrects their write-backs. A *bypass* is direct I/O that needs no loan.
 //!
 //! | rule | without it |
 //! |---|---|
-//! | While a handle can write, the loan is EX or none. | Any cached page could be changed under SH. |
+//! | While a handle can write, the loan is EX or none. | A program could change any cached page under SH. |
 //! | An open for writing waits for EX. | A request with a locked page would wait for EX, and the recall of SH for that page. |
-//! | Overlapping requests are served in their order. | An older write-back could undo a write. |
-//! | A recall invalidates in passes, until nothing was filled or written back during one. | A page filled behind a pass would stay. |
-//! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could spoil every pass. |
-//! | A parked request that an invalidation may wait for is served after all, once no page has been written back for a while. | The two would wait for each other. If it were served sooner, a storing program would dirty pages as fast as a pass saves them. |
-//! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
-//! | A write past the cache is suspect if its pages were read since the last such write that ended beyond them. | The kernel drops them once before a direct write, which it may send in parts. A store in between would save the old bytes. |
-//! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
-//! | While the driver keeps the loan, a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
-//! | Direct I/O that needs no loan ([`KernelCache::bypass`]) begins once the kernel has none of its pages, and recalls the loan if necessary. Overlapping requests wait for its end. | A page would keep the old bytes, and its write-back would undo a direct write. |
-//! | After such I/O, a write is suspect if its pages were read since the last write. | The kernel may drop pages by itself when asynchronous I/O ends, and with them another write's copy. |
+//! | Overlapping requests are served in order. | An older write-back could undo a write. |
+//! | A recall repeats its pass until no page was filled or written back during one. | A page filled behind a pass would stay. |
+//! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could refill pages during every pass. |
+//! | A parked request that may block an invalidation is served once write-backs have stopped for a while. | The two would deadlock. If it were served sooner, a program could dirty pages as fast as a pass writes them back. |
+//! | A write is suspect if its pages were read since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
+//! | An uncached write is suspect if its pages were read since the last uncached write that ended beyond them. | The kernel drops them once before a direct write, which it may send in parts. A store in between would write the old bytes back. |
+//! | A write-back that ends before the end of both its page and the file gets a repair too. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, including another node's append. |
+//! | During a [`Request::keep`], a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
+//! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait for its end. | A page would keep the old bytes, and its write-back would undo a direct write. |
+//! | After a bypass, a write is suspect if its pages were read since the last write. | When asynchronous I/O ends, the kernel may drop pages into which it has copied another write. |
 //!
-//! A recall, while a program stores into page 0 and another faults on page 1:
+//! A recall, while one program stores into page 0 and another faults on page 1. [`Timing`] has the delays.
 //!
 //! ```text
 //! glock           machine                         kernel
@@ -34,10 +39,8 @@
 //! Granted    ──►  serves the parked read
 //! ```
 //!
-//! `pause.rs` has the rules for a node without a lease. It and this file import each other, because a pause holds the
-//! machine's requests back and adds to its invalidations.
-//!
-//! `tests/model/src/mount/` checks the rules against a model of the kernel.
+//! `pause.rs` has the rules for a *pause*, in which the node has no lease. It and this file import each other, because
+//! a pause holds requests back and adds invalidations. `tests/model/src/mount/` model-checks the rules.
 
 mod event;
 mod pages;
@@ -63,13 +66,13 @@ use self::reach::{CACHED_APPEND, conflict, fills, keeps, locked, may_continue, r
 /// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// How long a loan lasts at least, so that programs get to use their pages.
+    /// The *hold time*: how long a loan lasts at least, so that programs get to use their pages.
     pub hold: u64,
     /// How long a request stays parked if an invalidation may be waiting for it.
     pub stall: u64,
-    /// The same for all others, in case the kernel waits for one in a way that we do not know of.
+    /// The same for other requests, in case they block the kernel in a way that we do not know of.
     pub stall_max: u64,
-    /// The pause before the next pass after such a request. Its program's next read can then be parked in time.
+    /// The gap between passes after a parked request was served, so that its program's next read is parked in time.
     pub settle: u64,
     /// How long the answer to a write waits for its repair, if the writer may have one of the pages locked.
     pub repair: u64,
@@ -94,10 +97,10 @@ enum Stage {
     Waiting {
         since: Tick,
     },
-    /// Is served under this loan, after the requests that it overlaps.
+    /// Will be served under this loan, after the requests that it overlaps.
     Admitted,
     Serving,
-    /// Waits for the kernel's size, and keeps the loan.
+    /// Waits until [`crate::kernel_size`] has corrected the kernel's size, and keeps the loan.
     Deferred,
 }
 
@@ -106,10 +109,10 @@ struct Invalidation {
     purpose: Purpose,
     pages: PageSet,
     since: Tick,
-    /// When a write-back has last ended, which may have been its own.
+    /// When the last write-back ended. This invalidation may have caused it.
     saved_at: Tick,
     patches: Vec<Patch>,
-    /// When the write of a repair is answered at the latest. `None` once it is answered.
+    /// For a repair, the deadline for answering its write. `None` once that is answered.
     answer_at: Option<Tick>,
     /// Whether the pages are dropped, and only write-backs are awaited.
     is_draining: bool,
@@ -129,7 +132,6 @@ impl Invalidation {
     }
 }
 
-/// Direct I/O that needs no loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Bypass {
     id: u64,
@@ -140,16 +142,15 @@ struct Bypass {
 const NEVER: Tick = Tick(u64::MAX);
 const BACK_OFF_MAX: u64 = 2_000_000;
 
-/// The state of one file's pages in the kernel. The module's documentation has the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KernelCache {
     timing: Timing,
     loan: State,
     acquiring: Option<State>,
     is_recalled: bool,
-    /// Until then the loan ignores a recall.
+    /// The end of the hold time.
     held_until: Tick,
-    /// Until then the rest of an append may follow.
+    /// Until this time, the rest of a split append may follow.
     appending_until: Tick,
     next_pass: Tick,
     has_passed: bool,
@@ -160,10 +161,10 @@ pub struct KernelCache {
     /// In the order of arrival.
     requests: Vec<(Request, Stage)>,
     bypasses: Vec<Bypass>,
-    /// Whether there was one since the file last had no writer.
+    /// Whether a bypass has run since the file last had no writer.
     had_bypass: bool,
     invalidations: Vec<Invalidation>,
-    /// The patches of ended repairs, for write-backs that had arrived by then and are not yet served.
+    /// The patches of finished repairs, for write-backs that had arrived by then and are not yet served.
     late_patches: Vec<Patch>,
     /// Pages that the kernel may have, apart from those of running invalidations.
     filled: PageSet,
@@ -241,17 +242,15 @@ impl KernelCache {
         self.pause.is_saving() || requests.any(|(request, _)| request.kind == Kind::WriteBack)
     }
 
-    /// Returns whether a request has arrived and is not yet answered, apart from a write that waits for its repair and
-    /// the backlog of a pause.
+    /// Returns whether a request is unanswered. Writes that await a repair, and a pause's backlog, do not count.
     #[must_use]
     pub const fn has_requests(&self) -> bool {
         !self.requests.is_empty()
     }
 
-    /// Adds direct I/O through a handle that can write. Any number may run at once, also on several nodes. The caller
-    /// must then step the machine with [`Input::Timer`].
-    ///
-    /// It gets one [`Output::Serve`], whose holder may wait for other nodes, and ends with [`Input::Served`].
+    /// Adds a bypass through a writable handle. Any number may run at once, also on several nodes. The caller must then
+    /// step the machine with [`Input::Timer`]. The bypass gets one [`Output::Serve`], for which the driver may have to
+    /// wait for the glock, and ends with [`Input::Served`].
     pub fn bypass(&mut self, id: u64, bytes: &Range<u64>) {
         self.had_bypass = true;
         self.refilled.get_or_insert_default();
@@ -263,7 +262,7 @@ impl KernelCache {
     }
 
     /// Takes a request out of service until [`Self::resume`], after which it gets another [`Output::Serve`]. Meanwhile
-    /// the loan stays, and only the order of changes is kept. The caller must then step the machine.
+    /// the loan stays, and only later changes wait for the request. The caller must then step the machine.
     pub fn defer(&mut self, id: u64) {
         self.restage(id, Stage::Serving, Stage::Deferred);
     }
@@ -280,7 +279,7 @@ impl KernelCache {
         }
     }
 
-    /// Lets an idle machine go on after [`Input::Lost`], for a new node. It keeps its count of the open handles.
+    /// Makes an idle machine usable after [`Input::Lost`], when the node rejoins. It keeps its count of open handles.
     pub const fn revive(&mut self) {
         self.is_lost = false;
     }
@@ -293,16 +292,16 @@ impl KernelCache {
         }
     }
 
-    /// Notes how long the present recall's pass number `count` has taken, and parks requests for twice that long. On a
-    /// slow machine a pass outlasts [`Timing`], so the reads that it lets through would spoil every one.
+    /// Notes how long pass number `count` of this recall took, and parks requests for twice that long. On a slow host a
+    /// pass outlasts [`Timing`], so parked reads would be served and refill pages during every pass.
     pub fn back_off(&mut self, count: u32, took: u64) {
         self.slowness_max = (2 * took).min(BACK_OFF_MAX);
-        // The first passes often wait for a parked read, and would only take longer.
+        // The first passes often wait for a parked read, so longer parking would only slow them down.
         self.slowness = if count < 3 { 0 } else { self.slowness_max };
     }
 
-    /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
-    /// locked page is in its way any more. In a pause, the caller must then step the machine.
+    /// Notes that an invalidation has dropped its pages and only waits for their write-backs, so that no locked page
+    /// can block it. In a pause, the caller must then step the machine.
     pub fn drain(&mut self, purpose: Purpose) {
         self.pause.note_dropped(purpose);
         for one in &mut self.invalidations {
@@ -347,7 +346,7 @@ impl KernelCache {
             self.fail(|stage| stage != Stage::Serving, out);
         }
         self.serve_bypasses(out);
-        let due = self.end_patience(now, out).min(self.recall(now, out));
+        let due = self.answer_overdue(now, out).min(self.recall(now, out));
         self.step_sweeps(now, out);
         // The recall may just have found that the kernel has no page.
         self.serve_bypasses(out);
@@ -369,7 +368,6 @@ impl KernelCache {
         self.check();
     }
 
-    /// Checks what holds after every step.
     fn check(&self) {
         let mut begun = self.requests.iter();
         let has_begun = begun.any(|(_, stage)| !matches!(stage, Stage::Waiting { .. }));
@@ -392,7 +390,7 @@ impl KernelCache {
                 || self.loan == State::Un && !self.invalidations.is_empty()
                 || self.pause.has_backlog()
                 || self.bypasses.iter().all(|one| one.is_serving),
-            "a bypass waits only for a recall, or for what a pause has left"
+            "a bypass waits only for a recall, or for the sweeps and backlog of a pause"
         );
         let passes = self.invalidations.iter();
         let passes = passes.filter(|one| one.purpose == Purpose::Pass);
@@ -424,7 +422,7 @@ impl KernelCache {
 
     fn arrive(&mut self, now: Tick, request: Request) {
         if request.kind == Kind::WriteBack && self.loan == State::Ex {
-            // The page may already carry a parked write, which must not land a second time under a later loan.
+            // The page may already contain a parked write, which must not be applied again under a later loan.
             for (earlier, stage) in &mut self.requests {
                 let is_write = matches!(earlier.kind, Kind::Write { cached: true, .. });
                 if is_write && matches!(stage, Stage::Waiting { .. }) && conflict(earlier, &request)
@@ -466,7 +464,7 @@ impl KernelCache {
         let pages = self.pages_of_repair(&write, &patches);
         let answer_at = if write.kind == Kind::WriteBack {
             (self.invalidations.iter_mut()).for_each(|one| one.saved_at = now);
-            // Its repair waits for this answer.
+            // The repair of a write-back waits for this answer.
             out.push(Output::Answer(id));
             None
         } else {
@@ -498,7 +496,7 @@ impl KernelCache {
         for place in places.filter(|place| self.may_have(place)) {
             pages.add(place);
         }
-        // A last page that the kernel does not have is locked for certain, and would only stall the repair.
+        // If the last page is not valid, the writer has it locked, and it would only stall the repair.
         if !self.may_have(&locked(write)) {
             pages.remove(&locked(write));
         }
@@ -551,8 +549,8 @@ impl KernelCache {
         }
     }
 
-    /// Answers a write whose repair seems to wait for the writer. Returns when to look again.
-    fn end_patience(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
+    /// Answers each write whose repair seems to be blocked by the writer. Returns the next deadline.
+    fn answer_overdue(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
         for at in 0..self.invalidations.len() {
             let repair = &mut self.invalidations[at];
             if let Purpose::Repair(id) = repair.purpose
@@ -577,7 +575,7 @@ impl KernelCache {
         running.any(|one| one.purpose == Purpose::Pass)
     }
 
-    /// Starts the next pass of a recall, or returns the loan. Returns when to look again.
+    /// Starts the next pass of a recall, or ends the loan. Returns the next deadline.
     fn recall(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
         if !self.is_recalled || self.is_passing() || self.is_kept() {
             return NEVER;
@@ -622,7 +620,7 @@ impl KernelCache {
         pages
     }
 
-    /// Decides which waiting requests are served under this loan. Returns when to look again.
+    /// Decides which waiting requests are served under this loan. Returns the next deadline.
     fn admit(&mut self, now: Tick) -> Tick {
         let mut due = NEVER;
         for at in 0..self.requests.len() {
@@ -635,7 +633,7 @@ impl KernelCache {
                 continue;
             }
             if self.is_passing() && !fills(request).is_empty() {
-                // The pause begins when this pass ends.
+                // The `settle` delay begins when this pass ends.
                 self.next_pass = NEVER;
             }
             self.requests[at].1 = Stage::Admitted;
@@ -671,7 +669,7 @@ impl KernelCache {
         stalled.min().unwrap_or(NEVER)
     }
 
-    /// Returns whether a write-back is in service. An invalidation that has sent it waits for nothing else.
+    /// Returns whether a write-back is in service. The invalidation that caused it waits for nothing else.
     fn is_writing_back(&self) -> bool {
         let mut requests = self.requests.iter();
         requests.any(|(one, stage)| one.kind == Kind::WriteBack && *stage == Stage::Serving)
@@ -684,7 +682,7 @@ impl KernelCache {
         }
     }
 
-    /// Serves each bypass whose pages the kernel lacks, and recalls the loan for the others.
+    /// Serves each bypass whose pages are not cached, and recalls the loan for the others.
     fn serve_bypasses(&mut self, out: &mut Vec<Output>) {
         for at in 0..self.bypasses.len() {
             let bypass = &self.bypasses[at];
@@ -775,8 +773,8 @@ impl KernelCache {
         }
     }
 
-    /// Asks for the state that the requests need. Lowers a loan that nobody can write under, so that other nodes can
-    /// read without a recall.
+    /// Asks for the glock state that the requests need. Lowers the loan to SH if no handle can write, so that other
+    /// nodes can read without a recall.
     fn adjust_loan(&mut self, out: &mut Vec<Output>) {
         let mut needs = self.requests.iter().map(|(request, _)| self.needs(request));
         let needs_ex = needs.any(|state| state == State::Ex);
@@ -792,7 +790,7 @@ impl KernelCache {
         };
         if self.acquiring.is_none() {
             self.acquiring = Some(wanted);
-            // The node's own promotion recalls a loan of SH, and should not wait out its hold time.
+            // The node's own request for EX recalls a loan of SH, and should not wait out the hold time.
             self.held_until = Tick(0);
             out.push(Output::Acquire(wanted));
         }

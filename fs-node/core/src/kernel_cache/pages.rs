@@ -1,4 +1,4 @@
-//! Sets of a file's pages.
+//! Sets of a file's page numbers, kept as ranges.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -6,7 +6,7 @@ use core::ops::Range;
 pub(super) const PAGE: u64 = crate::limits::PAGE_BYTES as u64;
 pub(super) const ALL: Range<u64> = 0..u64::MAX;
 
-/// Beyond this many runs, a set takes in its gaps. Too many pages only cost a needless invalidation.
+/// Beyond this many runs, a set merges them into one. Extra pages only cost a needless invalidation.
 const RUNS_MAX: usize = 16;
 
 /// Disjoint runs of pages, in ascending order.
@@ -58,7 +58,7 @@ pub(super) const fn touched(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / PAGE..bytes.end.div_ceil(PAGE)
 }
 
-/// Returns the pages that hold nothing but `bytes`.
+/// Returns the pages that lie wholly within `bytes`.
 pub(super) const fn covered(bytes: &Range<u64>) -> Range<u64> {
     bytes.start.div_ceil(PAGE)..bytes.end / PAGE
 }

@@ -1,9 +1,9 @@
-//! Keeps the write-back of a stale page from undoing a write.
+//! Patches, which keep the write-back of a stale cached page from undoing a write.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Bytes that a page in the kernel may have, and the bytes that belong there.
+/// The stale bytes that a cached page may have, and the fresh bytes that belong there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Patch {
     offset: u64,
@@ -25,7 +25,7 @@ impl Patch {
         }
     }
 
-    /// Makes a patch that changes no byte. Its repair still drops the pages of `bytes`.
+    /// Makes a patch that changes no byte, and only has the pages of `bytes` invalidated.
     #[must_use]
     pub fn dropping(bytes: Range<u64>) -> Self {
         let same = alloc::vec![0; (bytes.end - bytes.start) as usize];

@@ -1,23 +1,22 @@
-//! What a file's machine does while the node has no lease, and may have been declared dead.
+//! Empties a file's page cache during a *pause*: the node's lease has run out, and it may have been declared dead.
 //!
-//! The kernel must lose its pages, but no request can be served, so a recall would never end. Instead the loan stays,
-//! and *sweeps* drop the pages around those that requests have locked.
+//! The node can serve no request, so a recall would never end. Instead the loan stays, and invalidations called
+//! *sweeps* drop all pages that no request has locked. A request is *abandoned* if the driver fails it early. `mod.rs`
+//! defines driver, loan, recall and repair; it and this file import each other.
 //!
 //! | rule | without it |
 //! |---|---|
-//! | New requests wait in a backlog, in their order. | A read would fill a page that another node has changed. |
+//! | New requests wait in a backlog, in order. | A read would fill a page that another node has changed. |
 //! | The driver answers write-backs at once, and keeps their bytes. | A sweep would wait at the first dirty page. |
-//! | The loan stays until the backlog is empty. | Those bytes would land after another node's, or not at all. |
-//! | The backlog's write-backs count as pages, and get the patches of ended repairs. | They would undo a write. |
-//! | A sweep skips the pages of unanswered requests, and a request's end sweeps them. | It would wait for the pause's end, and leave the pages behind them. |
-//! | If a request has locked a page of the running sweep, a new one takes over. | The first may have run into that page. |
-//! | The pages of a write or write-back are swept again, even without a loan. | The kernel makes whole pages valid before it sends a write, and may keep a page that it has saved. |
+//! | The loan stays until the backlog is empty. | Those bytes would be written after another node's, or not at all. |
+//! | The backlog's write-backs count as cached pages, and get the patches of finished repairs. | They would undo a write. |
+//! | A sweep skips the pages of unanswered requests. Those are swept after the answer. | It would block until the pause ends, and leave the later pages cached. |
+//! | If a request has locked a page of the running sweep, a new sweep takes over. | The first may be blocked on that page. |
+//! | The pages of a write or write-back are swept again, even without a loan. | The kernel makes whole pages valid before it sends a write, and may keep a page that it has written back. |
 //! | The last page of a write has a sweep of its own. | The kernel keeps that page locked only if it is not valid, which the machine cannot tell. |
-//! | The driver fails a truncation that holds up a sweep. | The kernel sends no write-back during a truncation, so the sweep would wait at the first dirty page. |
-//! | An abandoned request locks no page, and is withdrawn unless it is in service. | Its pages would stay, and it could land after a later write. |
-//! | The wait for the rest of an append starts again after the backlog. | Another node's record would land in between. |
-//!
-//! This file and `mod.rs` import each other.
+//! | The driver fails a truncation that blocks a sweep. | The kernel sends no write-back during a truncation, so the sweep would wait at the first dirty page. |
+//! | An abandoned request locks no page, and is withdrawn unless it is in service. | Its pages would stay, and it could be applied after a later write. |
+//! | The wait for the rest of a split append restarts after the backlog. | Another node could append in between. |
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -30,11 +29,11 @@ use super::event::{Kind, Output, Purpose, Request};
 use super::pages::{ALL, PageSet, touched};
 use super::{Invalidation, KernelCache, NEVER, Stage, locked};
 
-/// The most write-backs that leave the backlog at once. A large mapping leaves one for each page, and a step takes the
-/// square of the number of requests.
+/// The most write-backs that leave the backlog at once. A large mapping causes one for each page, and a step's time is
+/// quadratic in the number of requests.
 pub(super) const WRITE_BACKS_MAX: usize = 16;
 
-/// The first number of a sweep. Those of requests are lower.
+/// The lowest id of a sweep. The ids of requests are lower.
 const FIRST_SWEEP: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -107,7 +106,7 @@ impl KernelCache {
         self.pause.is_on = is_paused;
     }
 
-    /// Returns whether a pause has yet to take pages from the kernel.
+    /// Returns whether a pause still has pages to drop.
     #[must_use]
     pub const fn is_invalidating(&self) -> bool {
         self.pause.sweep.is_some() || !self.pause.unswept.is_empty()
@@ -154,7 +153,7 @@ impl KernelCache {
         pause.abandoned.extract_if(.., |one| *one == id).count() > 0
     }
 
-    /// Fails the requests that nobody will serve, and takes others from the backlog once the pause is over.
+    /// Fails the withdrawn requests, or the whole backlog if the session is lost. After a pause, empties the backlog.
     pub(super) fn step_backlog(&mut self, now: Tick, out: &mut Vec<Output>) {
         out.extend(self.pause.withdrawn.drain(..).map(Output::Fail));
         if self.is_lost {

@@ -1,4 +1,4 @@
-//! The pages that a request fills, locks or changes.
+//! The pages that a FUSE request fills, locks or changes in the kernel's cache.
 
 use core::ops::Range;
 
@@ -10,15 +10,14 @@ pub(super) const CACHED_APPEND: Kind = Kind::Write {
     append: true,
 };
 
-/// Returns whether the rest of an append may follow. The kernel ends a request after a partial page that it does not
-/// have.
+/// Returns whether the kernel may have split an append here, as it does after a partial page that is not cached.
 pub(super) fn may_continue(write: &Request) -> bool {
     write.kind == CACHED_APPEND
         && write.bytes.end.is_multiple_of(PAGE)
         && covered(&write.bytes).is_empty()
 }
 
-/// Returns whether it is a [`Request::keep`].
+/// Returns whether `request` is a [`Request::keep`].
 pub(super) fn keeps(request: &Request) -> bool {
     request.kind == Kind::Read && request.bytes.is_empty()
 }

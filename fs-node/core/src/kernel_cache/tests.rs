@@ -1,4 +1,4 @@
-//! Page sets, patches, and delays, which the model check does not measure.
+//! Tests of page sets, patches and delays, which the model checker does not measure.
 
 use alloc::vec;
 
@@ -119,7 +119,7 @@ fn the_hold_time_delays_only_other_nodes() {
 }
 
 #[test]
-fn a_misplaced_append_waits_for_no_page_that_the_kernel_lacks() {
+fn the_repair_of_a_misplaced_append_skips_uncached_pages() {
     let append = |id, bytes: Range<u64>| {
         let copied = vec![1; (bytes.end - bytes.start) as usize];
         let patches = vec![Patch::new(bytes.start, copied, Vec::new())];
@@ -182,7 +182,7 @@ fn a_write_back_that_is_served_after_a_repair_is_still_patched() {
 }
 
 #[test]
-fn a_reader_that_has_caught_up_keeps_a_writer_waiting_for_less() {
+fn a_reader_that_has_caught_up_shortens_the_hold_time() {
     let cache = &mut with_first_page();
     cache.shorten_hold(Tick(0));
     let out = play(cache, [Input::Recalled]);
@@ -213,7 +213,7 @@ const fn sweep(number: u64) -> Purpose {
     Purpose::Repair((1 << 63) + number)
 }
 
-/// Returns a machine with a writer and the first page, whose first sweep is running.
+/// Returns a paused machine with a writer and page 0 cached. Its first sweep is running.
 fn paused() -> KernelCache {
     let mut cache = with_first_page();
     let open = [arrived(2, Kind::Open, 0..0), Input::Granted];
@@ -224,7 +224,7 @@ fn paused() -> KernelCache {
     cache
 }
 
-/// Otherwise a program that keeps storing would get pages back as fast as the pass saves them.
+/// Otherwise a program could dirty pages as fast as the pass writes them back.
 #[test]
 fn a_read_stays_parked_while_the_pass_writes_pages_back() {
     let (mut cache, mut out) = (KernelCache::new(Timing::DEFAULT), Vec::new());
@@ -261,7 +261,7 @@ fn a_read_stays_parked_while_the_pass_writes_pages_back() {
     assert!(is_served(hold + 25 * stall, &[Input::Timer]));
 }
 
-/// Before Linux 6.16 a pass ends with a probe for write-backs, which can take longer than any of the delays.
+/// Before Linux 6.16 the driver ends a pass by waiting for write-backs, which can outlast all the delays.
 #[test]
 fn a_recall_ends_although_each_pass_takes_a_second() {
     let (mut cache, mut out) = (with_first_page(), Vec::new());
@@ -324,8 +324,7 @@ fn an_abandoned_write_is_withdrawn_and_a_write_back_is_not() {
     assert!(!cache.has_requests());
 }
 
-/// No step sees more than a few requests, or starts more than one sweep. If a step read the backlog, this would take
-/// minutes.
+/// If each step scanned the backlog, or started more than one sweep, this would take minutes.
 #[test]
 fn a_long_backlog_costs_linear_time() {
     const IDS: Range<u64> = 10..100_010;
@@ -351,7 +350,7 @@ fn patch_of_first_byte() -> Vec<Patch> {
     vec![Patch::new(0, vec![0], vec![1])]
 }
 
-/// Returns a paused machine with write 3 in service, whose kernel has no page.
+/// Returns a paused machine with write 3 in service, and no cached page.
 fn paused_in_a_write() -> KernelCache {
     let mut cache = with_first_page();
     let open = [
