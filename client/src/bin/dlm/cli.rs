@@ -121,7 +121,7 @@ pub(crate) enum Command {
         after_long_help = "Example:\n  dlm fence confirm node7    # only after you have powered node7 off"
     )]
     Fence(FenceArguments),
-    /// Check the health of a lock server, a node or a fence agent.
+    /// Check the health of a lock server, a node or a container fencer.
     #[command(after_long_help = "Example:\n  dlm health dlm1:7170 --timeout 500ms")]
     Health(HealthArguments),
     /// Set up a cluster with TLS, and add and remove its hosts.

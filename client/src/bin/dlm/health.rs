@@ -11,7 +11,7 @@ use crate::{duration, output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {
-    /// The lock server, node or fence agent to check [default: all of --endpoints]
+    /// The lock server, node or container fencer to check [default: all of --endpoints]
     #[arg(value_name = "HOST:PORT")]
     at: Option<Servers>,
 

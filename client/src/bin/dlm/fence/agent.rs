@@ -1,4 +1,4 @@
-//! `dlm fence agent`.
+//! `dlm fence agent`: the container fencer.
 
 use std::net::SocketAddr;
 use std::panic;
@@ -16,17 +16,17 @@ use crate::error::CommandError;
 pub(crate) const HELP: &str = "\
 A node's containers have the label io.glockwork.node=NAME, with the name of its
 session. With --cluster they must also have io.glockwork.cluster=CLUSTER. The
-agent kills them, even if they are paused, and replies when their processes are
-gone. It skips containers that are not running, and those that started after
-the session joined, because they run another session.
+container fencer kills them, even if they are paused, and replies when their
+processes are gone. It skips containers that are not running, and those that
+started after the session joined, because they run another session.
 
 With TLS (--tls-ca, --tls-cert, --tls-key), only lock servers may request a
-fence. The agent asks the servers at --endpoints whether the caller is one of
-them, and refuses if none answers. It uses renewed certificates for new
-connections without a restart; SIGHUP also reloads them.
+fence. The container fencer asks the servers at --endpoints whether the caller
+is one of them, and refuses if none answers. It uses renewed certificates for
+new connections without a restart; SIGHUP also reloads them.
 
-Without TLS, anyone who can reach the agent can stop nodes. To listen beyond
-loopback, give --insecure and use a dedicated network.
+Without TLS, anyone who can reach the container fencer can stop nodes. To listen
+beyond loopback, give --insecure and use a dedicated network.
 
 Example:
   dlm fence agent --action off --others refuse";
@@ -81,7 +81,7 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     }
     log::redirect(tell);
     files::raise_limit();
-    // After a panic in any task the agent may not work, so exit. The servers retry with the restarted agent.
+    // After a panic in any task the fencer may not work, so exit. The servers retry once it has restarted.
     panic::set_hook(Box::new(|panic| {
         let panic = panic.to_string().replace('\n', " ");
         tell(&format!("the fence agent {panic}; start it again"));

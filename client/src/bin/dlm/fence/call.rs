@@ -13,12 +13,13 @@ use crate::{duration, output};
 pub(crate) const HELP: &str = "\
 Lock servers run this as their fence command. They append the session's number
 and name, and set these variables:
-  GLOCKWORK_CLUSTER_ID     the session's cluster; if unset, the agent does not
-                           remember what it has fenced
-  GLOCKWORK_AGE_MS         the session's minimum age; if unset, the agent stops
-                           any container with that name
-  GLOCKWORK_LEASE_LEFT_MS  the most time left on its lease; if unset, an agent
-                           that relies on the lease waits for a full one
+  GLOCKWORK_CLUSTER_ID     the session's cluster; if unset, the container fencer
+                           does not remember what it has fenced
+  GLOCKWORK_AGE_MS         the session's minimum age; if unset, the container
+                           fencer stops any container with that name
+  GLOCKWORK_LEASE_LEFT_MS  the most time left on its lease; if unset, a
+                           container fencer that relies on the lease waits for
+                           a full one
 
 Examples:
   dlm fence call fence:7179 7 node1
@@ -28,7 +29,7 @@ Exit status: 0 if the session can no longer write, 1 if it still might.";
 
 #[derive(Debug, Args)]
 pub(super) struct CallArguments {
-    /// The fence agent, or several separated by commas. dlm uses the first that it can reach.
+    /// The container fencer, or several separated by commas. dlm uses the first that it can reach.
     #[arg(value_name = "HOST:PORT")]
     agent: Servers,
 

@@ -27,11 +27,11 @@ enum FenceCommand {
         after_long_help = "Example:\n  dlm fence confirm node7    # only after you have powered node7 off"
     )]
     Confirm(ConfirmArguments),
-    /// Run the fence agent, which stops the containers of dead nodes on request. No other program needs the container
-    /// engine's socket.
+    /// Run the container fencer, which stops the containers of dead nodes on request. No other program needs the
+    /// container engine's socket.
     #[command(after_long_help = agent::HELP)]
     Agent(agent::AgentArguments),
-    /// Ask a fence agent to fence a session, and wait until the session can no longer write.
+    /// Ask a container fencer to fence a session, and wait until the session can no longer write.
     #[command(after_long_help = call::HELP)]
     Call(Box<call::CallArguments>),
 }
