@@ -1,7 +1,8 @@
-//! Who calls the agent, and how much of it each may occupy.
+//! Decides which callers the agent trusts, and limits the file descriptors and streams of each user.
 //!
-//! The agent needs descriptors for its journal, its watchdog and its servers, and the machine is reset if it finds
-//! none. So callers share only a part of them, and users that are not trusted a part of that.
+//! The agent needs descriptors for its journal, its watchdog and its servers, and the watchdog resets the machine if
+//! the agent runs out of them. So callers share only a part of the descriptors, and untrusted users only a part of
+//! that.
 
 use std::collections::HashMap;
 use std::fs;
@@ -12,17 +13,17 @@ use glockwork_net::log::warn;
 use rustix::process::{Resource, geteuid, getrlimit};
 use rustix::thread::CapabilitySet;
 
-/// The most that one user who is not trusted may have of each kind. All of them together get [`FULL_USERS`] times that.
+/// The limit for one untrusted user in each [`Quota`]. All untrusted users together get [`FULL_USERS`] times as much.
 const USER_MAX: usize = 2048;
 const FULL_USERS: usize = 4;
 
-/// The agent keeps a quarter of its descriptors for itself, but at least and at most this many.
+/// The agent reserves a quarter of its descriptors for itself, within these bounds.
 const RESERVE_MIN: usize = 64;
 const RESERVE_MAX: usize = 2048;
 
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
-/// A user that is not trusted, or `None` for those that are.
+/// The user id of an untrusted caller, or `None` for a trusted one.
 pub(crate) type Account = Option<u32>;
 
 /// Returns whether this is root, or the agent's own user.
@@ -35,7 +36,8 @@ pub(crate) fn account(user: u32, is_contained: bool) -> Account {
 }
 
 /// Returns whether a process is in a PID namespace below the agent's, and lacks the capability that the kernel's dlm
-/// demands for creating and releasing lockspaces. That finds an ordinary container that was given the whole directory.
+/// demands for creating and releasing lockspaces. This detects an unprivileged container that has the agent's whole
+/// directory mounted.
 pub(crate) fn looks_contained(process: u32) -> bool {
     let field = |status: &str, name: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(name));
@@ -62,7 +64,7 @@ struct Counts {
     warned: Option<Instant>,
 }
 
-/// Counts one kind of thing that callers occupy.
+/// Counts and limits the callers' use of one resource: descriptors or streams.
 #[derive(Clone)]
 pub(crate) struct Quota {
     kind: &'static str,
@@ -70,7 +72,7 @@ pub(crate) struct Quota {
     counts: Arc<Mutex<Counts>>,
 }
 
-/// Counts as one until it is dropped.
+/// Counts as one unit of a quota until it is dropped.
 pub(crate) struct Permit(Quota, Account);
 
 impl Quota {
@@ -126,7 +128,7 @@ impl Quota {
         None
     }
 
-    /// Returns a permit whatever the limits, for what an earlier agent has admitted.
+    /// Returns a permit regardless of the limits, for a use that this agent or an earlier one has already admitted.
     pub(crate) fn inherit(&self, account: Account) -> Permit {
         let mut counts = self.counts();
         counts.all += 1;

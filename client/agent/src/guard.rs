@@ -1,7 +1,8 @@
-//! Stops this machine's writing if it loses locks that storage depends on.
+//! Stops this machine from writing if it loses locks that protect shared storage. Such a loss raises an *alarm*: the
+//! agent runs the stop command, and no longer feeds the watchdog.
 //!
-//! The watchdog runs while there are such locks, and is fed only while the session has its lease. So it also resets a machine
-//! whose agent is dead or hangs.
+//! The watchdog runs while there are such locks, and the agent feeds it only while the session has its lease. So it
+//! also resets a machine whose agent is dead or hangs.
 
 use std::net::IpAddr;
 use std::process::Stdio;
@@ -30,7 +31,7 @@ fn is_loopback(endpoint: &str) -> bool {
 }
 
 impl Guard {
-    /// Takes over from an earlier agent. It `is_needed` if storage depends on that one's locks, held or lost.
+    /// Creates the guard. `is_needed` is true if storage depends on an earlier agent's locks, held or lost.
     pub(crate) fn new(options: &Options, is_needed: bool) -> Result<Self, AgentError> {
         let mut endpoints = options.servers.endpoints().iter();
         let is_trial = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));

@@ -1,5 +1,5 @@
-//! The stream `Hold`, over gRPC or as lines. Each stream is a task that uses the desk as a program would: it opens a
-//! handle, takes one lock, and closes the handle.
+//! The `Hold` stream, through which a client holds one lock, over gRPC or as lines of JSON. Each stream is a task that
+//! calls the [desk](crate::desk) as a program would: it opens a handle, takes the lock, and closes the handle.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::callers::{self, Quota};
 use crate::waiters::{HeldLock, PAUSE_MIN, Waiters};
 
-/// How often a stream looks for a renewal of the lease.
+/// How often a stream checks whether the lease was renewed.
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
 
-/// How long a lock stays after the lease if the session resumes. It exceeds the margin that the cluster would leave the
-/// client to stop its work.
+/// How long the agent keeps a stream's lock after the lease has ended, in case the session resumes. The client needs
+/// this time to stop its work. It exceeds the margin that the cluster would leave.
 const STOPPING_MAX: Duration = Duration::from_secs(1);
 
-/// Any address asks for the event.
+/// Dummy callback addresses. The desk sends completions and blocking callbacks for any nonzero address.
 const ADDRESSES: Addresses = Addresses {
     status_block: 0,
     completion: 1,
@@ -48,13 +48,13 @@ pub(crate) type Replies = ReceiverStream<Result<HoldReply, Status>>;
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) credentials: UCred,
-    /// It came through the directory for containers.
+    /// Whether the peer connected to the socket for containers.
     pub(crate) is_contained: bool,
     /// How often it has called gRPC's reflection.
     pub(crate) reflections: Arc<AtomicUsize>,
 }
 
-/// A stream's call of the desk.
+/// A call from a stream to the desk.
 pub(crate) struct HoldCall {
     pub(crate) call: Call,
     pub(crate) peer: Peer,
@@ -65,7 +65,7 @@ pub(crate) struct HoldCall {
 pub(crate) struct HoldCaller {
     pub(crate) handle: u64,
     pub(crate) reply: oneshot::Sender<Answer>,
-    /// Gets the events of the handle that the call opens, and is dropped when that is gone.
+    /// Receives the events of the handle that the call opens. The loop drops it when that handle is gone.
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
 }
 
@@ -95,7 +95,7 @@ impl Service {
         }
     }
 
-    /// Starts a stream for a task of the peer, or for 0 if that is unknown.
+    /// Starts a stream. `task` is the peer's thread or task that takes the lock, or 0 if that is unknown.
     pub(crate) fn start(
         &self,
         peer: Peer,
@@ -136,7 +136,7 @@ impl Service {
                 }
             };
             if is_lost {
-                // Closing waits for the end of a pause, and the client must not.
+                // The close blocks while the session is paused, so send the error without waiting for it.
                 tokio::join!(telling, hold.close_after(STOPPING_MAX));
             } else {
                 hold.close_after(Duration::ZERO).await;
@@ -162,13 +162,14 @@ impl Agent for Service {
     }
 }
 
-/// Ends with the answer of [`Waiters::ask`].
+/// A pending call of [`Waiters::ask`].
 type Question = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
 
 struct Hold {
     desk: mpsc::Sender<HoldCall>,
     peer: Peer,
-    /// In boot time. The client started its call earlier, so a time counted from here ends earlier there.
+    /// When the stream began, in boot time. The client began its call earlier, so if it counts the same duration from
+    /// its own start, it errs on the safe side.
     began: Duration,
     task: u64,
     requests: Requests,
@@ -180,7 +181,7 @@ struct Hold {
     value: Option<prost::bytes::Bytes>,
     waiters: Arc<Waiters>,
     held: Option<HeldLock>,
-    /// The strongest mode of the blocking callbacks. It counts as wanted if no server says otherwise.
+    /// The strongest mode in any blocking callback. The stream reports it as wanted if the query for waiters fails.
     told: i32,
     question: Option<Question>,
 }
@@ -191,7 +192,7 @@ fn lost() -> Status {
     Status::aborted(LOST)
 }
 
-/// Waits until the lease ends. The session may outlast that, but a client acts on its lock and has to stop.
+/// Waits until the lease ends. The session may resume later, but the client must stop using its lock now.
 async fn lease_end(session: &Client) {
     while let Some(left) = session
         .lease()
@@ -203,7 +204,7 @@ async fn lease_end(session: &Client) {
     }
 }
 
-/// Turns an error number into a status, with the desk's words if it has any.
+/// Converts an errno to a gRPC status, with the desk's explanation if there is one.
 fn refusal(errno: i32, why: String) -> Status {
     match status(errno) {
         status if why.is_empty() => status,
@@ -312,10 +313,10 @@ impl Hold {
         self.value.clone_from(&first.value);
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
-            // The callbacks went to the earlier agent.
+            // Any blocking callbacks went to the earlier agent, so query the waiters.
             self.ask_after(Duration::ZERO);
         } else {
-            // Only a failed try tells that the request is going to wait.
+            // Try without queueing first: only a failed try shows that the request will have to wait.
             self.request(first, RequestFlags::NOQUEUE).await?;
         }
         let mut renewals = interval(RENEWAL_PERIOD);
@@ -382,7 +383,7 @@ impl Hold {
         };
         let (sender, events) = mpsc::unbounded_channel();
         let opened = self.call(opening, Some(sender)).await;
-        // A handle that the desk has not given to this stream is not its to close.
+        // If the call failed, the stream must not close the handle that the ticket named.
         self.opened = Reply::default();
         let (opened, session) = opened?;
         self.opened = opened.clone();
@@ -395,7 +396,7 @@ impl Hold {
         Ok((session.ok_or_else(lost)?, events))
     }
 
-    /// Starts the next question about the lock's waiters, in place of one whose answer would be out of date.
+    /// Schedules the next query for the lock's waiters. Drops a pending one, whose answer would be out of date.
     fn ask_after(&mut self, pause: Duration) {
         let waiters = Arc::clone(&self.waiters);
         self.question = self.held.clone().map(|lock| -> Question {
@@ -411,7 +412,7 @@ impl Hold {
             name: first.name.to_vec(),
             mode: first.mode.unsigned_abs() - 1,
             flags: (flags | RequestFlags::VALBLK).bits(),
-            // The desk only checks its length.
+            // For a request, the desk only checks the value's length.
             value: self.value.as_deref().map(<[u8]>::to_vec),
             timeout_ms: first.limit_ms.unwrap_or(0),
             addresses: ADDRESSES,

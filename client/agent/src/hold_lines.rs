@@ -71,7 +71,7 @@ pub(crate) async fn serve(mut connection: UnixStream, peer: Peer, service: Servi
         };
         let writing = async {
             while let Some(reply) = replies.next().await {
-                // If the client has gone, `reading` tells the stream how.
+                // If the client has gone, `reading` reports whether it released the lock or died.
                 let _ = writer.write_all(&line(&state(&reply?))).await;
             }
             Ok(())

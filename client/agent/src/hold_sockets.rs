@@ -33,7 +33,7 @@ pub(crate) const CONTAINERS_SOCKET: &str = "containers/hold";
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The most calls of gRPC's reflection on one connection. They have no permit that would count them while they last.
+/// The limit on gRPC reflection calls for one connection. No quota counts these calls while they run.
 const REFLECTIONS_MAX: usize = 64;
 
 /// How many bytes of a connection's requests the agent buffers. It is the least that HTTP/2 allows.
@@ -162,7 +162,7 @@ async fn accept(
             };
             tokio::spawn(route(connection, service.clone(), grpc.clone()));
         } else {
-            // A client of gRPC takes this line for a failed connection.
+            // A gRPC client cannot parse this line, and reports a failed connection.
             let why =
                 "this user or all users have too many connections to the agent; see docs/limits.md";
             let line = hold_lines::end(&Status::resource_exhausted(why));

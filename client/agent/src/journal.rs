@@ -18,16 +18,16 @@ const FORMAT: &str = "glockwork agent 1";
 /// The file is rewritten when it has grown to twice its last size plus this.
 const SLACK_BYTES: u64 = 4 << 20;
 
-/// The sum of all changes.
+/// The state after all changes in the journal.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Saved {
     pub(crate) machine: Machine,
     pub(crate) handles: BTreeMap<u64, Handle>,
     pub(crate) locks: BTreeMap<u64, Box<Lock>>,
     pub(crate) serial: u64,
-    /// Replies that their callers may lack.
+    /// Replies that their callers may not have received.
     pub(crate) replies: Vec<ReplyTo>,
-    /// Events that may not be in their pipes.
+    /// Events that the agent may not have written to their pipes.
     pub(crate) events: Vec<EventFor>,
 }
 
@@ -111,7 +111,7 @@ impl Journal {
         self.bytes > self.bytes_max
     }
 
-    /// Replaces the file at once with one that has only these changes.
+    /// Atomically replaces the file with one that has only these changes.
     pub(crate) fn rewrite(
         &mut self,
         changes: impl Iterator<Item = Change>,

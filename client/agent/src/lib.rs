@@ -2,17 +2,17 @@
 //!
 //! | file | topic |
 //! |---|---|
-//! | `desk/` | the pure machine: lockspaces, handles and locks, with the rules of the kernel's device |
-//! | `records.rs`, `journal.rs` | the machine's state, and the file from which the next agent continues |
-//! | `serve.rs` | the loop around the machine |
+//! | `desk/` | the *desk*, a pure state machine: lockspaces, handles and locks, with the rules of the kernel's device |
+//! | `records.rs`, `journal.rs` | the desk's state, and the file from which the next agent continues |
+//! | `serve.rs` | the event loop around the desk |
 //! | `session.rs` | joining, continuing, pausing and leaving |
 //! | `sockets.rs` | calls and pipes of libdlm's programs |
-//! | `hold.rs` | the stream for one lock, and its gRPC service |
+//! | `hold.rs` | the `Hold` stream for one lock, and its gRPC service |
 //! | `hold_lines.rs` | the same stream as lines of JSON |
 //! | `hold_sockets.rs` | its sockets, for the machine and for containers |
-//! | `waiters.rs` | who waits for a stream's lock |
-//! | `callers.rs` | who is trusted, and the limits of each user |
-//! | `guard.rs`, `watchdog.rs` | what stops this machine's writing after a lost session |
+//! | `waiters.rs` | queries for the waiters of a stream's lock |
+//! | `callers.rs` | trusted callers, and the limits of each user |
+//! | `guard.rs`, `watchdog.rs` | stopping this machine from writing after a lost session |
 //! | `tree.rs` | the files that lvmlockd reads |
 
 mod callers;

@@ -1,7 +1,7 @@
-//! The desk's state. It is kept in memory in the form in which the journal stores it, as protocol buffers: an upgraded
-//! agent reads its predecessor's records. Tags are never reused.
+//! The state of the [desk](crate::desk). The agent keeps it in memory as the protocol buffers that the journal stores.
+//! An upgraded agent reads its predecessor's records, so never reuse a tag.
 //!
-//! A field must be a plain number, so a method of the same name gives it its type.
+//! Protocol buffers have only plain numbers. A method with the field's name returns the typed value.
 
 use dlm_core::recovery::KnownValue;
 use dlm_core::{LockId, LogIndex, Mode, Owner, RequestFlags, SessionId, Token, ValueBlock};
@@ -9,7 +9,7 @@ use dlm_socket::{Addresses, Event, Reply};
 use glock_core::session::{self, Identity};
 use prost::Message;
 
-/// One step's changes. The journal takes it whole or not at all, before any of its effects are seen.
+/// One step's changes. The agent journals them atomically, before any of their effects are visible.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Change {
     /// Present if it has changed.
@@ -134,13 +134,13 @@ pub(crate) struct Space {
     pub(crate) group: u32,
     #[prost(bool, tag = "10")]
     pub(crate) is_leaving: bool,
-    /// Its locks went with a session. It can only be released.
+    /// Whether its locks were lost with a session. Programs can then only release the lockspace.
     #[prost(bool, tag = "11")]
     pub(crate) is_lost: bool,
     /// Storage may have depended on the lost locks.
     #[prost(bool, tag = "12")]
     pub(crate) is_alarming: bool,
-    /// The user whose share it counts against, unless a trusted one has joined or created it.
+    /// The user whose limit the lockspace counts against. `None` if a trusted user has joined or created it.
     #[prost(uint32, optional, tag = "13")]
     pub(crate) account: Option<u32>,
 }
@@ -156,12 +156,12 @@ pub(crate) struct Handle {
     pub(crate) space: u64,
     #[prost(string, tag = "4")]
     pub(crate) program: String,
-    /// It is a `Hold` stream, whose client watches the lease by itself.
+    /// Whether the handle belongs to a `Hold` stream, whose client watches the lease by itself.
     #[prost(bool, tag = "5")]
     pub(crate) is_hold: bool,
     #[prost(bool, tag = "6")]
     pub(crate) is_closing: bool,
-    /// The user whose limits it counts against, unless that is trusted.
+    /// The user whose limits the handle counts against. `None` for a trusted user.
     #[prost(uint32, optional, tag = "7")]
     pub(crate) account: Option<u32>,
 }
@@ -188,7 +188,7 @@ pub(crate) struct Lock {
     pub(crate) flags: u32,
     #[prost(message, optional, tag = "8")]
     pub(crate) grant: Option<Grant>,
-    /// The program's value, from its first operation with VALBLK on.
+    /// The program's copy of the value block. `None` until the first operation with VALBLK.
     #[prost(bytes = "vec", optional, tag = "9")]
     pub(crate) buffer: Option<Vec<u8>>,
     #[prost(message, required, tag = "10")]
@@ -198,7 +198,7 @@ pub(crate) struct Lock {
     pub(crate) asking: Option<Box<Operation>>,
     #[prost(message, optional, boxed, tag = "12")]
     pub(crate) unlocking: Option<Box<Operation>>,
-    /// Storage may depend on it: it is libdlm's, in a fenced lockspace, and has or wants more than NL.
+    /// Whether storage may depend on the lock: it is libdlm's, in a fenced lockspace, and has or wants more than NL.
     #[prost(bool, tag = "13")]
     pub(crate) is_guarded: bool,
     /// It was in NL when its session was lost. The desk requests it again before its next operation.
@@ -231,7 +231,7 @@ pub(crate) struct Operation {
     /// If it is being cancelled, the status to complete with.
     #[prost(int32, tag = "8")]
     pub(crate) cancelled_as: i32,
-    /// A cancel that waits for the completion too.
+    /// The id of a cancel call that also waits for the completion.
     #[prost(fixed64, optional, tag = "9")]
     pub(crate) canceller: Option<u64>,
     /// An earlier agent has started it, so the master may have applied it already.
@@ -358,7 +358,7 @@ impl From<&Grant> for session::Grant {
         Self {
             mode: mode(grant.mode).unwrap_or(Mode::Nl),
             told: mode(grant.told).unwrap_or(Mode::Nl),
-            // A request that an earlier agent started has none yet, and a claim in NL may have any.
+            // A request that an earlier agent started has no token yet. Any token will do for a claim in NL.
             token: Token(grant.token.max(1)),
             flags: flags(grant.flags),
             uses_values: grant.uses_values,

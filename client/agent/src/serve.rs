@@ -1,4 +1,5 @@
-//! The loop around the desk. Each turn steps it with what has arrived, journals its changes, and only then acts.
+//! The agent's event loop. Each turn passes the new inputs to the [desk](crate::desk), journals the desk's changes, and
+//! only then acts on them.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -130,7 +131,7 @@ fn claim(directory: &Path) -> Result<File, AgentError> {
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     fs::create_dir_all(directory).map_err(at(directory))?;
     let state = directory.join("state");
-    // It has the session's password.
+    // Keep the folder private: the journal holds the session's nonce, which is its password.
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
     let lock = made.and_then(|()| File::open(&state)).map_err(at(&state))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -181,7 +182,7 @@ impl Agent {
                 Err(Errno::NXIO | Errno::NOENT) => {
                     agent.desk.step(now(), Input::Closed(Owner(owner)))
                 }
-                // Any other error says nothing about the program.
+                // Any other error does not show that the program has ended.
                 reopened => reopened.map_err(at(&agent.options.directory))?,
             }
         }
@@ -302,7 +303,7 @@ impl Agent {
 
     fn called(&mut self, mut call: Box<Call>, mut caller: Caller, by: By) {
         caller.is_privileged = callers::is_privileged(caller.user);
-        // Calls in an open lockspace need no rights, and are too frequent for a look into /proc.
+        // Calls in an open lockspace need no rights, and are too frequent to read /proc for each.
         if caller.is_trusted() && matches!(call.kind(), Kind::Create | Kind::Open | Kind::Release) {
             caller.is_contained = callers::looks_contained(caller.process);
         }
@@ -314,7 +315,7 @@ impl Agent {
             by,
         };
         match self.unclaimed.remove(&call.id) {
-            // The pipe that came with the reply has gone with the earlier agent.
+            // The earlier agent died before the program got its pipe, so open the lockspace again.
             Some((reply, _)) if waiting.opens && reply.errno == 0 => call.set_kind(Kind::Open),
             Some((reply, _)) => return self.answer(call.id, waiting, reply, ""),
             None => {}
@@ -355,7 +356,7 @@ impl Agent {
 
     fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply, why: &str) {
         if waiting.describes && self.is_paused() {
-            // Its session may be dead.
+            // Report no session during a pause, because it may be dead.
             reply.handle = 0;
         }
         let has_opened = waiting.opens && reply.errno == 0;
@@ -463,7 +464,7 @@ impl Agent {
         }
     }
 
-    /// Raises or ends the alarm, and starts the watchdog before a program hears of its first lock.
+    /// Raises or ends the alarm, and starts the watchdog before any program learns that it has its first lock.
     fn protect(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
         if spaces_changed {
             let spaces = self.desk.spaces().iter();

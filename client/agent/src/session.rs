@@ -16,10 +16,10 @@ use crate::watchdog::PAUSE_MAX;
 
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a paused agent looks for a renewal.
+/// How often a paused agent checks whether the lease was renewed.
 const PAUSED_POLL: Duration = Duration::from_millis(20);
 
-/// How long a stopping agent makes sure that its goodbye has arrived.
+/// How long a stopping agent waits for the cluster to confirm its goodbye.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 const TERMS: Terms = Terms {
@@ -30,7 +30,7 @@ const TERMS: Terms = Terms {
 pub(crate) struct Session {
     pub(crate) line: Line,
     record: Option<Record>,
-    /// A report that waits for the lease.
+    /// A report that is held back until the lease is renewed.
     held: Option<Report>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum News {
     Lost(String),
 }
 
-/// Ends with the session, or with why an earlier agent's session cannot be continued.
+/// Resolves to the new session, or to the reason why an earlier agent's session cannot be continued.
 pub(crate) type Joining = Pin<Box<dyn Future<Output = Result<News, ConnectError>>>>;
 
 impl Session {
@@ -49,7 +49,8 @@ impl Session {
         lease.is_ok_and(|lease| !lease.left().is_zero())
     }
 
-    /// Waits for a report while the lease runs: without it, a queued grant may belong to another machine by now.
+    /// Waits for the next report, and returns it only while the session has its lease. Without the lease, a queued
+    /// grant may belong to another machine by now.
     async fn news(&mut self) -> News {
         let mut is_open = true;
         loop {
@@ -88,7 +89,8 @@ pub(crate) async fn news(
     }
 }
 
-/// Waits for the session, vouches for those of earlier boots, and records it before it opens a lockspace.
+/// Waits for `connecting`, vouches for the sessions of earlier boots, and records the new session before it opens a
+/// lockspace.
 pub(crate) fn begin(
     options: ConnectOptions,
     connecting: impl Future<Output = Result<Result<Line, String>, ConnectError>> + 'static,
@@ -113,7 +115,7 @@ pub(crate) fn begin(
     })
 }
 
-/// Continues a session. No server can have kept it for longer than a lease without hearing from it.
+/// Continues a session. Gives up after one lease, because no server keeps a silent session for longer.
 pub(crate) async fn resume(
     options: ConnectOptions,
     saved: SavedSession,

@@ -1,5 +1,5 @@
-//! The descriptors of libdlm's programs: one connection for each call, and one pipe for each handle. They share one
-//! epoll, which the loop waits for.
+//! The agent's ends of the connections and pipes of libdlm's programs: one connection for each call, and one pipe for
+//! each handle. They share one epoll, on which the event loop waits.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, Permissions};
@@ -34,16 +34,17 @@ const BACKLOG_MAX: usize = 1 << 16;
 
 const ARRIVALS_AT_ONCE_MAX: usize = 256;
 
-/// The most calls of one turn that exceed a limit. Until they are answered, they use the agent's own descriptors.
+/// The most connections over their quota that one turn accepts. They use the agent's reserved descriptors until they
+/// are answered.
 const EXCESS_MAX: usize = 8;
 
-/// In epoll's data, this bit marks a pipe's owner. Otherwise it has a descriptor.
+/// If this bit is set in epoll's data, the other bits are a pipe's owner. Otherwise they are a descriptor.
 const PIPE: u64 = 1 << 63;
 
 pub(crate) struct Connection {
     pub(crate) socket: OwnedFd,
     pub(crate) credentials: UnixCredentials,
-    /// Is missing if the connection exceeds a limit.
+    /// `None` if the connection exceeds a limit.
     pub(crate) permit: Option<Permit>,
 }
 
@@ -72,8 +73,8 @@ pub(crate) struct Sockets {
     backlogs: BTreeMap<u64, u64>,
 }
 
-/// Makes a listening socket that replaces `path` at once, so that a program finds a socket there at all times. It is
-/// prepared in the agent's `directory`, where no container can swap it for a link.
+/// Creates a listening socket that atomically replaces `path`, so that a program always finds a socket there. Binds it
+/// in the agent's `directory` first, where no container can swap it for a link.
 pub(crate) fn listen(directory: &Path, path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let listener = net::socket_with(AddressFamily::UNIX, kind, flags, None)?;
@@ -149,7 +150,7 @@ impl Sockets {
                     .ok_or_else(|| io::ErrorKind::WouldBlock.into())
             });
         }
-        // A program's locks go before the calls of one that was started after it had ended.
+        // Handle closed pipes first, so that a program's locks are released before a later program's calls.
         ready.sort_by_key(|event| event.data.u64() & PIPE == 0);
         let mut arrivals = Vec::new();
         for event in ready {
@@ -202,7 +203,8 @@ impl Sockets {
         }
     }
 
-    /// Reads the call, or waits for it. A connection without a permit is closed instead, and the library repeats it.
+    /// Reads the call, or waits for it. Closes a connection without a permit instead of waiting; the library then
+    /// repeats the call.
     fn read_call(&mut self, connection: Connection, arrivals: &mut Vec<Arrival>) {
         let (socket, mut bytes) = (&connection.socket, [0; MESSAGE_BYTES_MAX]);
         match net::recv(socket, &mut bytes, RecvFlags::empty()) {
@@ -224,7 +226,7 @@ impl Sockets {
         let path = self.folder.join(owner.to_string());
         let _ = fs::remove_file(&path);
         mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
-        // As a writer too, the program sees no end of file while no agent runs.
+        // Open the program's end for writing too, so that it sees no end of file while no agent runs.
         let programs = open(&path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
         self.reopen_pipe(owner, account)?;
         Ok(programs)
@@ -239,7 +241,7 @@ impl Sockets {
         let pipe = Pipe {
             writer,
             backlog: VecDeque::new(),
-            // It takes the place of the connection that has opened it.
+            // The pipe replaces the connection that opened it, so do not check the limit again.
             _permit: self.descriptors.inherit(account),
         };
         self.pipes.insert(owner, pipe);

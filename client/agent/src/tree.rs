@@ -18,10 +18,10 @@ use glockwork_net::log::warn;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How often the servers are asked who has the lockspaces open.
+/// How often the agent asks the servers which sessions have the lockspaces open.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// Each machine is node 1 to itself. Node 0 stands for machines that may be there, while no server says.
+/// Each machine is node 1 to itself. While no server answers, node 0 stands for any other machines.
 const THIS_NODE: &str = "1";
 const UNKNOWN_NODE: &str = "0";
 

@@ -1,7 +1,7 @@
-//! Asks the servers who waits for a lock.
+//! Polls the servers for the requests that wait for a `Hold` stream's lock.
 //!
-//! No server says that a waiter has left, and a holder gets no second callback for the same mode. A conversion would
-//! bring the callbacks again, but it is a new grant, with a new age and an entry in the history.
+//! Servers do not report that a waiter has left, and a holder gets no second callback for the same mode. A conversion
+//! would trigger the callbacks again, but it is a new grant, with a new age and an entry in the history.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use tonic::transport::Channel;
 
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The least pause between two questions about one lock.
+/// The least pause between two queries for one lock.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(500);
 
-/// A question that takes long is followed by a pause of this many times its duration.
+/// After a slow query, the pause is this many times the query's duration.
 const PAUSE_FACTOR: u32 = 4;
 
 /// Identifies a stream's lock.
@@ -34,7 +34,7 @@ pub(crate) struct HeldLock {
     pub(crate) owner: u64,
 }
 
-/// Asks one question at a time for all streams, so that they leave the servers' room to others.
+/// Sends one query at a time for all streams, so that the servers keep capacity for other clients.
 #[derive(Default)]
 pub(crate) struct Waiters(Mutex<Server>);
 
@@ -45,8 +45,8 @@ struct Server {
 }
 
 impl Waiters {
-    /// Returns the strongest mode that the lock keeps waiting (0 for none, `None` if that is unknown), and the pause
-    /// before the next question.
+    /// Returns the strongest requested mode that the lock blocks (0 for none, `None` if that is unknown), and the pause
+    /// before the next query.
     pub(crate) async fn ask(&self, lock: &HeldLock) -> (Option<i32>, Duration) {
         let mut server = self.0.lock().await;
         let began = Instant::now();

@@ -1,13 +1,14 @@
 //! The kernel's watchdog device, and how late its reset can come.
 //!
 //! Every call that touches a running watchdog may feed it, even the `close` of a process that is killed. So the agent
-//! checks the lease before each, and asks sysfs about the device instead of opening it. After the lease, these remain:
+//! checks the lease before each, and asks sysfs about the device instead of opening it. After the lease has ended, up
+//! to three timeouts can pass:
 //!
 //! 1. the timeout from the last feed;
 //! 2. another, if the agent was stalled between a check and its call;
 //! 3. a third, if the agent then ends. Its successors have no lease, and leave the device alone.
 //!
-//! The reset thus comes within three timeouts of the lease's end. A test holds docs/shared-lvm.md to that.
+//! The reset thus comes within three timeouts of the lease's end. A test checks docs/shared-lvm.md against this.
 
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
@@ -70,7 +71,8 @@ fn failed(path: &Path, error: impl Into<io::Error>) -> AgentError {
     }
 }
 
-/// Finds the device in sysfs, and refuses it if that shows it to be unfit. Returns `None` for a stand-in.
+/// Finds the device in sysfs, and refuses it if its attributes are unsuitable. Returns `None` for a plain file that
+/// stands in for a watchdog.
 fn examine(path: &Path, is_trial: bool) -> Result<Option<PathBuf>, AgentError> {
     let found = fs::metadata(path).map_err(|error| failed(path, error))?;
     // A write to /dev/watchdog leaves a file there if no driver is loaded.
@@ -119,7 +121,7 @@ fn softdog_only_logs() -> bool {
     only_logs
 }
 
-/// Returns why a watchdog with these options and this timeout does not keep the promise, if it does not.
+/// Returns the reason if a watchdog with these options and this timeout cannot guarantee a reset in time.
 fn flaw(options: u32, seconds: c_int) -> Option<String> {
     let why = if options & ALARM_ONLY != 0 {
         "it only raises an alarm, and cannot reset this machine".to_owned()

@@ -1,10 +1,10 @@
-//! Operations on locks, with the habits of the kernel's device that programs count on:
+//! The desk's operations on locks. They keep these quirks of the kernel's dlm device, because programs rely on them:
 //!
 //! - Any handle of the lockspace may use any lock's number. Events go to the handle that requested the lock, with the
-//!   addresses given last. Only if the caller is another process do they go to the caller: its addresses mean nothing
-//!   elsewhere.
-//! - A lock has a buffer from its first operation with VALBLK on. Each conversion and unlock overwrites it, and it is
-//!   copied back with each grant that does not store it.
+//!   most recent callback addresses. If the caller is a different process, they go to the caller instead, because its
+//!   addresses are valid only there.
+//! - A lock gets a value buffer with its first operation that has VALBLK. Each conversion and unlock overwrites the
+//!   buffer, and each grant that does not store the value copies the buffer back to the program.
 //! - An unlock or cancel of a waiting lock has one completion. An adoption has none.
 
 use dlm_core::link::OperationKind;
@@ -40,7 +40,7 @@ fn errno(refusal: Refusal) -> Errno {
 fn completion(outcome: session::Outcome) -> Option<Completion> {
     match outcome {
         session::Outcome::Lock(done) => Some(done),
-        // The session has ended, and the desk is about to hear of it.
+        // The session has ended, and `Input::SessionLost` will follow.
         _ => None,
     }
 }
@@ -53,7 +53,7 @@ fn with_status(status: i32) -> Event {
 }
 
 impl Lock {
-    /// Takes the caller's value, if the lock has a buffer.
+    /// Copies the call's value into the lock's buffer, if the lock has one.
     fn fill(&mut self, call: &Call) {
         if let (Some(buffer), Some(value)) = (&mut self.buffer, &call.value) {
             buffer.clone_from(value);
@@ -144,7 +144,7 @@ impl Desk {
         })
     }
 
-    /// Puts a lock back into the table, unless it holds and awaits nothing.
+    /// Puts a lock back into the table, unless it has neither a grant nor an operation in progress.
     pub(super) fn keep(&mut self, mut lock: Box<Lock>) {
         if lock.grant.is_some() || lock.asking.is_some() || lock.unlocking.is_some() {
             let is_fenced = self
@@ -340,14 +340,14 @@ impl Desk {
             self.timeouts.remove(&(at, id));
             if let Some(mut lock) = self.table.take(id) {
                 let status = Errno::TIMEDOUT.raw_os_error();
-                // It fails only if the wait is being ended already.
+                // This fails only if a cancel or an unlock is already in progress.
                 let _ = self.cancel(&mut lock, &Operation::default(), status);
                 self.keep(lock);
             }
         }
     }
 
-    /// Unlocks the orphans of a process, or all. The call stays parked until they are gone.
+    /// Unlocks the orphans of a process, or all orphans if `process` is 0. The call stays parked until they are gone.
     fn purge(&mut self, space: SpaceKey, process: u32) -> Progress {
         let is_meant = |lock: &&Lock| {
             lock.is_orphan && (process == 0 || lock.owner % OWNER_STEP == u64::from(process))
@@ -417,7 +417,7 @@ impl Desk {
         let Some(mut lock) = self.table.take(id) else {
             return;
         };
-        // The unlock that has ended the wait completes it.
+        // If an unlock ended the wait, `unlocked` delivers the completion.
         let is_unlocked = done.status == Status::Unlocked && lock.unlocking.is_some();
         if let Some(op) = lock.asking.take_if(|_| !is_unlocked) {
             let before = lock.held();
@@ -467,7 +467,7 @@ impl Desk {
             return self.refuse(call.id, Errno::NOTCONN);
         };
         let (id, grant) = match done.status {
-            // An earlier agent may have had it adopted, and died before it knew.
+            // An earlier agent may have adopted the orphan, and died before it got the answer.
             Status::Refused(refusal) => match self.orphan_for(call) {
                 Some(lock) if refusal == Refusal::NoSuchOrphan => (lock.id(), lock.grant.clone()),
                 _ => return self.refuse(call.id, errno(refusal)),
@@ -553,7 +553,7 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
     let transfer = done.mode.map(|mode| Transfer::of(before, mode));
     let reads = asked.contains(RequestFlags::VALBLK) && transfer == Some(Transfer::Read);
     if op.is_repeated && before.is_some() {
-        // The answer to the earlier agent may have had the value, or the news of a demotion.
+        // The answer that the earlier agent missed may have carried the value, or reported a demotion.
         if status == 0 && reads && done.value.is_none() {
             flags |= StatusFlags::VALNOTVALID;
         }
@@ -562,7 +562,7 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
             flags |= StatusFlags::DEMOTED;
         }
     }
-    // A resource without a value may be a new one.
+    // After a lost session, a resource without a value may have been created anew, and so lost its value.
     if status == 0 && reads && std::mem::take(&mut lock.doubts_value) && done.value.is_none() {
         flags |= StatusFlags::VALNOTVALID;
     }

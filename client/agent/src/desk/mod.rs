@@ -1,4 +1,5 @@
-//! The desk between a machine's programs and its session, as a pure machine. It does what the kernel's device does.
+//! The *desk*: the pure state machine between this host's programs and the agent's session. It takes the programs'
+//! calls, and behaves like the kernel's dlm device. A *handle* is one program's open lockspace, and owns its locks.
 //!
 //! | file | topic |
 //! |---|---|
@@ -10,8 +11,8 @@
 //!
 //! This file and the first three import each other: each has methods of [`Desk`] that need all of its state.
 //!
-//! The desk knows every lock of the machine, so it refuses a wrong call at once, without the servers. A call that
-//! cannot be decided yet is *parked*, and tried again after each report of the session.
+//! The desk knows every lock of this host, so it refuses an invalid call at once, without asking the servers. If it
+//! cannot decide a call yet, it *parks* the call, and retries it after each report from the session.
 
 mod locks;
 mod restart;
@@ -40,7 +41,7 @@ const PARKED_US_MAX: u64 = 10_000_000;
 /// The least time between two lines in the log about calls that have met a limit.
 const LOG_PAUSE_US: u64 = 1_000_000;
 
-/// The end of a refusal's cause that the server can explain.
+/// Ends the text of a refusal if the servers denied access. The loop then appends the server's explanation.
 pub(crate) const NO_RIGHT: &str = "the lock servers deny it to this machine";
 
 /// The process behind a call.
@@ -49,11 +50,11 @@ pub(crate) struct Caller {
     pub(crate) process: u32,
     pub(crate) user: u32,
     pub(crate) group: u32,
-    /// It is root, or the agent's own user.
+    /// Whether the user is root, or the agent's own user.
     pub(crate) is_privileged: bool,
-    /// It runs in a container, whose root is not the machine's.
+    /// Whether the process runs in a container. A container's root is not trusted.
     pub(crate) is_contained: bool,
-    /// It is a `Hold` stream.
+    /// Whether the call comes from a `Hold` stream.
     pub(crate) is_hold: bool,
     /// For a call that opens a handle: the program's name, and a random secret.
     pub(crate) program: String,
@@ -78,22 +79,23 @@ pub(crate) enum Input {
     Clock,
 }
 
-/// What the loop does after it has journaled a step's [`Change`], besides sending its replies and events.
+/// An effect for the loop, other than a reply or an event. The loop performs it after it has journaled the step's
+/// [`Change`].
 #[derive(Debug, PartialEq)]
 pub(crate) enum Action {
     Submit(Ticket, Request),
-    /// A handle is new, or gone.
+    /// A handle was created, changed or removed.
     Handle(Owner),
     Log(String),
-    /// Logs the server's words about the right that the certificate lacks.
+    /// Logs the server's explanation of which right the certificate lacks.
     LogDenial,
 }
 
-/// Ties an answer of the session to its request.
+/// Matches an answer from the session with its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
-/// What a ticket's answer is about.
+/// The pending request that a ticket stands for.
 #[derive(Debug)]
 enum Awaited {
     Open(SpaceKey),
@@ -103,7 +105,7 @@ enum Awaited {
     Unlock(LockId),
     /// The removal of a request that an earlier agent may have sent.
     Undo(LockId),
-    /// The request for a lock in NL that went with a session.
+    /// The new request for an NL lock that was lost with a session.
     Revival(LockId),
     Adoption(Box<Call>),
     Nothing,
@@ -112,7 +114,7 @@ enum Awaited {
 /// The state of a call that was not refused.
 enum Progress {
     Replied(Reply),
-    /// An answer of the session will bring the reply.
+    /// The reply follows when the session has answered.
     Submitted,
     Parked,
 }
@@ -137,9 +139,9 @@ pub(crate) struct Desk {
     awaited: BTreeMap<Ticket, Awaited>,
     /// Lockspaces that are being opened, with the options asked for.
     opening: BTreeMap<SpaceKey, ClusterOptions>,
-    /// Lockspaces that could not be opened, until the parked calls have heard of it.
+    /// Lockspaces that could not be opened. An entry stays until the parked calls have been retried.
     refused: BTreeMap<String, (Errno, String)>,
-    /// The cause of the refusal that is on its way to `try_call`.
+    /// The explanation of the current call's refusal, until `reply` takes it.
     why: String,
     quiet_until: Tick,
     /// When each lockspace of `Hold` streams was last in use.
@@ -149,7 +151,7 @@ pub(crate) struct Desk {
     parked: VecDeque<(Tick, Call, Caller)>,
     /// The deadlines of waits, with their locks.
     timeouts: BTreeSet<(Tick, LockId)>,
-    /// `Hold` streams of an earlier agent, and until when their clients may believe in their locks.
+    /// `Hold` streams of an earlier agent, each with the time until which its client may rely on its lock.
     detached: BTreeMap<Owner, Tick>,
     replies: Vec<ReplyTo>,
     events: Vec<EventFor>,
@@ -195,7 +197,7 @@ impl Desk {
         }
     }
 
-    /// Ends a series of steps. Returns what to journal, and what to do after that.
+    /// Ends a series of steps. Returns the change to journal, and the actions to perform after that.
     pub(crate) fn finish(&mut self) -> (Change, Vec<Action>) {
         for (deadline, call, caller) in take(&mut self.parked) {
             self.try_call(deadline, call, caller);
@@ -227,7 +229,7 @@ impl Desk {
         (change, take(&mut self.actions))
     }
 
-    /// Returns the whole state as changes. The caller completes the last one.
+    /// Returns the whole state as changes. The caller adds the unsent replies and events to the last one.
     pub(crate) fn snapshot(&self) -> (impl Iterator<Item = Change>, Change) {
         let locks = self.table.iter().map(|lock| Change {
             locks: vec![lock.clone()],
@@ -308,13 +310,13 @@ impl Desk {
         });
     }
 
-    /// Notes the cause of the refusal that the caller returns.
+    /// Records the explanation for a refusal, and returns `errno`.
     fn because(&mut self, errno: Errno, why: String) -> Errno {
         self.why = why;
         errno
     }
 
-    /// Works like [`Self::because`] for a limit, and logs it, since libdlm's programs get only the number.
+    /// Works like [`Self::because`] for a limit, and also logs it, because libdlm's programs see only the errno.
     fn at_limit(&mut self, errno: Errno, what: &str) -> Errno {
         let why = format!("{what}, and the agent refuses more; see docs/limits.md");
         if self.now >= self.quiet_until {
@@ -370,7 +372,7 @@ impl Desk {
             .find(|space| space.key() == key)
     }
 
-    /// Returns the handle that a call proves to have.
+    /// Returns the call's handle, if the call has the handle's secret.
     pub(crate) fn handle_of(&self, call: &Call) -> Option<&Handle> {
         let handle = self.handles.get(&Owner(call.handle));
         handle.filter(|handle| handle.secret == call.secret)

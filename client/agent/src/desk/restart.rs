@@ -1,7 +1,7 @@
-//! Continuing after another agent, and after the loss of the session.
+//! Restores the desk after a restart of the agent, and after the loss of the session.
 //!
-//! The journal says which operations were under way, but not whether their masters applied them. So each is repeated
-//! in a form that is right in both cases:
+//! The journal shows which operations were under way, but not whether their masters applied them. So the desk repeats
+//! each in a form that is right in both cases:
 //!
 //! | under way | the session claims meanwhile | repeated as |
 //! |---|---|---|
@@ -11,8 +11,8 @@
 //!
 //! A waiting lock loses its place in the queue that way.
 //!
-//! A lock in NL keeps nobody out, so it outlives its session. Before its next operation it is requested again, after an
-//! unlock as in the first row.
+//! A lock in NL blocks no other lock, so it outlives its session. Before the lock's next operation, the desk unlocks it
+//! and requests it again, as in the first row.
 
 use dlm_core::cluster::Attest;
 use dlm_core::recovery::surely_held;
@@ -26,8 +26,9 @@ use crate::options::Policy;
 use crate::records::{self, Grant, Handle, Lock, Machine, Operation, ReplyTo, Session};
 
 impl Lock {
-    /// Prepares the repetition of a conversion whose owner's end the master may have applied too. The conversion's
-    /// flags have then decided whether the lock is an orphan, and no second end would cancel a wait.
+    /// Prepares to repeat a conversion whose owner was ending. The master may have applied both the conversion and the
+    /// owner's end. In that case the conversion's flags have decided whether the lock is an orphan, and ending the
+    /// owner again would not cancel a wait.
     fn outlive_owner(&mut self) {
         let Some(op) = self.asking.as_mut().filter(|_| self.grant.is_some()) else {
             return;
@@ -88,7 +89,7 @@ impl Desk {
                 .owned_by(owner)
                 .filter_map(|id| desk.table.get(id));
             let is_held = locks.any(|lock| lock.grant.is_some() && lock.unlocking.is_none());
-            // No agent has promised its client more than one lease.
+            // The earlier agent promised the client the lock for at most one lease.
             let until = now.plus(if is_held { lease_us } else { 0 });
             desk.detached.insert(owner, until);
         }
@@ -195,7 +196,7 @@ impl Desk {
         }
     }
 
-    /// Removes whatever the master has of a lock, in order to request it again.
+    /// Unlocks the lock at its master, which may or may not have it, so that the desk can request it again.
     pub(super) fn undo(&mut self, lock: &Lock) {
         self.undoing.insert(lock.id());
         self.submit_unlock(lock, 0, Awaited::Undo(lock.id()));
@@ -242,23 +243,24 @@ impl Desk {
         }
     }
 
-    /// Returns the session, if no program can have relied on it. The next one may then stand in for its fence.
+    /// Returns an attestation for the session if no program can have relied on its locks. The next session sends it, so
+    /// that the lost one needs no fence.
     pub(crate) fn harmless_session(&self) -> Option<Attest> {
         let Identity { session, nonce, .. } = self.machine.session?.identity();
         let is_harmless = !self.table.iter().any(Lock::is_above_nl);
         is_harmless.then_some(Attest { session, nonce })
     }
 
-    /// Returns whether the session can end without taking a lock from a program, or dropping an orphan that keeps
-    /// others out.
+    /// Returns whether the session can end without taking a lock from a program, or dropping an orphan that blocks
+    /// other locks.
     pub(crate) fn is_unused(&self) -> bool {
         self.table
             .iter()
             .all(|lock| lock.is_orphan && !lock.excludes())
     }
 
-    /// Gives up the session. A lockspace in which libdlm's programs had locks above NL refuses them from now on,
-    /// until it is released. The others continue in the next session.
+    /// Gives up the session. If libdlm's programs had locks above NL in a lockspace, the desk refuses their calls there
+    /// until the lockspace is released. The other lockspaces continue in the next session.
     pub(super) fn lose(&mut self) {
         self.is_joined = false;
         self.machine.session = None;

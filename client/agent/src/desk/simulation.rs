@@ -1,7 +1,7 @@
 //! Runs random programs against the desk and a real lock table, with delayed messages, restarts and lost sessions.
 //!
-//! After every step the invariants are checked. Then a copy of the world restarts its agent from the journal, and must
-//! come to rest with the desk and the master in agreement.
+//! The test checks the invariants after every step. Then a copy of the world restarts its agent from the journal. Once
+//! all messages are delivered, the desk and the master must agree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::catch_unwind;
@@ -34,7 +34,7 @@ const LOCKSPACE: LockspaceId = LockspaceId(1);
 struct Program {
     opened: Option<Reply>,
     lock: u32,
-    /// The mode that it may count on.
+    /// The mode that the program may rely on.
     holds: Option<Mode>,
     /// Its call, and whether the desk has accepted that.
     call: Option<(Call, bool)>,
@@ -61,7 +61,7 @@ impl Cluster {
         outputs.into_iter().for_each(|output| self.report(output));
     }
 
-    /// Tells an agent that has started that it has the session.
+    /// Reports the joined session to a newly started agent.
     fn join(&mut self) {
         (self.requests, self.reports, self.ops) = Default::default();
         self.reports.push_back(Report::Joined(Identity {
@@ -223,7 +223,7 @@ fn operation(session: SessionId, op: OpId, kind: OperationKind) -> ToTable {
     }
 }
 
-/// All that outlives an agent.
+/// The state that survives a restart of the agent.
 #[derive(Clone)]
 struct World {
     random: SmallRng,
@@ -231,7 +231,7 @@ struct World {
     programs: [Program; PROGRAMS],
     cluster: Cluster,
     journal: Saved,
-    /// With the sabotage, the journal as it was before the last step.
+    /// The journal before the last step, if the test simulates an agent that acts before it journals.
     late_journal: Option<Saved>,
     grants: usize,
 }

@@ -21,7 +21,8 @@ const SPACES_RESERVED: usize = 8;
 /// The most lockspaces that one user who is not trusted can make the machine join.
 const USER_SPACES_MAX: usize = 16;
 
-/// An owner is its process id, plus a multiple of this if that is taken. Linux's process ids are below 2^22.
+/// An owner's number is its process id, plus a multiple of this if that number is taken. Linux's process ids are below
+/// 2^22.
 pub(super) const OWNER_STEP: u64 = 10_000_000;
 
 /// How long the machine stays in a lockspace after its last `Hold` stream. Joining costs an entry in the cluster's log.
@@ -60,8 +61,8 @@ impl Desk {
         self.may_manage(caller, name) || self.named(name).is_some_and(by_permissions)
     }
 
-    /// Returns whether a lockspace is, or is going to be, libdlm's. A container's root must not keep the machine from
-    /// its locks, store its values, or create it without fencing.
+    /// Returns whether libdlm's programs use a lockspace, or are going to. A container's root must not block their
+    /// locks, write their value blocks, or create the lockspace without fencing.
     fn is_libdlms(&self, name: &Name) -> bool {
         let is_known = |space: &Space| space.creations > 0 || space.is_fenced;
         name.as_str().starts_with("lvm_") || self.named(name).is_some_and(is_known)
@@ -120,8 +121,8 @@ impl Desk {
         Ok(None)
     }
 
-    /// Leaves an unused lockspace of this user, or of any, and returns whether room is coming. One that a trusted user
-    /// has created stays until it is released, as in the kernel.
+    /// Leaves an unused lockspace of the user `of`, or of any user if that is `None`. Returns whether a lockspace is
+    /// being left. One that a trusted user has created stays until it is released, as in the kernel.
     fn make_room(&mut self, of: Option<u32>) -> bool {
         let spaces = self.machine.spaces.iter();
         let spaces = spaces.filter(|space| of.is_none() || space.account == of);
@@ -150,7 +151,8 @@ impl Desk {
             && self.table.in_space(space.key()).next().is_none()
     }
 
-    /// Opens a lockspace in the cluster. It always names options, so that it never joins one that has journals.
+    /// Opens a lockspace in the cluster. Always passes options, so that the agent never joins a volume's lockspace,
+    /// which has journals.
     pub(super) fn start_opening(&mut self, key: SpaceKey, options: Option<ClusterOptions>) {
         let Some(space) = self.space(key) else { return };
         let options = options.unwrap_or_else(|| ClusterOptions {
@@ -264,7 +266,7 @@ impl Desk {
             return self.reattach(call);
         }
         let name = name_of(call)?;
-        // A parked call is checked again once the cluster has said whether the lockspace is fenced.
+        // The desk retries a parked call, so this check runs again once it is known whether the lockspace is fenced.
         let is_roots = caller.is_privileged && !self.is_libdlms(&name);
         if !is_roots && !self.may_open(caller, &name) {
             let user = caller.user;
@@ -320,7 +322,8 @@ impl Desk {
             owner.0 += OWNER_STEP;
         }
         let mut program = format!("{}[{}]", caller.program, caller.process);
-        // The lock graph joins the owners that share such a name. A process without a number might be any other.
+        // The lock graph merges owners with the same task name. Process id 0 means unknown, so such owners must stay
+        // apart.
         if caller.task != 0 && caller.process != 0 {
             program = format!("{program} task {}", caller.task);
         }
@@ -407,7 +410,7 @@ impl Desk {
         if creations == 1 && is_busy && call.flags & FORCE == 0 {
             return Err(Errno::BUSY);
         }
-        // A `Hold` stream's client believes in its lock by the clock, so the lock cannot be taken away.
+        // A `Hold` stream's client relies on its lock until the lease ends, so the desk cannot take the lock away.
         let is_held = self
             .handles
             .values()
@@ -453,7 +456,7 @@ impl Desk {
         })
     }
 
-    /// Leaves the lockspaces that only `Hold` streams used, and none has for a while.
+    /// Leaves the lockspaces that only `Hold` streams used, and that have been idle for [`IDLE_US_MAX`].
     pub(super) fn leave_idle(&mut self) {
         let is_idle = |space: &&Space| {
             let is_stale = self

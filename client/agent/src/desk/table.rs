@@ -16,7 +16,7 @@ pub(super) struct Table {
     guarded: usize,
 }
 
-/// The numbers that programs know a lockspace's locks by.
+/// Maps the lock numbers that programs use in one lockspace to lock ids.
 #[derive(Debug, Default)]
 struct Numbers {
     /// The id of lock number `index + 1`, or 0.
