@@ -49,7 +49,7 @@ fn address(callback: Callback) -> u64 {
     callback.map_or(0, |function| function as usize as u64)
 }
 
-/// Returns a name's bytes. One that is too long for the socket is cut, and still too long for the agent.
+/// Returns a name's bytes. Truncates an overlong name so that it fits into a message, but the agent still refuses it.
 unsafe fn text(name: *const c_char) -> Result<Vec<u8>> {
     if name.is_null() {
         return Err(Errno::INVAL);

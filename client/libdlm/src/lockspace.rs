@@ -43,8 +43,9 @@ impl Lockspace {
         self.handle.call(call, &mut |_| {}, None).map(|_| 0)
     }
 
-    /// Starts an operation, and waits for it if the call says so. As in the original libraries, a wait that fails
-    /// returns an error without threads; with threads, only the status block has it.
+    /// Starts an operation, and waits for it if the call says so. As in the original libraries, if the awaited
+    /// operation fails, the build without threads returns an error, and the one with threads only sets the status
+    /// block.
     ///
     /// # Safety
     /// The block is valid, and so are the addresses of the lockspace's other locks.
@@ -58,7 +59,7 @@ impl Lockspace {
                 unsafe { block.set_lock(lock) };
             }
         };
-        // Without threads, callbacks run during a wait: one of them may have to release what it waits for.
+        // Without threads, callbacks run during a wait: one of them may have to release the lock that blocks this call.
         // SAFETY: the addresses are valid.
         let mut dispatch = || _ = unsafe { status_block::dispatch(self.handle.events()) };
         let dispatches = call.waits && !cfg!(feature = "threads");

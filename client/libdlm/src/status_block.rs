@@ -32,7 +32,7 @@ impl Fields {
     }
 }
 
-/// A pointer to a status block. lvmlockd's lie in arrays of bytes, so no access may assume alignment.
+/// A pointer to a status block. lvmlockd keeps its blocks in byte arrays, so no access may assume alignment.
 ///
 /// Each unsafe method requires a valid block, whose buffer is null or has [`VALUE_BYTES`] bytes.
 #[repr(transparent)]

@@ -13,7 +13,7 @@ use rustix::io::{Errno, Result, ioctl_fionread, retry_on_intr, write};
 
 use crate::status_block;
 
-/// It takes no lock, because a `fork` could leave that held.
+/// Starts and stops the callback thread. It uses no mutex, because a `fork` could leave one locked.
 #[derive(Default)]
 pub(crate) struct Dispatcher(AtomicPtr<Running>);
 
@@ -50,7 +50,7 @@ impl Dispatcher {
             delivered: AtomicU64::new(0),
         });
         let (its, events) = (Arc::clone(&shared), events.as_raw_fd());
-        // The C library's default, which the program's callbacks may count on.
+        // Use the C library's default stack size, which the program's callbacks may rely on.
         let builder = thread::Builder::new().stack_size(8 << 20);
         let thread = builder.spawn(move || its.run(events));
         let new = Box::into_raw(Box::new(Running {
@@ -69,7 +69,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Ends the thread after its current callback, which may be the caller.
+    /// Ends the thread after its current callback. That callback may itself be the caller.
     pub(crate) fn stop(self) {
         if self.running().is_none() {
             return;

@@ -1,4 +1,4 @@
-//! The blocking client. It has no thread, lock or cached connection.
+//! The blocking client of the agent's socket. It has no thread, lock or cached connection.
 
 use std::io::IoSliceMut;
 use std::mem::MaybeUninit;
@@ -19,7 +19,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::message::{Call, Event, Kind, Reply};
 use crate::{DIRECTORY_DEFAULT, DIRECTORY_VARIABLE, EVENT_BYTES, MESSAGE_BYTES_MAX, SOCKET};
 
-/// How long a call waits for an agent that has gone to come back.
+/// How long a call waits for the agent to restart.
 const AGENT_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -30,8 +30,8 @@ fn newest(events: BorrowedFd<'_>) -> &'static AtomicU64 {
     &NEWEST[events.as_raw_fd().unsigned_abs() as usize % NEWEST.len()]
 }
 
-/// Returns the directory of the agent's sockets. A set-user-ID program ignores the variable, because it calls the
-/// addresses that the agent sends.
+/// Returns the directory of the agent's sockets. A set-user-ID program ignores [`DIRECTORY_VARIABLE`], because it calls
+/// the callback addresses that the agent sends.
 #[must_use]
 pub fn directory() -> PathBuf {
     let is_trusted = getuid() == geteuid() && getgid() == getegid();
@@ -46,11 +46,11 @@ pub struct Answer {
     pipe: Option<OwnedFd>,
 }
 
-/// What to do while a call waits.
+/// The callbacks that run while a call waits.
 struct Meanwhile<'a> {
     /// Gets the lock's number as soon as it is known.
     accepted: &'a mut dyn FnMut(u32),
-    /// A pipe, and what to do if it has events.
+    /// A pipe, and the function to call if it has events.
     events: Option<(BorrowedFd<'a>, &'a mut dyn FnMut())>,
 }
 

@@ -1,10 +1,11 @@
-//! The local socket of `dlm agent`, which stands where the kernel's dlm has its devices.
+//! The protocol of the local socket of `dlm agent`, and a blocking client. The socket replaces the device files of the
+//! kernel's dlm.
 //!
 //! - **A call is one connection** (`SOCK_SEQPACKET`) with one [`Call`] and one [`Reply`], or two if it waits. Calls
 //!   share no state, so they work from any thread and after `fork`.
 //! - **An open lockspace is a named pipe** that the agent passes to the program. [`Event`]s arrive on it. The locks
 //!   belong to this open file: the agent releases them when its last copy is closed.
-//! - **Both outlast the agent.** A new agent reopens the pipes, and a broken call is repeated under its id.
+//! - **Both outlast the agent.** A new agent reopens the pipes, and the client repeats a broken call with the same id.
 //!
 //! The messages are protocol buffers, so a running program and a newer agent understand each other.
 

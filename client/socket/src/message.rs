@@ -1,10 +1,10 @@
-//! The messages. Tags are never reused.
+//! The messages between a program and the agent, as protocol buffers. Never reuse a tag.
 
 use prost::{Enumeration, Message};
 
 use crate::EVENT_BYTES;
 
-/// What a call asks for, with the fields that it uses.
+/// The operation of a call. Each variant names the fields of [`Call`] that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Kind {
@@ -114,12 +114,12 @@ pub struct Description {
     pub name: String,
     #[prost(bool, tag = "2")]
     pub is_fenced: bool,
-    /// Its locks went with a session.
+    /// Whether its locks were lost with a session.
     #[prost(bool, tag = "3")]
     pub is_lost: bool,
     #[prost(uint64, tag = "4")]
     pub handles: u64,
-    /// With the orphans.
+    /// The number of locks, including orphans.
     #[prost(uint64, tag = "5")]
     pub locks: u64,
     #[prost(uint64, tag = "6")]
