@@ -28,7 +28,7 @@ pub fn parse_from<T: Parser>(words: Vec<OsString>) -> T {
     let mut command = with_defaults(T::command(), &defaults);
     let matches = command.try_get_matches_from_mut(words);
     let mut matches = matches.unwrap_or_else(|error| error.exit());
-    // The commands of `dlm cluster` repair the file.
+    // `dlm cluster` must run despite a broken settings file, because it repairs that file.
     if let Err(why) = settings
         && matches.subcommand_name() != Some("cluster")
     {

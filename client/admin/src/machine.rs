@@ -15,7 +15,7 @@ pub const DIRECTORY: &str = "/etc/glockwork";
 /// The file in it that `dlm` and `fs-node` read.
 pub const SETTINGS_NAME: &str = "client.conf";
 
-/// What the operator of two servers needs to know.
+/// The advice for the operator of a cluster with two servers.
 pub const TWO_SERVERS: &str = "\
 With two lock servers, all hosts wait while either is down. Add a third.
 It may be a small machine, and needs no shared disk.\n";
@@ -45,7 +45,7 @@ pub fn settings() -> io::Result<Settings> {
     }
 }
 
-/// Reads the machine's file, as a unit does that has no variables.
+/// Reads the machine's file and ignores `GLOCKWORK_CONFIG`, as a systemd unit without variables does.
 ///
 /// # Errors
 /// A line for the user.
@@ -170,10 +170,10 @@ pub fn delete(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Makes the links durable that `systemctl enable` has made.
+/// Makes the links that `systemctl enable` has created durable.
 ///
 /// # Errors
-/// The system's.
+/// The operating system's error.
 pub fn sync() -> io::Result<()> {
     Ok(rustix::fs::syncfs(File::open("/etc/systemd/system")?)?)
 }
@@ -198,7 +198,7 @@ pub fn check_systemd(unit: &str, package: &str) -> io::Result<()> {
 /// Runs systemctl, and waits for it.
 ///
 /// # Errors
-/// A line for the user, with systemctl's own words.
+/// A line for the user, with systemctl's error message.
 pub fn systemctl(arguments: &[&str]) -> io::Result<()> {
     let why = match Command::new("systemctl")
         .arg("--quiet")

@@ -142,7 +142,8 @@ impl Warden {
         })
     }
 
-    /// Refreshes the list of servers, and warns if none replies before an order depends on it. Never returns.
+    /// Refreshes the list of servers periodically. Warns if none replies, so that the operator knows before an order
+    /// fails. Never returns.
     pub(crate) async fn keep_in_touch(warden: Option<&Self>) {
         let Some(warden) = warden else {
             return std::future::pending().await;
@@ -191,8 +192,8 @@ impl Warden {
         }
     }
 
-    /// Decides if the servers are too old to have the rights service. Such servers let every certificate look. A
-    /// caller certified for a server's host may also fence, since it could impersonate that server anyway.
+    /// Decides a right if the servers are too old to have the rights service. Such servers let every certificate look.
+    /// A caller certified for a server's host may also fence, since it could impersonate that server anyway.
     async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
         let is_at = |endpoint: &Endpoint| {
             let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;

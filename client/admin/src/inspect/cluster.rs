@@ -47,7 +47,7 @@ pub async fn cluster_with_protection(
     Ok((overview.status, overview.protection))
 }
 
-/// All that a server says about its cluster.
+/// A cluster's status, with each lockspace's protection and the servers' warnings.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Overview {

@@ -47,7 +47,7 @@ pub async fn lockspaces(servers: &Servers) -> Result<Vec<LockspaceStatus>, Inspe
     Ok(lockspaces_seen(servers).await?.0)
 }
 
-/// Lists them like [`lockspaces`], and also returns which parts of the cluster the counters lack.
+/// Lists the lockspaces like [`lockspaces`], and also returns which parts of the cluster the counters lack.
 ///
 /// # Errors
 /// [`InspectError`].

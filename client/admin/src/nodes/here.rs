@@ -1,8 +1,8 @@
-//! This machine's mount daemons, which need no lock server to say what is wrong with them.
+//! Reads the state of this machine's mount daemons. This needs no lock server, so it works during an outage.
 //!
-//! A daemon publishes memory files, which root and its own user open through /proc. So no user needs a writable
-//! directory, and a crash leaves nothing behind. Its *state* has [`LINE_BYTES`] for its present trouble, and then its
-//! directory and its servers. Each ends with a zero byte.
+//! A daemon publishes memory files (memfd), which root and its own user open through /proc. So no user needs a writable
+//! directory, and a crash leaves nothing behind. The *state* file begins with [`LINE_BYTES`] for the daemon's current
+//! error message. Its mount point and its servers follow. Each text ends with a zero byte.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -14,7 +14,7 @@ use serde::Serialize;
 
 /// The name of the memory file with a daemon's state.
 pub const STATE_NAME: &str = "glockwork-mount-state";
-/// The room for the trouble, with its zero byte.
+/// The space for the error message, including its zero byte.
 pub const LINE_BYTES: usize = 2048;
 const STATE_BYTES_MAX: usize = 32 << 10;
 
@@ -23,9 +23,9 @@ const STATE_BYTES_MAX: usize = 32 << 10;
 pub struct Published {
     /// The daemon's directory in /proc.
     pub process: PathBuf,
-    /// It stays readable after the daemon's end.
+    /// The open file. It stays readable after the daemon has exited.
     pub file: File,
-    /// Whether its main thread is gone. Another may hang in the kernel.
+    /// Whether the daemon's main thread is gone. Another thread may still hang in the kernel.
     pub is_killed: bool,
 }
 
@@ -61,8 +61,8 @@ pub fn published(name: &str) -> impl Iterator<Item = Published> + use<> {
     })
 }
 
-/// Lists the troubles of the mounts that may belong to the cluster of `servers`. One server can go by many names, and
-/// the resolver may be part of the outage, so a common port counts as a match.
+/// Lists the troubled mounts that may belong to the cluster of `servers`. One server can have many names, and the
+/// resolver may be part of the outage, so a common port counts as a match.
 #[must_use]
 pub fn troubles(servers: &Servers) -> Vec<Trouble> {
     let port = |endpoint: &str| endpoint.rsplit(':').next().map(str::to_owned);

@@ -30,8 +30,8 @@ pub use {error::NodeServiceError as DoorError, service::NodeService as Door};
 #[doc(hidden)]
 pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
 
-/// If a volume uses persistent reservations, each node holds a lock in EX in the nodes' lockspace, whose name is this and
-/// then its key.
+/// The name prefix of the lock that announces a node's key, if the volume uses persistent reservations. Each node holds
+/// such a lock in EX in the nodes' lockspace.
 pub const NODE_KEY: &str = "key:";
 
 pub use glockwork_views::protection::RESERVED_VALUE_BYTES;

@@ -75,7 +75,7 @@ pub async fn find_mounts(
     Ok(mounts::of(sessions))
 }
 
-/// Says in a line for each node why it stalls, as far as the graph has the nodes' lockspaces.
+/// Returns a line for each stalled node, with the reason. Finds only nodes whose nodes' lockspace is in the graph.
 #[must_use]
 pub fn stalls(graph: &GraphSnapshot) -> Vec<String> {
     let (beside, mut sessions) = (nodes_lockspace(""), BTreeMap::<_, Vec<_>>::new());

@@ -1,4 +1,4 @@
-//! Tells one machine from its clones, and one boot from the next.
+//! Identifies this machine and its current boot, so that a clone or a reboot can be detected.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Vouches for sessions that have provably stopped writing, so that they need no fence. docs/restarts.md lists the
-//! proofs.
+//! Vouches for sessions that have provably stopped writing, so that they need no fence. To vouch is to send the cluster
+//! an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs.
 //!
 //! The cluster trusts an attestation from any client that knows the session's nonce, and releases the session's locks.
 //! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
@@ -119,7 +119,7 @@ pub async fn leave(client: Client, options: &ConnectOptions, patience: Duration)
     timeout(patience, trying).await.is_ok()
 }
 
-/// Sends an attestation with a session of its own. Returns false if the nonce is not that session's.
+/// Sends an attestation by joining with a temporary session. Returns false if the cluster rejects the nonce.
 async fn attest(options: &ConnectOptions, attest: Attest) -> Result<bool, ConnectError> {
     match internal::connect(options.clone(), Terms::default(), Some(attest)).await {
         Ok(client) => client.close().await,

@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::Machine;
 
-/// Names the folder of the records.
+/// The environment variable that names the folder of the records.
 pub const FOLDER_VARIABLE: &str = "GLOCKWORK_SESSIONS";
 
-/// The most records without an owner. The oldest go first, and with them those of clusters that are gone.
+/// The limit on records that no process has locked. The oldest are removed first, so records of clusters that no longer
+/// exist disappear eventually.
 const RECORDS_MAX: usize = 256;
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 const EXTENSION: &str = "session";
@@ -160,7 +161,7 @@ impl Record {
         let path = folder.join(name);
         let mut options = OpenOptions::new();
         let mut file = open(options.append(true).create(true).mode(0o600), &path)?;
-        // A reader has the lock only for a moment.
+        // This does not block for long: a reader holds the lock only briefly.
         flock(&file, FlockOperation::LockExclusive)?;
         let found = file.metadata()?;
         if found.len() == 0 {

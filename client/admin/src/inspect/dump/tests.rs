@@ -1,4 +1,4 @@
-//! Exact texts, made by hand from the descriptions of the formats.
+//! Compares each debugfs file with a text that was written by hand from the format's description.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, RequestFlags, ResourceName, StatusFlags};
