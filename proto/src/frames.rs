@@ -31,7 +31,8 @@ use crate::error::WireError;
 use crate::link::{FromServerFrame, ToServerFrame};
 use crate::{convert, render, spare, wire};
 
-/// The client and the server of `glockwork.v1.Link` with these frames. Those in [`wire`] have the generated ones.
+/// The gRPC client and server of `glockwork.v1.Link`, which use these frames. Those in [`wire`] use the generated
+/// messages.
 #[allow(missing_docs, unused_qualifications, clippy::all)]
 #[cfg(feature = "grpc")]
 mod service {

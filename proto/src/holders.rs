@@ -29,7 +29,7 @@ impl HoldersReport {
     }
 }
 
-/// An entry in a report's task list that carries other data than a task's name. Older servers never look it up.
+/// An entry in a report's task list that carries something other than a task's name. Older servers never look it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Note {

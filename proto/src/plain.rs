@@ -1,7 +1,7 @@
 //! The plain link: a session's frames over a connection of their own, without HTTP/2. PROTOCOL.md has the format.
 //!
-//! One task does all of a connection's work inside [`Link::message`]. A reply that its caller has just caused is
-//! written by the next call, so a request costs one read, one write and one wait.
+//! One task does all of a connection's work inside [`Link::message`]. If the caller queues a reply to a frame, its next
+//! call writes that reply, so a request costs one read, one write and one wait.
 
 use std::future::poll_fn;
 use std::io;
@@ -47,7 +47,7 @@ pub struct Probes {
 /// One end of a connection. It reads frames of type `R`, and writes those of the stream `S`.
 pub struct Link<T, R, S> {
     io: T,
-    /// `None` once it has ended.
+    /// `None` once the stream has ended.
     outgoing: Option<S>,
     /// The bytes from `start` to `end` are unread.
     input: Vec<u8>,

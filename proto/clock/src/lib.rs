@@ -1,11 +1,11 @@
-//! The clock of leases, in microseconds.
+//! The clock that measures leases, in microseconds.
 //!
 //! Boot time (`CLOCK_BOOTTIME`) goes on while a process is stopped and while the machine is suspended. It may stand
 //! still while a hypervisor pauses the machine. So in a virtual machine on x86-64 two more clocks are compared with
 //! it: the processor's time stamp counter and the real-time clock. If the hypervisor stops those too, nothing in the
 //! machine can tell that it was paused.
 //!
-//! This file and those of the two clocks import each other, because each clock measures the pauses of the one before it.
+//! This file, `counter.rs` and `rtc.rs` import each other, because each clock measures the pauses of the one before it.
 
 mod counter;
 mod processor;
@@ -17,7 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 const US_PER_S: u64 = 1_000_000;
 
-/// Set once both watches have started, if the counter is not watched.
+/// Set once both pause detectors are initialized, if the time stamp counter is not in use.
 static ONLY_RTC: AtomicBool = AtomicBool::new(false);
 
 /// Reads boot time, which the kernel's timers and other processes go by.
@@ -50,7 +50,7 @@ pub fn holder_us() -> u64 {
 #[must_use]
 #[inline]
 pub fn holder_paused_us() -> u64 {
-    // A cached lock reads this clock, and takes only a hundred nanoseconds.
+    // Keep this fast: taking a cached lock reads this clock, and costs only a hundred nanoseconds in all.
     if ONLY_RTC.load(Ordering::Relaxed) {
         rtc::paused_us()
     } else {

@@ -26,7 +26,7 @@ pub(crate) fn paused_us() -> u64 {
     PAUSED_US.load(Ordering::Relaxed)
 }
 
-/// Starts the watch at the first call, and returns whether there is one.
+/// Starts the thread at the first call, and returns whether it runs.
 pub(crate) fn is_watched() -> bool {
     *IS_WATCHED
 }
@@ -47,7 +47,7 @@ fn watch() -> Option<()> {
     started.ok().map(drop)
 }
 
-/// The real-time clock and the system's date, between two readings of the clock that may miss a pause.
+/// The real-time clock and the system's date, between two readings of [`grantor_us`], which may miss a pause.
 #[derive(Clone, Copy)]
 struct Reading {
     before_us: u64,

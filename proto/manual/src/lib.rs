@@ -48,7 +48,8 @@ pub fn completions(mut program: Command, arguments: &CompletionsArguments) -> St
     String::from_utf8_lossy(&script).into_owned()
 }
 
-/// Returns the page to print, or nothing after it has written all pages. `sections` replace the main page's notes.
+/// Returns the page to print, or with `--into` writes all pages and returns an empty text. `sections` replace the main
+/// page's notes.
 ///
 /// # Errors
 /// If the program has no such command, or a page cannot be written.

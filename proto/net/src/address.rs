@@ -96,7 +96,8 @@ pub fn note_zone(endpoint: &str) {
     }
 }
 
-/// Chooses the zone for an address that may come from another machine: the closest match among those given.
+/// Chooses the zone for an address that may come from another machine: the closest match among the zones that the user
+/// gave.
 fn local_zone<'a>(
     given: &'a [(Ipv6Addr, String)],
     ip: Ipv6Addr,

@@ -68,7 +68,7 @@ impl Dialer {
             let uri = format!("{scheme}://{authority}").parse::<Uri>();
             uri.map_err(|error| error.to_string())
         };
-        // With https as its target tonic would add TLS of its own.
+        // With an https target, tonic would add its own TLS layer.
         let origin = uri(if tls.is_some() { "https" } else { "http" })?;
         let target = Endpoint::from(uri("http")?).origin(origin);
         let name = ServerName::try_from(address::certified_host(endpoint).to_owned());

@@ -34,12 +34,13 @@ pub(crate) fn shortage(party: Party) -> String {
     )
 }
 
-/// A share of the process's file descriptors. The rest stays free for its disk and its outgoing connections.
+/// A share of the process's file descriptors, which [`Places`] divides among the parties (users and hosts). The rest
+/// stays free for the process's files and outgoing connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Share {
     /// Connections to a lock server or an HTTP port.
     Clients,
-    /// Connections to a node or a fence agent, which need most files for other things.
+    /// Connections to a node or a fence agent, which need most descriptors for other purposes.
     Orders,
     /// For a party over its limit: connections that have not yet shown whether they come from a server.
     Unknown,

@@ -204,7 +204,7 @@ async fn open<S: Connected + Io>(
     }
     let (mut io, mut read) = expect(io, Protocol::Http2).await?;
     let of_server = greeting::opening(true);
-    // The shorter one comes first, so that no byte of a link's first record is read here.
+    // Try the shorter opening first, so that no byte of a link's first record is read here.
     let openings = [LINK_PREFACE, &of_server];
     while let Some(opening) = openings
         .iter()

@@ -55,7 +55,7 @@ pub struct Listener {
     port: Port,
     /// Whether callers begin with TLS, and so cannot read a refusal in plain text.
     pub(crate) has_tls: bool,
-    /// Whether the kernel says which user a local caller is.
+    /// Whether the kernel can report the user id of a local caller.
     finds_users: bool,
     /// The port's own limit on connections, and those that count against it.
     bound: Option<(u64, Places)>,

@@ -10,7 +10,8 @@ const LINES_MAX: usize = 20;
 
 static REDIRECTED: OnceLock<fn(&str)> = OnceLock::new();
 
-/// Sends this crate's lines to `print` instead of `tracing`: for programs that keep no log. The first call counts.
+/// Sends this crate's lines to `print` instead of `tracing`, for programs that keep no log. Only the first call has an
+/// effect.
 pub fn redirect(print: fn(&str)) {
     REDIRECTED.get_or_init(|| print);
 }

@@ -3,8 +3,8 @@
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Returns the content type and the body for a request with this `Accept` header. `text` is in OpenMetrics' format,
-/// which a caller gets unless it asks only for Prometheus' own.
+/// Returns the content type and the body for a request with this `Accept` header. `text` is in the OpenMetrics format.
+/// The caller gets that format unless it accepts only the Prometheus format.
 #[must_use]
 pub fn negotiate(accept: Option<&[u8]>, text: String) -> (&'static str, String) {
     let accept = String::from_utf8_lossy(accept.unwrap_or_default()).to_lowercase();
@@ -14,7 +14,8 @@ pub fn negotiate(accept: Option<&[u8]>, text: String) -> (&'static str, String) 
     }
 }
 
-/// Rewrites the comments: Prometheus' format names a metric as its samples, and has no units and no type `info`.
+/// Rewrites the comment lines for the Prometheus format, in which a metric has the same name as its samples, and which
+/// has no units and no type `info`.
 fn for_prometheus(text: &str) -> String {
     let (mut lines, mut help) = (String::new(), "");
     for line in text.lines() {

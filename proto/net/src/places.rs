@@ -1,7 +1,7 @@
 //! Divides a number of connections among users and hosts, so that none of them can shut out the others.
 //!
-//! A fixed quota would be too small for a benchmark, or too large for several untrusted parties. So a party's limit
-//! depends on how many places are still free:
+//! A *place* is room for one connection, and a *party* is a user or host. A fixed quota would be too small for a
+//! benchmark, or too large for several untrusted parties. So a party's limit depends on how many places are still free:
 //!
 //! | places | go to |
 //! |---|---|

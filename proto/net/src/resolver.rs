@@ -44,7 +44,7 @@ pub(crate) async fn learn(host: &str) -> io::Result<()> {
     addresses(known, 0).await.map(drop)
 }
 
-/// Returns the newest addresses of `host` that can be had without a long wait.
+/// Returns the newest addresses of `host` that are available without a long wait.
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![(ip, port).into()]);
@@ -67,8 +67,8 @@ async fn addresses(mut known: watch::Receiver<Host>, port: u16) -> io::Result<Ve
     Ok(addresses)
 }
 
-/// Starts a lookup if it `is_needed` and none is under way, and returns whether it did. The lookup has a thread of its
-/// own, so that it outlasts its caller's timeout and delays no runtime's end.
+/// Starts a lookup if it `is_needed` and none is under way, and returns whether it did. The lookup has its own thread,
+/// so that it outlasts its caller's timeout and does not delay the runtime's shutdown.
 fn look_up(host: &str, is_needed: fn(&Host) -> bool) -> (watch::Receiver<Host>, bool) {
     let mut hosts = HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
     if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {

@@ -34,7 +34,7 @@ pub(crate) async fn dismiss(io: &mut impl Io, words: &[u8]) {
 /// A connection, with `T` attached for as long as it is open.
 pub struct Socket<T = ()> {
     io: Box<dyn Io>,
-    /// What we have read and the library has yet to read.
+    /// Bytes that we have read and the library has yet to read.
     pub(crate) read_ahead: Vec<u8>,
     /// How many of the bytes that the library writes first we have already sent.
     pub(crate) written_ahead: usize,

@@ -5,7 +5,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Sends a state to systemd, as sd_notify(3) describes, if it has asked for that.
+/// Sends a state to systemd, as sd_notify(3) describes, if `NOTIFY_SOCKET` is set.
 pub fn notify(state: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
         return;

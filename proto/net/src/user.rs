@@ -1,4 +1,4 @@
-//! Which user of this machine is at the other end of a TCP connection.
+//! Finds the local user at the other end of a TCP connection.
 //!
 //! The kernel reports a socket that no process has open any more as root's, with inode 0. So a caller who sends and
 //! closes must count as unknown.

@@ -101,7 +101,8 @@ pub enum Policy {
     Block,
     /// The policy of gfs2 since Linux 5.16.
     Nofault,
-    /// The proposal of May 2023.
+    /// The policy proposed for gfs2 in May 2023: tries a lock that is out of order, and on failure retakes all in
+    /// order.
     TryCycle,
     /// Locks in the order of inode numbers.
     Ordered,

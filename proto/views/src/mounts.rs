@@ -1,12 +1,13 @@
-//! The mounts of a volume. Each daemon holds locks whose names spell its directory, and why it failed or stalls.
+//! Decodes the list of a volume's mounts. Each mount daemon holds locks whose names encode its mount point, and why it
+//! has failed or stalls.
 //!
-//! The daemon's gRPC service could not tell this to other machines, because it listens on loopback by default.
+//! The daemon's gRPC service cannot report this to other machines, because it listens on loopback by default.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The beginnings of the names. A digit, a space and a piece of the text follow.
+/// The prefixes of the lock names. The piece's number as one digit, a space and a piece of the text follow.
 pub const ON: &[u8] = b"on ";
 pub const FAILED: &[u8] = b"failed ";
 pub const STALL: &[u8] = b"stall ";

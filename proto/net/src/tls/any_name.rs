@@ -1,4 +1,4 @@
-//! A check of a server's certificate that leaves its name out.
+//! Verifies a server's certificate without checking its host name.
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
 /// How long before the expiry the warnings begin. `deploy/alerts.yml` has the same figure.
 const NOTICE_SECONDS: i64 = 30 * DAY_SECONDS;
 
-/// The first to expire among a program's certificate, those that have issued it, and their authority's.
+/// The earliest expiry in a program's certificate chain, including the authority's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
     /// In seconds since 1970.
@@ -29,7 +29,7 @@ impl Expiry {
         let (chain, authorities) = (parse(chain), parse(authorities));
         let issuer = chain.last()?.issuer().as_raw();
         let end = |one: &X509Certificate<'_>| one.validity().not_after.timestamp();
-        // An authority that was renewed can be there twice.
+        // A renewed authority may be in the file twice, so use its later expiry.
         let issuers = (authorities.iter()).filter(|one| one.subject().as_raw() == issuer);
         let all = chain.iter().chain(issuers.max_by_key(|one| end(one)));
         let (place, first) = all.enumerate().min_by_key(|(_, one)| end(one))?;

@@ -130,7 +130,7 @@ impl Credentials {
         &self.0.paths
     }
 
-    /// Sets a further condition that renewed files must meet. The first call counts.
+    /// Sets a further condition that renewed files must meet. Only the first call has an effect.
     pub fn require(&self, check: impl Fn(&Material) -> Result<(), String> + Send + Sync + 'static) {
         self.0.check.get_or_init(|| Box::new(check));
     }

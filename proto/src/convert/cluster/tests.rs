@@ -65,7 +65,7 @@ fn of_servers() -> impl Strategy<Value = Command> {
 
 fn of_sessions() -> impl Strategy<Value = Command> {
     let session = || (0_u64..6).prop_map(SessionId);
-    // The first generations of the first bases.
+    // Lockspace ids with the bases 0 to 3, each in its first generation.
     let lockspace = || (0_u32..4).prop_map(|base| LockspaceId(base << GENERATION_BITS | 1));
     let why = select(vec![
         Death::LeaseRanOut,
