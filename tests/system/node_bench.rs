@@ -72,8 +72,12 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
         let several = row["nodes"].as_u64() > Some(1);
         assert!(row["per_second"][0].as_f64() > Some(0.0), "{row}");
         assert_eq!(row["smallest_share"].is_number(), several, "{row}");
+        assert_eq!(row["median_share"].is_number(), several, "{row}");
         let is_scaling = row["scenario"] == "scaling";
         assert_eq!(row["times_floor"].is_array(), !is_scaling, "{row}");
+        assert_eq!(row["floor_per_second"].is_number(), !is_scaling, "{row}");
+        let is_cross = row["scenario"] == "cross";
+        assert_eq!(row["fallbacks_percent"].is_number(), is_cross, "{row}");
     }
     assert_eq!(left(&temporary), Vec::<String>::new());
 }

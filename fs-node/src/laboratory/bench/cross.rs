@@ -2,6 +2,7 @@
 //! write needs both files' glocks, and the nodes take them in opposite orders. The `block` policy is left out because
 //! it deadlocks.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fs_node::{Node, Policy, Protection, Share};
@@ -39,6 +40,7 @@ fn turn(
     for node in nodes {
         node.set_policy(policy);
     }
+    let fallbacks = &AtomicU64::new(0);
     let writer = |at: usize| {
         let (own, other) = (files[at], files[1 - at]);
         let (share, protection) = (Share::Shared, Protection::ReadWrite);
@@ -49,12 +51,16 @@ fn turn(
             let from = [buffer.buf(offset, WRITE_BYTES)];
             let done = task.direct_write(own, offset as u64, &from)?;
             assert_eq!(done.bytes, WRITE_BYTES, "a write is whole");
+            fallbacks.fetch_add(u64::from(done.fallback), Ordering::Relaxed);
             Ok(())
         })
     };
     let alone = together(1, lasts / 2, writer)?;
+    fallbacks.store(0, Ordering::Relaxed);
+    let both = together(2, lasts, writer)?;
     Ok(Turn {
-        nodes: together(2, lasts, writer)?,
+        nodes: both,
         floor: alone.into_iter().next(),
+        fallbacks: Some(fallbacks.load(Ordering::Relaxed)),
     })
 }

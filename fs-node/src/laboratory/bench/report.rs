@@ -5,7 +5,7 @@ use std::num::NonZero;
 
 use serde::{Serialize, Serializer};
 
-use super::tally::Turn;
+use super::tally::{Tally, Turn};
 use crate::laboratory::columns::align;
 
 /// All turns of all cases.
@@ -42,12 +42,21 @@ struct Summary<'a> {
     /// The median latency of the floor: the same work without a node, or by a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_us: Option<f64>,
+    /// The floor's operations per second: the median over the turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    floor_per_second: Option<f64>,
     /// The time per operation as a multiple of the floor's: minimum, median and maximum over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     times_floor: Option<[f64; 3]>,
     /// The slowest node's operation count as a fraction of the fastest's, in the worst turn.
     #[serde(skip_serializing_if = "Option::is_none")]
     smallest_share: Option<f64>,
+    /// The median of that fraction over the turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    median_share: Option<f64>,
+    /// The percentage of operations in which the policy gave up direct I/O: the median over the turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fallbacks_percent: Option<f64>,
 }
 
 impl Report {
@@ -86,7 +95,7 @@ impl Row {
         let mut latencies: Vec<u32> = tallies.flat_map(|one| &one.latencies).copied().collect();
         latencies.sort_unstable();
         let us = |part: f64| at(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
-        let floors = turns().filter_map(|turn| Some(turn.floor.as_ref()?.usual_us()));
+        let floors = turns().filter_map(|turn| turn.floor.as_ref());
         Summary {
             scenario: &self.scenario,
             what: &self.what,
@@ -96,9 +105,12 @@ impl Row {
             p50_us: us(0.5),
             p99_us: us(0.99),
             longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
-            floor_us: spread(floors).map(|[_, median, _]| median),
+            floor_us: median_of(floors.clone().map(Tally::usual_us)),
+            floor_per_second: median_of(floors.map(Tally::rate)),
             times_floor: spread(turns().filter_map(Turn::times_floor)),
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),
+            median_share: median_of(turns().filter_map(Turn::share)),
+            fallbacks_percent: median_of(turns().filter_map(Turn::fallbacks_percent)),
         }
     }
 }
@@ -109,6 +121,10 @@ fn spread(numbers: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     numbers.sort_by(f64::total_cmp);
     let [least, median, most] = [0.0, 0.5, 1.0].map(|part| at(&numbers, part));
     Some([least?, median?, most?])
+}
+
+fn median_of(numbers: impl Iterator<Item = f64>) -> Option<f64> {
+    spread(numbers).map(|[_, median, _]| median)
 }
 
 /// Returns the quantile `part` (0 to 1) of a sorted list.

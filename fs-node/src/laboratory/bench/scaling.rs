@@ -53,5 +53,6 @@ fn turn(lasts: Duration, writes: bool, nodes: &[Node], files: &[u64]) -> Result<
     Ok(Turn {
         nodes: together(nodes.len(), lasts, worker)?,
         floor: None,
+        fallbacks: None,
     })
 }

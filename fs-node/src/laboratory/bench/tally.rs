@@ -78,6 +78,8 @@ pub(super) struct Turn {
     pub(super) nodes: Vec<Tally>,
     /// The baseline: the same work without a node, or by a single node.
     pub(super) floor: Option<Tally>,
+    /// The nodes' operations in which the policy gave up direct I/O, if the case counts them.
+    pub(super) fallbacks: Option<u64>,
 }
 
 impl Turn {
@@ -99,6 +101,7 @@ impl Turn {
         Ok(Self {
             nodes: vec![own],
             floor: Some(beneath),
+            fallbacks: None,
         })
     }
 
@@ -122,6 +125,12 @@ impl Turn {
         let done = || self.nodes.iter().map(|one| one.latencies.len());
         let share = done().min()? as f64 / done().max()?.max(1) as f64;
         (self.nodes.len() > 1).then_some(share)
+    }
+
+    /// Returns the fallbacks as a percentage of the nodes' operations.
+    pub(super) fn fallbacks_percent(&self) -> Option<f64> {
+        let done: usize = self.nodes.iter().map(|one| one.latencies.len()).sum();
+        Some(100.0 * self.fallbacks? as f64 / done.max(1) as f64)
     }
 }
 
