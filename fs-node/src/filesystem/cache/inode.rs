@@ -17,7 +17,7 @@ use fs_core::limits::PAGE_BYTES;
 use fs_core::page::{Lookup, Pages};
 
 use super::mapping::Refusal;
-use super::{Cache, CacheCounters, Memory, Userfaultfd, Vma};
+use super::{Cache, CacheCounters, Memory, Userfaultfd, Vma, zero_user};
 use crate::filesystem::store::RawBuf;
 use crate::filesystem::volume::Volume;
 
@@ -179,7 +179,10 @@ impl CachedInode {
                 addr: self.memory.address(offset, len),
                 len,
             };
-            if self.volume.read_data(&dinode, offset as u64, &[buf])? < len {
+            let read = self
+                .volume
+                .read_data(&dinode, offset as u64, &[buf], zero_user);
+            if read? < len {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             // The volume's contents past the end of the file are undefined.

@@ -398,68 +398,6 @@ pub(crate) fn zero_user(bufs: &[RawBuf]) -> io::Result<usize> {
     Ok(done)
 }
 
-/// Page-aligned plain memory, as user space would have it from `posix_memalign`.
-#[derive(Debug)]
-pub struct AlignedBuf {
-    memory: UserMemory,
-}
-
-impl AlignedBuf {
-    /// Allocates a zeroed buffer of `len` bytes, rounded up to whole pages and to at least one page.
-    ///
-    /// # Panics
-    /// If there is no memory.
-    #[must_use]
-    pub fn new(len: usize) -> Self {
-        let len = len.max(1).next_multiple_of(PAGE_BYTES);
-        // SAFETY: a new anonymous mapping; nothing else is there.
-        let addr = unsafe {
-            libc::mmap(
-                ptr::null_mut(),
-                len,
-                libc::PROT_READ | libc::PROT_WRITE,
-                libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
-                -1,
-                0,
-            )
-        };
-        assert_ne!(
-            addr,
-            libc::MAP_FAILED,
-            "no memory for a buffer of {len} bytes"
-        );
-        Self {
-            memory: UserMemory {
-                addr: addr as usize,
-                len,
-                access: Mutex::new(libc::PROT_READ | libc::PROT_WRITE),
-            },
-        }
-    }
-
-    /// Returns the start address.
-    #[must_use]
-    pub const fn addr(&self) -> usize {
-        self.memory.addr
-    }
-}
-
-impl std::ops::Deref for AlignedBuf {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        // SAFETY: the mapping is ours, initialized (zeros), and borrowed through `self`.
-        unsafe { std::slice::from_raw_parts(self.memory.addr as *const u8, self.memory.len) }
-    }
-}
-
-impl std::ops::DerefMut for AlignedBuf {
-    fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above, and borrowed exclusively.
-        unsafe { std::slice::from_raw_parts_mut(self.memory.addr as *mut u8, self.memory.len) }
-    }
-}
-
 fn map(backing: &Backing, offset: usize, len: usize, flags: i32, access: i32) -> io::Result<usize> {
     let (fd, offset) = backing.at(offset);
     // SAFETY: a new mapping at a place that the kernel chooses; nothing else is there.

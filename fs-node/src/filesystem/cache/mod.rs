@@ -27,13 +27,14 @@ pub use bare::{BareFaults, BareMapping};
 pub(crate) use inode::{ALL, CachedInode};
 pub use mapping::Mapping;
 pub(crate) use mapping::Vma;
-pub use memfd::{AlignedBuf, Protection, Share};
 pub(crate) use memfd::{Memory, return_free_memory, zero_user};
+pub use memfd::{Protection, Share};
 pub(crate) use page_fault::PageFaultHandler;
 pub(crate) use read_ahead::ReadAhead;
 pub use userfaultfd::OpenError;
 pub(crate) use userfaultfd::{Fault, Userfaultfd, thread_number};
 
+pub use crate::filesystem::store::AlignedBuf;
 use crate::filesystem::volume::Volume;
 
 /// The limit on cached inodes. Each has a mapped memory file, and a process may have only 65,530 mappings.

@@ -1,15 +1,84 @@
-//! Aligned bounce buffers for transfers that direct I/O would reject: blocks in unaligned memory, and partial sectors.
+//! Page-aligned memory for direct I/O, and the transfers that have to go through it: blocks in unaligned memory, and
+//! partial sectors.
 
-use std::io;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::{io, ptr, slice};
 
 use fs_core::gfs2::Block;
+use fs_core::limits::PAGE_BYTES;
 
 use super::{DeviceFile, RawBuf, Store};
-use crate::filesystem::cache::AlignedBuf;
 
 /// The largest single write of consecutive blocks.
 const RUN_BYTES: usize = 1 << 20;
+
+/// Page-aligned plain memory, as user space would have it from `posix_memalign`.
+#[derive(Debug)]
+pub struct AlignedBuf {
+    addr: usize,
+    len: usize,
+}
+
+impl AlignedBuf {
+    /// Allocates a zeroed buffer of `len` bytes, rounded up to whole pages and to at least one page.
+    ///
+    /// # Panics
+    /// If there is no memory.
+    #[must_use]
+    pub fn new(len: usize) -> Self {
+        let len = len.max(1).next_multiple_of(PAGE_BYTES);
+        // SAFETY: a new anonymous mapping; nothing else is there.
+        let addr = unsafe {
+            libc::mmap(
+                ptr::null_mut(),
+                len,
+                libc::PROT_READ | libc::PROT_WRITE,
+                libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
+                -1,
+                0,
+            )
+        };
+        assert_ne!(
+            addr,
+            libc::MAP_FAILED,
+            "no memory for a buffer of {len} bytes"
+        );
+        Self {
+            addr: addr as usize,
+            len,
+        }
+    }
+
+    /// Returns the start address.
+    #[must_use]
+    pub const fn addr(&self) -> usize {
+        self.addr
+    }
+}
+
+impl Deref for AlignedBuf {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        // SAFETY: the mapping is ours, initialized (zeros), and borrowed through `self`.
+        unsafe { slice::from_raw_parts(self.addr as *const u8, self.len) }
+    }
+}
+
+impl DerefMut for AlignedBuf {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as above, and borrowed exclusively.
+        unsafe { slice::from_raw_parts_mut(self.addr as *mut u8, self.len) }
+    }
+}
+
+impl Drop for AlignedBuf {
+    fn drop(&mut self) {
+        // SAFETY: the mapping is ours, and no borrow of it outlives `self`.
+        unsafe { libc::munmap(self.addr as *mut _, self.len) };
+    }
+}
 
 /// Reads one block.
 ///

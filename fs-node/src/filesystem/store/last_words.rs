@@ -14,8 +14,7 @@ use dlm_locks::internal::Attest;
 use fs_core::reservations::SEAL_OFFSET;
 use fs_core::tenure::SECTOR_BYTES;
 
-use super::{Door, RawBuf, read_block};
-use crate::filesystem::cache::AlignedBuf;
+use super::{AlignedBuf, Door, RawBuf, read_block};
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;

@@ -18,6 +18,7 @@ mod temporary;
 pub(crate) mod tenure;
 mod valve;
 
+pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
 pub(crate) use door::Door;
 pub(crate) use duties::Duties;

@@ -16,8 +16,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Builder;
 
 use super::silence::{self, Silence};
-use super::{DeviceFile, RawBuf, Store, read_block};
-use crate::filesystem::cache::AlignedBuf;
+use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
 
 /// The interval between two reads of the recorded owner's beat.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);

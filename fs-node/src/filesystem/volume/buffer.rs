@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::filesystem::cache::AlignedBuf;
+use crate::filesystem::store::AlignedBuf;
 
 /// The size of a reused buffer, and of the kernel's largest request to a mount.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;

@@ -106,6 +106,8 @@ impl Volume {
     /// Reads an inode's bytes from `offset` into `bufs`, in order. Holes and bytes beyond the end of the file read as
     /// zeros. The count is short only if an address in `bufs` is not mapped, or the device fails partway.
     ///
+    /// `zero` fills the buffers of a hole. Like a read, it must return EFAULT for an unmapped address.
+    ///
     /// # Errors
     /// EFAULT if the first byte of `bufs` is not mapped, or the device's error.
     pub(crate) fn read_data(
@@ -113,6 +115,7 @@ impl Volume {
         inode: &Dinode,
         offset: u64,
         bufs: &[RawBuf],
+        zero: fn(&[RawBuf]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         self.alive()?;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
@@ -303,12 +306,6 @@ fn part(bufs: &[RawBuf], range: Range<usize>) -> Vec<RawBuf> {
         at += buf.len;
     }
     parts
-}
-
-/// Zeroes memory that may be unmapped. The kernel does the writing, so a bad address returns EFAULT instead of killing
-/// the process.
-fn zero(bufs: &[RawBuf]) -> io::Result<usize> {
-    crate::filesystem::cache::zero_user(bufs)
 }
 
 #[cfg(test)]

@@ -9,8 +9,7 @@ use fs_core::gfs2::journal::Store;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error};
 
 use super::Volume;
-use crate::filesystem::cache::AlignedBuf;
-use crate::filesystem::store::{RawBuf, VolumeError, write_blocks};
+use crate::filesystem::store::{AlignedBuf, RawBuf, VolumeError, write_blocks};
 
 /// The read-ahead for sequential reads. A journal has many thousands of blocks, and other nodes wait for its replay.
 const AHEAD_BYTES: usize = 1 << 20;

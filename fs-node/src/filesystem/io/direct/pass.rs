@@ -11,7 +11,7 @@ use fs_core::gfs2::disk::Dinode;
 use fs_core::limits::PAGE_BYTES;
 use fs_core::order::Key;
 
-use crate::filesystem::cache::{CachedInode, page_of};
+use crate::filesystem::cache::{CachedInode, page_of, zero_user};
 use crate::filesystem::io::bounce::Bounce;
 use crate::filesystem::io::pieces::Piece;
 use crate::filesystem::io::{IoContext, IoError};
@@ -504,7 +504,7 @@ impl<'a> Pass<'a> {
         let volume = &self.task.filesystem.volume;
         let dinode = self.dinode.as_ref().expect("the target was taken");
         let result = match self.direction {
-            Direction::Read => volume.read_data(dinode, at, &self.iov),
+            Direction::Read => volume.read_data(dinode, at, &self.iov, zero_user),
             Direction::Write => volume.write_data(dinode, at, &self.iov),
         };
         let wanted = self.pending;
