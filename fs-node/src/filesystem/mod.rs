@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mount/` | serves a node's files to the kernel through FUSE |
 //! | `node/` | starts and stops a node; tasks and their calls |
-//! | `io/` | buffered and direct I/O on user memory |
+//! | `io/` | buffered and direct I/O on user memory, page faults, and read-ahead |
 //! | `advisory/` | the locks of flock(2) and fcntl(2) |
 //! | `vfs/` | operations on files and directories, under glocks |
 //! | `cache/` | the library's page cache, and mappings under userfaultfd |

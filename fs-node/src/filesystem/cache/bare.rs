@@ -7,8 +7,7 @@ use std::thread::JoinHandle;
 use fs_core::limits::PAGE_BYTES;
 
 use super::memfd::UserMemory;
-use super::page_fault::AbortOnPanic;
-use super::{BusError, Memory, Protection, Share, Userfaultfd, access};
+use super::{AbortOnPanic, BusError, Memory, Protection, Share, Userfaultfd, access};
 
 /// Resident pages, and a thread that maps each on a fault. It makes the same system calls as a node's fault handler,
 /// without a lock, an inode or a volume.

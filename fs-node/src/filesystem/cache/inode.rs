@@ -25,7 +25,7 @@ use crate::filesystem::volume::Volume;
 pub(crate) const ALL: Range<usize> = 0..usize::MAX / PAGE_BYTES;
 
 /// Pages to read ahead: 128 KiB, the kernel's default.
-pub(super) const AHEAD: usize = (128 << 10) / PAGE_BYTES;
+pub(crate) const AHEAD: usize = (128 << 10) / PAGE_BYTES;
 
 /// How many bytes the memory file may grow beyond the pages being read. Growing ahead avoids a remap for each page.
 const GROWN_MAX: usize = 1 << 30;
@@ -407,7 +407,7 @@ impl CachedInode {
     }
 
     /// Records an access, and returns true if it starts where the previous one ended.
-    pub(super) fn goes_on(&self, offset: usize, bytes: usize) -> bool {
+    pub(crate) fn goes_on(&self, offset: usize, bytes: usize) -> bool {
         self.read_until.swap(offset + bytes, Ordering::Relaxed) == offset
     }
 

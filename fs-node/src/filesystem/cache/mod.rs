@@ -1,4 +1,4 @@
-//! The page cache and its mappings: real memory whose faults the node serves.
+//! The page cache and its mappings: real memory whose faults the node serves (`io/page_fault.rs`).
 //!
 //! This file, `inode.rs` and `mapping.rs` import each other because they are one linked structure, like the kernel's
 //! address space and its VMAs: a mapping finds its pages through its inode, an inode write-protects pages in all its
@@ -10,8 +10,6 @@ mod bare;
 mod inode;
 pub(crate) mod mapping;
 mod memfd;
-mod page_fault;
-mod read_ahead;
 mod userfaultfd;
 mod write_back;
 
@@ -24,15 +22,13 @@ use fs_core::limits::PAGE_BYTES;
 
 pub use access::BusError;
 pub use bare::{BareFaults, BareMapping};
-pub(crate) use inode::{ALL, CachedInode};
+pub(crate) use inode::{AHEAD, ALL, CachedInode};
 pub use mapping::Mapping;
 pub(crate) use mapping::Vma;
 pub(crate) use memfd::{Memory, return_free_memory, zero_user};
 pub use memfd::{Protection, Share};
-pub(crate) use page_fault::PageFaultHandler;
-pub(crate) use read_ahead::ReadAhead;
 pub use userfaultfd::OpenError;
-pub(crate) use userfaultfd::{Fault, Userfaultfd, thread_number};
+pub(crate) use userfaultfd::{AbortOnPanic, Fault, Userfaultfd, thread_number};
 
 pub use crate::filesystem::store::AlignedBuf;
 use crate::filesystem::volume::Volume;

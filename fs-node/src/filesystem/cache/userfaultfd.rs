@@ -370,6 +370,18 @@ impl Userfaultfd {
     }
 }
 
+/// A guard that aborts the process if a thread that serves faults panics. Without that thread, accesses to mappings
+/// would hang or, worse, read zeros.
+pub(crate) struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::process::abort();
+        }
+    }
+}
+
 /// Returns the calling thread's ID, as fault messages report it.
 pub(crate) fn thread_number() -> i32 {
     // SAFETY: takes nothing and touches nothing.

@@ -1,17 +1,20 @@
-//! I/O on user memory.
+//! The library's I/O on user memory: buffered and direct transfers, and the page faults of mappings.
 
 mod bounce;
 mod buffered;
 mod direct;
+mod page_fault;
 mod pieces;
+mod read_ahead;
 
 use dlm_locks::Owner;
 use fs_core::direct_io::Policy;
 
 pub(crate) use buffered::{buffered_read, buffered_write};
 pub(crate) use direct::direct_io;
+pub(crate) use page_fault::PageFaultHandler;
+pub(crate) use read_ahead::ReadAhead;
 
-use crate::filesystem::cache::ReadAhead;
 pub use crate::filesystem::cache::mapping::UserBuf;
 pub use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;

@@ -51,7 +51,8 @@ use self::periodic::PeriodicThread;
 use self::recover::Recovery;
 use self::vouching::Vouching;
 use crate::filesystem::advisory::RangeLocks;
-use crate::filesystem::cache::{Mapping, PageFaultHandler, Protection, ReadAhead, Share};
+use crate::filesystem::cache::{Mapping, Protection, Share};
+use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{FaultyStore, StoreFault, has_time_for_a_write};
 use crate::filesystem::vfs::Filesystem;
 

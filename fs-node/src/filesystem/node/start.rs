@@ -20,7 +20,8 @@ use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
 use crate::filesystem::advisory::RangeLocks;
-use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
+use crate::filesystem::cache::{Cache, OpenError, Userfaultfd};
+use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{
     DeviceFile, Door, Duties, FaultyStore, Store, gate, lone_session, reservations,
 };

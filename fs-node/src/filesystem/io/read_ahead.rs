@@ -12,7 +12,7 @@ use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use super::inode::{AHEAD, CachedInode};
+use crate::filesystem::cache::{AHEAD, CachedInode};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 

@@ -19,7 +19,7 @@ use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use super::{Fault, Share, Vma, page_of};
+use crate::filesystem::cache::{AbortOnPanic, Fault, Share, Vma, page_of};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::volume::{Remembered, now};
@@ -85,17 +85,6 @@ impl PageFaultHandler {
         if let Some((thread, stop)) = self.reader.lock().expect("the fault thread").take() {
             drop(stop);
             let _ = thread.join();
-        }
-    }
-}
-
-/// Aborts the process on a panic. Without the handler, accesses to mappings would hang or, worse, read zeros.
-pub(super) struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            std::process::abort();
         }
     }
 }
