@@ -1,4 +1,4 @@
-//! The error of an operation on a mounted volume, and its `errno`.
+//! The errors of operations on a mounted volume, and their `errno`.
 
 use dlm_locks::glocks::GlockError;
 use fs_core::gfs2::Error;
@@ -32,7 +32,7 @@ pub enum IoError {
     Withdrawn(String),
     /// A mapped page is unavailable.
     #[error("EFAULT: {0}")]
-    Bus(#[from] crate::filesystem::cache::BusError),
+    Bus(#[from] BusError),
     /// The node interrupts its tasks.
     #[error("EINTR: interrupted while waiting for a lock")]
     Interrupted,
@@ -57,6 +57,11 @@ pub enum IoError {
     #[error("EIO: the volume: {0}")]
     Volume(#[from] std::io::Error),
 }
+
+/// A mapped page cannot be faulted in. A program would get SIGBUS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("SIGBUS: cannot access a page of the mapping: the volume failed, or the session is lost")]
+pub struct BusError;
 
 impl From<Error> for IoError {
     fn from(error: Error) -> Self {

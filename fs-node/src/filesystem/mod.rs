@@ -1,4 +1,4 @@
-//! The filesystem, which is all of the library.
+//! The filesystem, which is all of the library. Each module imports only those below it.
 //!
 //! | module | job |
 //! |---|---|

@@ -8,10 +8,7 @@
 use std::arch::global_asm;
 use std::sync::{Once, OnceLock};
 
-/// A mapped page cannot be faulted in. A program would get SIGBUS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("SIGBUS: cannot access a page of the mapping: the volume failed, or the session is lost")]
-pub struct BusError;
+use crate::filesystem::error::BusError;
 
 // Each routine returns 0 on success. They are leaf routines without a stack frame, so the return address stays where it
 // was at entry, and the signal handler can jump from any instruction to `glockwork_access_failed`, which returns 1. The

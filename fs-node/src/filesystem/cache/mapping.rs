@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use fs_core::limits::PAGE_BYTES;
 
-use super::access::{self, BusError};
 use super::memfd::UserMemory;
-use super::{Cache, CachedInode, Protection, Share, Userfaultfd};
+use super::{BusError, Cache, CachedInode, Protection, Share, Userfaultfd, access};
 
 /// The node's record of one mapping of an inode.
 #[derive(Debug)]

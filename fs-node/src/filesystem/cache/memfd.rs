@@ -14,8 +14,9 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fs_core::limits::PAGE_BYTES;
 
-use super::access::{self, BusError};
+use super::access;
 use super::backing::Backing;
+use crate::filesystem::error::BusError;
 use crate::filesystem::store::RawBuf;
 
 /// A memory file and the node's alias of it. It grows, and does not shrink.

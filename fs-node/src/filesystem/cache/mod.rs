@@ -20,7 +20,6 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use fs_core::limits::PAGE_BYTES;
 
-pub use access::BusError;
 pub use bare::{BareFaults, BareMapping};
 pub(crate) use inode::{AHEAD, ALL, CachedInode};
 pub use mapping::Mapping;
@@ -30,6 +29,7 @@ pub use memfd::{Protection, Share};
 pub use userfaultfd::OpenError;
 pub(crate) use userfaultfd::{AbortOnPanic, Fault, Userfaultfd, thread_number};
 
+pub use crate::filesystem::error::BusError;
 pub use crate::filesystem::store::AlignedBuf;
 use crate::filesystem::volume::Volume;
 
