@@ -316,7 +316,7 @@ impl Member<'_> {
             self.filesystem.failed(&error);
         }
         for valve in [
-            &volume.door().valve,
+            &volume.device().valve,
             &valves.changes,
             &valves.counts,
             &valves.removals,

@@ -26,7 +26,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
 use crate::filesystem::store::silence::{ASKING, RESOURCE, Silence};
 use crate::filesystem::store::tenure::{self, Tenure};
-use crate::filesystem::store::{Door, Store, VolumeError};
+use crate::filesystem::store::{GuardedDevice, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
 
@@ -53,8 +53,9 @@ impl Membership {
         retirement: &Arc<Retirement>,
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
-        let (client, door) = (&retirement.client, volume.door());
-        door.start_lease(client)
+        let (client, device) = (&retirement.client, volume.device());
+        device
+            .start_lease(client)
             .map_err(|source| NodeError::System {
                 what: "starting the lease's timer",
                 source,
@@ -72,7 +73,7 @@ impl Membership {
         let shown = newcomer.wait(device_size::show(nodes.clone(), Arc::clone(volume)))?;
         shown.map_err(NodeError::Lockspace)?;
         let (guard, tenure) = newcomer.prove(&nodes)?;
-        door.set_tenure(Arc::clone(&tenure));
+        device.set_tenure(Arc::clone(&tenure));
         let stopping = Arc::new(Notify::new());
         let member = Member {
             nodes,
@@ -112,17 +113,17 @@ struct Newcomer<'a> {
 impl Newcomer<'_> {
     /// Begins a tenure or joins the lockspace's. Waits while the lockspace has only dead nodes that are not fenced.
     fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<Tenure>), NodeError> {
-        let bid = tenure::begin_bid(self.door()).map_err(|error| self.failed(error))?;
+        let bid = tenure::begin_bid(self.device()).map_err(|error| self.failed(error))?;
         let mut silent: Option<(u64, Instant)> = None;
         loop {
-            let mut last = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
+            let mut last = tenure::read_beat(self.device()).map_err(|error| self.failed(error))?;
             match self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))? {
                 Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),
             }
             for look in 1..=PROOF_LOOKS {
-                let beat = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
+                let beat = tenure::read_beat(self.device()).map_err(|error| self.failed(error))?;
                 if mem::replace(&mut last, beat) != beat
                     && let Some(joined) = self.join(nodes, beat.tenure)?
                 {
@@ -170,14 +171,14 @@ impl Newcomer<'_> {
         [&tenure.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
     }
 
-    /// Gives the door a key that is not registered yet, if the volume uses reservations.
+    /// Gives the device a key that is not registered yet, if the volume uses reservations.
     fn lock_key(&self, nodes: &Lockspace, tenure: u64) -> Result<Option<&Registration>, NodeError> {
         let Some(disk) = self.disk.clone() else {
             return Ok(None);
         };
         let own = self.wait(Registration::new(disk, tenure, nodes))?;
         let own = own.map_err(|error| self.failed(error))?;
-        Ok(Some(self.door().set_registration(own)))
+        Ok(Some(self.device().set_registration(own)))
     }
 
     /// Refuses the volume if one node of the lockspace has renewed its lease for a whole lease without a beat arriving.
@@ -230,7 +231,7 @@ impl Newcomer<'_> {
         }
         let tenure = Tenure::new(&owner, self.client.id());
         tenure
-            .beat(self.door())
+            .beat(self.device())
             .map_err(|error| self.failed(error))?;
         // Do not cancel this wait, so that the node can still free the volume afterwards.
         let storing = guard.convert_storing(Mode::Pr, self.value(owner.tenure));
@@ -256,7 +257,7 @@ impl Newcomer<'_> {
             }
             self.wait(silence.check(silent)).map_err(io::Error::other)?
         };
-        let run = |record| tenure::run_bid(self.door(), bid, record, pause, ask);
+        let run = |record| tenure::run_bid(self.device(), bid, record, pause, ask);
         let owner: &dyn Fn(&mut [u8]) = &|sector| owner.encode(sector);
         let Some(key) = key else {
             return run(Some(owner));
@@ -297,12 +298,12 @@ impl Newcomer<'_> {
         Ok(sessions)
     }
 
-    fn door(&self) -> &Door {
-        self.volume.door()
+    fn device(&self) -> &GuardedDevice {
+        self.volume.device()
     }
 
     fn owner(&self) -> Result<Option<Owner>, NodeError> {
-        tenure::read_owner(self.door()).map_err(|error| self.failed(error))
+        tenure::read_owner(self.device()).map_err(|error| self.failed(error))
     }
 
     fn wait<T>(&self, work: impl Future<Output = T>) -> Result<T, IoError> {
@@ -370,7 +371,7 @@ impl Member {
     /// has to do the beat.
     async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
         let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
-        let done = spawn_blocking(move || work(&tenure, volume.door())).await;
+        let done = spawn_blocking(move || work(&tenure, volume.device())).await;
         if let Ok(Err(error)) = &done {
             tracing::debug!(%error, "the node cannot write its tenure");
         }

@@ -23,7 +23,7 @@ use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, Userfaultfd};
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{
-    DeviceFile, Door, Duties, FaultyStore, Store, gate, lone_session, reservations,
+    DeviceFile, Duties, FaultyStore, GuardedDevice, Store, gate, lone_session, reservations,
 };
 use crate::filesystem::vfs::{Filesystem, Orphans, Retirement};
 use crate::filesystem::volume::Volume;
@@ -113,7 +113,7 @@ impl Node {
         let vouching = (sharing == Sharing::Cluster)
             .then(|| Vouching::begin(&config, &volume, &client, &runtime, cancel));
         let say_goodbye = |_: &NodeError| {
-            volume.give_up();
+            volume.stop_writes();
             let patience = client.lease().map_or(Duration::ZERO, |_| ANSWER_WAIT_MAX);
             vouching::end(vouching.as_ref(), &client, &runtime, patience);
         };
@@ -121,12 +121,12 @@ impl Node {
             let _entered = runtime.enter();
             // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
             pass_gate(&config, &volume, &client, cancel)?;
-            let disk = gate::pass_with_key(&config.volume, volume.door(), &usage)?;
+            let disk = gate::pass_with_key(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
         });
         let membership = membership.transpose().inspect_err(say_goodbye)?;
         if sharing == Sharing::Cluster
-            && let Err(error) = reservations::repair(&config.volume, volume.door())
+            && let Err(error) = reservations::repair(&config.volume, volume.device())
         {
             tracing::warn!(%error, "cannot store the setting for reservations again");
         }
@@ -174,11 +174,11 @@ fn open_volume(
     sharing: Sharing,
     allow_faults: bool,
 ) -> Result<(Arc<Volume>, Option<Arc<FaultyStore>>), NodeError> {
-    let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
+    let (mut device, guarded): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
         (Arc::new(device), None)
     } else {
-        let door = Door::new(device, sharing == Sharing::Cluster);
-        (Arc::<Door>::clone(&door), Some(door))
+        let guarded = GuardedDevice::new(device, sharing == Sharing::Cluster);
+        (Arc::<GuardedDevice>::clone(&guarded), Some(guarded))
     };
     let mut store = None;
     if allow_faults {
@@ -187,7 +187,7 @@ fn open_volume(
         device = faulty;
     }
     let volume = match sharing {
-        Sharing::Cluster | Sharing::Alone => Volume::open(device, door)?,
+        Sharing::Cluster | Sharing::Alone => Volume::open(device, guarded)?,
         Sharing::ReadOnly => rescue::open(device)?,
     };
     Ok((Arc::new(volume), store))

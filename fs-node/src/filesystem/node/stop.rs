@@ -50,7 +50,7 @@ impl Node {
         });
         let is_live = inner.client.lease().is_ok();
         let has_failed = !was_lost && inner.filesystem.volume.withdrawn().is_some();
-        inner.give_up();
+        inner.stop_writes();
         // After an eviction or a device failure, do not wait: the cluster fences the node as usual.
         let patience = match was_cut_short || is_live && !has_failed {
             true => GOODBYE_MAX,
@@ -128,13 +128,13 @@ impl Inner {
     }
 
     /// Stops all writes to the device, and writes the node's last words if it still has its lease.
-    fn give_up(&self) {
+    fn stop_writes(&self) {
         let volume = &self.filesystem.volume;
         if self.vouching.is_none() || volume.withdrawn().is_some() {
-            return volume.give_up();
+            return volume.stop_writes();
         }
         let own = internal::attestation(&self.client);
-        if let Err(error) = last_words::write(volume.door(), self.mounted.journal(), own) {
+        if let Err(error) = last_words::write(volume.device(), self.mounted.journal(), own) {
             tracing::debug!(%error, "the node has left no last words");
         }
     }
@@ -156,7 +156,7 @@ impl Inner {
             if has_time_for_a_write(lease) {
                 could_write = Instant::now();
                 if is_unrenewed(lease) && is_saved.load(Ordering::SeqCst) {
-                    break self.give_up();
+                    break self.stop_writes();
                 }
             } else if could_write.elapsed() > PAUSE_MAX {
                 break;

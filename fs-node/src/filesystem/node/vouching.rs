@@ -108,7 +108,7 @@ impl Reader {
 
     async fn look(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
-        let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.door())).await else {
+        let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.device())).await else {
             return;
         };
         let new = Vec::from_iter(all.iter().copied().filter(|one| !self.known.contains(one)));

@@ -73,7 +73,7 @@ impl FaultyStore {
     }
 
     /// Applies the active fault to one operation.
-    fn pass(&self) -> io::Result<()> {
+    fn apply_fault(&self) -> io::Result<()> {
         let mut state = self.state();
         let delayed = |now: StoreFault| match now {
             StoreFault::Delay(by) => Some(Instant::now() + by),
@@ -120,12 +120,12 @@ impl Store for FaultyStore {
     }
 
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.pass()?;
+        self.apply_fault()?;
         self.store.read(offset, bufs)
     }
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.pass()?;
+        self.apply_fault()?;
         if let Some(unflushed) = &self.unflushed {
             let len = bufs.iter().map(|buf| buf.len).sum();
             unflushed.before_write(&*self.store, offset, len)?;
@@ -134,7 +134,7 @@ impl Store for FaultyStore {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.pass()?;
+        self.apply_fault()?;
         self.store.flush()?;
         self.unflushed.iter().try_for_each(Unflushed::after_flush)
     }
@@ -144,7 +144,7 @@ impl Store for FaultyStore {
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.pass()?;
+        self.apply_fault()?;
         self.store.discard(offset, len)
     }
 

@@ -14,7 +14,7 @@ use dlm_locks::internal::Attest;
 use fs_core::reservations::SEAL_OFFSET;
 use fs_core::tenure::SECTOR_BYTES;
 
-use super::{AlignedBuf, Door, RawBuf, read_block};
+use super::{AlignedBuf, GuardedDevice, RawBuf, read_block};
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;
@@ -25,7 +25,7 @@ const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 const MAGIC: &[u8; 16] = b"Glockwork left 1";
 
 /// Stops all other writes, then writes the attestation into the sector of `journal`. Fails at once without a lease.
-pub(crate) fn write(door: &Door, journal: usize, own: Attest) -> io::Result<()> {
+pub(crate) fn write(device: &GuardedDevice, journal: usize, own: Attest) -> io::Result<()> {
     let words = [
         &MAGIC[..],
         &own.session.0.to_be_bytes(),
@@ -36,10 +36,10 @@ pub(crate) fn write(door: &Door, journal: usize, own: Attest) -> io::Result<()> 
     sector[..words.len()].copy_from_slice(&words);
     let (addr, len) = (sector.addr(), SECTOR_BYTES);
     let offset = FIRST_OFFSET + (journal % SECTORS * SECTOR_BYTES) as u64;
-    door.give_up_with(offset, &[RawBuf { addr, len }])
+    device.stop_writes_with(offset, &[RawBuf { addr, len }])
 }
 
-pub(crate) fn read(door: &Door) -> io::Result<Vec<Attest>> {
+pub(crate) fn read(device: &GuardedDevice) -> io::Result<Vec<Attest>> {
     let decode = |sector: &[u8]| {
         let (session, rest) = sector.strip_prefix(MAGIC)?.split_first_chunk()?;
         Some(Attest {
@@ -47,6 +47,6 @@ pub(crate) fn read(door: &Door) -> io::Result<Vec<Attest>> {
             nonce: u128::from_be_bytes(*rest.first_chunk()?),
         })
     };
-    let all = read_block(door, FIRST_OFFSET, SECTORS * SECTOR_BYTES)?;
+    let all = read_block(device, FIRST_OFFSET, SECTORS * SECTOR_BYTES)?;
     Ok(all.chunks(SECTOR_BYTES).filter_map(decode).collect())
 }

@@ -1,12 +1,12 @@
 //! The device that all nodes share, without any cache in between.
 
 mod aligned;
-mod door;
 mod duties;
 mod error;
 mod fault_injection;
 mod file;
 pub(crate) mod gate;
+mod guarded_device;
 pub(crate) mod last_words;
 mod lease_timer;
 pub(crate) mod lone_session;
@@ -20,12 +20,12 @@ mod valve;
 
 pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
-pub(crate) use door::Door;
 pub(crate) use duties::Duties;
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub use gate::writer_name;
+pub(crate) use guarded_device::GuardedDevice;
 pub use lease_timer::{LeaseTimer, Permit};
 pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;

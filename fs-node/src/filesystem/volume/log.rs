@@ -411,7 +411,7 @@ impl Log {
     pub(crate) fn freeze(&self, volume: &Volume) -> io::Result<bool> {
         let is_clean = self.end_with(volume, LogFlags::FREEZE)?;
         if is_clean {
-            volume.door().valve.shut(Duration::MAX);
+            volume.device().valve.shut(Duration::MAX);
             volume.store().flush()?;
         }
         Ok(is_clean)
@@ -419,7 +419,7 @@ impl Log {
 
     /// Undoes the clean header of [`Self::freeze`], if it got that far. The caller opens the valves afterwards.
     pub(crate) fn thaw(&self, volume: &Volume) -> io::Result<()> {
-        match volume.door().valve.is_shut() {
+        match volume.device().valve.is_shut() {
             true => self.claim(volume),
             false => Ok(()),
         }

@@ -33,13 +33,15 @@ pub(crate) use self::remembered::Remembered;
 use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
 use crate::filesystem::store::reservations::Registration;
-use crate::filesystem::store::{Door, Store, Valves, VolumeError, read_block, write_blocks};
+use crate::filesystem::store::{
+    GuardedDevice, Store, Valves, VolumeError, read_block, write_blocks,
+};
 
 #[derive(Debug)]
 pub(crate) struct Volume {
     store: Arc<WriteBehind>,
-    /// What lies beneath `store`. `None` if nothing is ever written.
-    door: Option<Arc<Door>>,
+    /// The device beneath `store`. `None` if nothing is ever written.
+    device: Option<Arc<GuardedDevice>>,
     superblock: Superblock,
     shape: Shape,
     blocks: BlockCache,
@@ -55,20 +57,23 @@ impl Volume {
     /// Reads the superblock, which never changes while the volume is in use.
     pub(crate) fn open(
         store: Arc<dyn Store>,
-        door: Option<Arc<Door>>,
+        device: Option<Arc<GuardedDevice>>,
     ) -> Result<Self, VolumeError> {
         let page = fs_core::limits::PAGE_BYTES;
         // A device that is too short for a superblock has none.
         let first = read_block(&*store, SUPERBLOCK_OFFSET, page);
         let first = first.unwrap_or_else(|_| Block::from(vec![0; page]));
         let superblock = Superblock::decode(&first)?;
-        let (block, device) = (superblock.geometry.block_bytes(), store.alignment());
-        if block < device {
-            return Err(VolumeError::Alignment { block, device });
+        let (block, sector) = (superblock.geometry.block_bytes(), store.alignment());
+        if block < sector {
+            return Err(VolumeError::Alignment {
+                block,
+                device: sector,
+            });
         }
         Ok(Self {
             store: WriteBehind::new(store),
-            door,
+            device,
             superblock,
             shape: Shape::default(),
             blocks: BlockCache::default(),
@@ -95,19 +100,19 @@ impl Volume {
         &*self.store
     }
 
-    /// Returns the door of a volume that is not read-only.
-    pub(crate) fn door(&self) -> &Door {
-        self.door.as_ref().expect("it can be written")
+    /// Returns the device of a volume that is not read-only.
+    pub(crate) fn device(&self) -> &GuardedDevice {
+        self.device.as_ref().expect("the volume is writable")
     }
 
     /// Returns the node's key, if it is fenced by reservations.
     pub(crate) fn registration(&self) -> Option<&Registration> {
-        self.door.as_ref()?.registration()
+        self.device.as_ref()?.registration()
     }
 
-    /// See [`Door::oldest_request`].
+    /// See [`GuardedDevice::oldest_request`].
     pub(crate) fn oldest_request(&self) -> Option<(&'static str, Duration)> {
-        self.door.as_ref()?.oldest_request()
+        self.device.as_ref()?.oldest_request()
     }
 
     pub(crate) const fn valves(&self) -> &Valves {
@@ -115,8 +120,8 @@ impl Volume {
     }
 
     /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.
-    pub(crate) fn give_up(&self) {
-        self.door.as_ref().inspect(|door| door.give_up());
+    pub(crate) fn stop_writes(&self) {
+        self.device.as_ref().inspect(|device| device.stop_writes());
     }
 
     /// Returns this node's journal.
@@ -279,7 +284,7 @@ impl Volume {
     /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
     /// withdrawal.
     pub(crate) fn withdraw(&self, why: &str) -> bool {
-        self.door.as_ref().inspect(|door| door.close(why));
+        self.device.as_ref().inspect(|device| device.close(why));
         self.store.stop(why);
         self.withdrawn.set(why.to_owned()).is_ok()
     }
@@ -289,7 +294,7 @@ impl Volume {
         self.withdrawn.get().map(String::as_str)
     }
 
-    /// Fails if the volume was withdrawn. This only avoids useless work; the [`Door`] stops the writes.
+    /// Fails if the volume was withdrawn. This only avoids useless work; the [`GuardedDevice`] stops the writes.
     fn alive(&self) -> io::Result<()> {
         match self.withdrawn() {
             None => Ok(()),

@@ -16,7 +16,7 @@ use super::{DeviceFile, RawBuf, Store};
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
 /// the node is paused, no write starts and no operation returns.
-pub(crate) struct Door {
+pub(crate) struct GuardedDevice {
     device: Arc<DeviceFile>,
     is_shared: bool,
     lease: OnceLock<Arc<LeaseTimer>>,
@@ -29,7 +29,7 @@ pub(crate) struct Door {
     pub(crate) valve: Valve,
 }
 
-impl Door {
+impl GuardedDevice {
     /// Wraps the device. If it `is_shared`, writes fail until [`Self::start_lease`] and [`Self::set_tenure`] are
     /// called.
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
@@ -85,19 +85,19 @@ impl Door {
         self.closed.get_or_init(|| why.to_owned());
     }
 
-    /// Closes the door and waits for the writes in progress. The session may say goodbye only after this, because the
-    /// cluster then releases the node's locks at once.
-    pub(crate) fn give_up(&self) {
+    /// Makes all further writes fail, and waits for those in progress. The session may say goodbye only after this,
+    /// because the cluster then releases the node's locks at once.
+    pub(crate) fn stop_writes(&self) {
         self.close("the node has left");
         if let Some(lease) = self.lease.get() {
             lease.await_writes();
         }
     }
 
-    /// Calls `give_up`, then does one last write, at an offset below the superblock. Fails instead of waiting for the
-    /// lease.
-    pub(super) fn give_up_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
-        self.give_up();
+    /// Calls `stop_writes`, then does one last write, at an offset below the superblock. Fails instead of waiting for
+    /// the lease.
+    pub(super) fn stop_writes_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
+        self.stop_writes();
         let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
         let permit = lease.permit_unless(|| self.check_open())?;
         self.with_key(|| self.device.write(offset, bufs))?;
@@ -106,7 +106,7 @@ impl Door {
     }
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
-    fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
         self.requests.repeat(|| {
             loop {
@@ -165,7 +165,7 @@ impl Door {
     }
 }
 
-impl Store for Door {
+impl Store for GuardedDevice {
     fn size(&self) -> u64 {
         self.device.size()
     }
@@ -179,7 +179,7 @@ impl Store for Door {
     }
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.pass(offset, || self.device.write(offset, bufs))
+        self.guard_write(offset, || self.device.write(offset, bufs))
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -192,12 +192,12 @@ impl Store for Door {
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.pass(offset, || self.device.discard(offset, len))
+        self.guard_write(offset, || self.device.discard(offset, len))
     }
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for GuardedDevice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Door").field(&self.device).finish()
+        f.debug_tuple("GuardedDevice").field(&self.device).finish()
     }
 }
