@@ -1,5 +1,5 @@
-//! A state machine that lends a directory's glock to the kernel until the kernel's cached names have expired. It is
-//! part of the released API, but no mount uses it: see [`crate::kernel_names`].
+//! Keeps a directory's cluster lock (its glock) on this node until the kernel's cached names have expired. That is a
+//! *loan*, and a *recall* ends it. This is part of the released API, but no mount uses it: see [`crate::kernel_names`].
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -120,7 +120,7 @@ impl Pages {
     fn resident_page(&mut self, index: usize) -> &mut Page {
         match self.pages.get_mut(&index) {
             Some(page) if page.presence == Presence::Resident => page,
-            _ => panic!("page {index} is used and not there"),
+            _ => panic!("page {index} is used but not resident"),
         }
     }
 
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(
             pages.look_up(1),
             Lookup::Fill,
-            "after an error the next one tries"
+            "after an error, the next lookup fills the page"
         );
         pages.filled(1..2, true);
         assert_eq!(pages.look_up(1), Lookup::Resident);

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a lock set.
+//! The inputs and outputs of a [`LockSet`](super::LockSet), which tracks the cluster locks of one direct I/O.
 
 use glock_core::State;
 

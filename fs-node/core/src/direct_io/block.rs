@@ -1,4 +1,5 @@
-//! `block`: waits for locks in any order. It exists to show the deadlock that the other policies prevent.
+//! The policy `block`: a direct I/O waits for locks in any order. It exists to show the deadlock that the other
+//! policies prevent.
 
 use alloc::vec::Vec;
 

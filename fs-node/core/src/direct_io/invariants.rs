@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn each_checker_sees_a_bad_record() {
+    fn each_check_detects_its_violation() {
         assert_eq!(check(&holding(Policy::Ordered, &[5])), Ok(()));
 
         let mut out_of_order = holding(Policy::Ordered, &[5]);

@@ -239,7 +239,7 @@ fn run(policy: Policy, seed: u64) -> Option<Vec<Task>> {
         let me = ready[random.below(ready.len())];
         tasks[me].step(me, &mut locks);
     }
-    panic!("policy {policy}, seed {seed}: no end in sight");
+    panic!("policy {policy}, seed {seed}: the run does not end");
 }
 
 const SEEDS: u64 = 20_000;

@@ -1,4 +1,4 @@
-//! `nofault`: what gfs2 does since Linux 5.16.
+//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16.
 //!
 //! No page is faulted in while the target is held. A resident page is pinned under the node's cached glock. At a
 //! missing page the I/O submits the pinned pages, drops all locks, faults in a window of the buffer, and retries. Pages

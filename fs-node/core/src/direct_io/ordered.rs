@@ -1,4 +1,4 @@
-//! `ordered`: the default policy. [`crate::direct_io`] has its rules as a table.
+//! The default direct-I/O policy, `ordered`. [`crate::direct_io`] has its rules as a table.
 
 use alloc::vec::Vec;
 

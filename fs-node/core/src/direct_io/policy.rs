@@ -11,7 +11,7 @@ pub enum Policy {
     /// gfs2 since Linux 5.16: never fault under the lock; on a miss drop it, fault a window of the
     /// buffer in with no lock held, and try again. Writes end in the buffered path.
     Nofault,
-    /// The proposal of May 2023, as bcachefs does it: try a lock that is out of order. If that fails, drop the target,
+    /// As bcachefs does, and as proposed in May 2023: try a lock that is out of order. If that fails, drop the target,
     /// wait for the other lock, release it at once, and retry.
     TryCycle,
     /// Glockwork's policy: like `TryCycle`, but every lock is kept until the I/O ends, so that every cycle makes

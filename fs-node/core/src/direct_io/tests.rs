@@ -1,4 +1,4 @@
-//! Scripted events, and the exact actions that they must produce.
+//! Feeds scripted events to a lock set, and checks its exact actions.
 
 use alloc::vec::Vec;
 
@@ -363,7 +363,10 @@ fn rounds_without_a_limit_are_endless_and_not_counted() {
         }
         assert_eq!(script.set.take_stats().lock_cycles, 1);
         let now = Some(script.set.clone());
-        assert!(before.is_none() || before == now, "a round like any other");
+        assert!(
+            before.is_none() || before == now,
+            "a round changed the state"
+        );
         before = now;
     }
 }

@@ -1,4 +1,4 @@
-//! `try-cycle`: the proposal of May 2023, as bcachefs does it.
+//! The direct-I/O policy `try-cycle`, after bcachefs. [`Policy::TryCycle`](super::Policy::TryCycle) describes it.
 //!
 //! It differs from the original in three ways. Locks are ordered by key, not by address. A pin needs a lock, so a
 //! mapping stays locked while its pages are pinned, and pinned pages are submitted before any wait. Rounds without

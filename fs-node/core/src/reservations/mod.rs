@@ -3,9 +3,9 @@
 //! Each *path* from a machine to the disk may have a key, and the reservation lets only paths with a key write. The
 //! functions here decide what to ask of a [`Disk`], and believe only what it shows afterwards.
 //!
-//! | who | does |
+//! | actor | action |
 //! |---|---|
-//! | a tenure's first node, or a command for an unmounted volume | [`take`]s the disk from all others |
+//! | the first node of a [tenure](crate::tenure), or a command for an unmounted volume | [`take`]s the disk from all others |
 //! | a later node | [`register`]s, in place of its machine's former keys |
 //! | a survivor | [`remove`]s the dead node's key before it replays |
 //! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |

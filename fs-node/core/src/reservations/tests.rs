@@ -238,7 +238,7 @@ fn a_node_stops_writing_once_the_disk_has_forgotten_its_reservation() {
     let mut write = |now_us| watch.before_write(now_us, || check(&machine, B));
     assert_eq!(write(0), Ok(()));
     assert_eq!(write(Watch::PERIOD_US - 1), Ok(()));
-    assert_eq!(machine.steps.get(), 1, "the second write has not asked");
+    assert_eq!(machine.steps.get(), 1, "the second write needs no check");
 
     target.down.borrow_mut().extend([3, 4]);
     assert_eq!(write(Watch::PERIOD_US), Ok(()));

@@ -21,7 +21,7 @@ const MAGIC: &[u8; 16] = b"Glockwork owner1";
 const CHECKSUM_AT: usize = 508;
 /// The offset and size of each text.
 const TEXTS: [(usize, usize); 4] = [(40, 256), (296, 64), (360, 64), (424, 64)];
-/// A day. It keeps a record from making a bidder's sums overflow.
+/// One day. The limit keeps a damaged record from overflowing a bidder's sums.
 const LEASE_US_MAX: u64 = 86_400_000_000;
 
 /// The cluster that has the volume mounted, or had it when its nodes crashed. The last node to leave erases this.
@@ -31,7 +31,7 @@ pub struct Owner {
     pub tenure: u64,
     /// How long a beat lets a node write, in microseconds.
     pub lease_us: u64,
-    /// Whether silence is not enough to take the nodes for dead.
+    /// Whether the nodes need a fence, so that missing beats do not prove them dead.
     pub fenced: bool,
     /// The lock servers' addresses, as the first node was given them.
     pub servers: String,

@@ -1,4 +1,4 @@
-//! Every order of two nodes' reads and writes, with pauses of any length between them.
+//! Explores every order of two nodes' reads and writes of the tenure's sectors, with pauses of any length between them.
 
 use alloc::vec;
 

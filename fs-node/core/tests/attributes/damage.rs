@@ -12,7 +12,7 @@ use crate::volume::Volume;
 const USER: AttributeClass = AttributeClass::User;
 
 /// Creates a file with short and long values in several blocks. Returns the file and its attribute blocks.
-fn damaged_soon(volume: &mut Volume) -> (u64, Vec<u64>) {
+fn file_with_attributes(volume: &mut Volume) -> (u64, Vec<u64>) {
     let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     for nth in 0..20_u8 {
@@ -37,7 +37,7 @@ fn damaged_soon(volume: &mut Volume) -> (u64, Vec<u64>) {
 }
 
 /// Runs every attribute operation, and ignores the results.
-fn use_it(mut volume: Volume, file: u64) {
+fn run_all_operations(mut volume: Volume, file: u64) {
     let dinode = volume.inode(file);
     if let Ok(all) = attribute::list(&volume.image, &dinode) {
         for attribute in &all {
@@ -60,7 +60,7 @@ fn use_it(mut volume: Volume, file: u64) {
 #[test]
 fn damaged_attribute_blocks_cause_no_panic() {
     for (size, mut volume) in Volume::of_each_size() {
-        let (file, blocks) = damaged_soon(&mut volume);
+        let (file, blocks) = file_with_attributes(&mut volume);
         assert!(volume.inode(file).flags.contains(DinodeFlags::EA_INDIRECT) || size == 4096);
         // Mostly near the beginning of a block, where its first records are.
         let place = prop_oneof![4 => 0..120_usize, 1 => 0..size as usize];
@@ -74,7 +74,7 @@ fn damaged_attribute_blocks_cause_no_panic() {
             for (block, at, value) in flips {
                 volume.image.edit(*block.get(&blocks))[at] = value;
             }
-            use_it(volume, file);
+            run_all_operations(volume, file);
             Ok(())
         });
         ran.unwrap_or_else(|error| panic!("blocks of {size} bytes: {error}"));

@@ -18,7 +18,7 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
         held.rotate_left(nth % groups.len());
         let (name, value) = (format!("name{nth}"), vec![nth as u8; length]);
         let set = volume.set(&held, file, name.as_bytes(), &value, SetMode::Any);
-        set.expect("room for it");
+        set.expect("the attribute fits");
     }
     let dentry = Dentry {
         directory: volume.root(),
@@ -26,7 +26,7 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
         inode: Some(file),
     };
     let gone = volume.run(|tx| namespace::unlink(tx, &dentry));
-    gone.expect("it had one name").expect("it was the last one");
+    gone.expect("the name exists").expect("the last name");
     (volume, file)
 }
 
@@ -49,7 +49,7 @@ fn many_attribute_blocks_are_freed_in_several_steps() {
     let steps = volume.release_by_group(number, attribute::release, |volume| {
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 8);
     });
-    assert!(steps > 1, "one step for all of it");
+    assert!(steps > 1, "it took only one step");
     volume.free_dinode(number);
     volume.check();
 }

@@ -37,7 +37,7 @@ impl Volume {
             attribute::set(tx, &mut inode, class, name, value, mode)
         });
         let expected = if set.is_ok() { inode } else { before };
-        assert_eq!(self.inode(number), expected, "what the volume has");
+        assert_eq!(self.inode(number), expected, "the inode on the volume");
         set
     }
 }

@@ -51,7 +51,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Returns whether the attribute is valid: the value, or a pointer to each of its blocks, must fit beside the name.
-fn can_be(block_bytes: usize, name: &[u8], value: &[u8]) -> bool {
+fn is_valid(block_bytes: usize, name: &[u8], value: &[u8]) -> bool {
     let room = block_bytes - 24;
     let fits = |bytes: usize| 16 + name.len() + bytes <= room;
     value.len() <= 65_536 && (fits(value.len()) || fits(value.len().div_ceil(room) * 8))
@@ -64,7 +64,7 @@ fn expected(
     value: &[u8],
     mode: SetMode,
 ) -> Result<(), Error> {
-    if !can_be(block_bytes, &name.1, value) {
+    if !is_valid(block_bytes, &name.1, value) {
         return Err(Error::OutOfRange);
     }
     match (mode, model.contains_key(name)) {

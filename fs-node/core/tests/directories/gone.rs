@@ -1,4 +1,4 @@
-//! Directories that are removed and freed.
+//! Tests freeing the blocks of a removed directory.
 
 use fs_core::gfs2::namespace::{self, Dentry};
 use fs_core::gfs2::{Progress, directory, limits};
@@ -36,7 +36,7 @@ fn a_removed_directory_is_freed_step_by_step() {
         // The glock of one resource group at a time is enough.
         let fits = |volume: &Volume| assert!(volume.last_size <= max);
         let steps = volume.release_by_group(number, directory::release, fits);
-        assert!(steps > 1, "one step for all of it");
+        assert!(steps > 1, "it took only one step");
         let dinode = volume.inode(number);
         assert_eq!((dinode.blocks, dinode.size), (1, 0));
         volume.free_dinode(number);

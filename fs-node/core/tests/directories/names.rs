@@ -34,7 +34,12 @@ pub(crate) fn name(kind: Kind, nth: u32) -> Vec<u8> {
         Kind::Plain => format!("file {nth}").into(),
         Kind::Short => {
             let bytes = (1..=255).filter(|byte| !b"/.".contains(byte));
-            vec![bytes.clone().nth(nth as usize % 253).expect("one of them")]
+            vec![
+                bytes
+                    .clone()
+                    .nth(nth as usize % 253)
+                    .expect("253 bytes are valid"),
+            ]
         }
         Kind::Long => format!("{nth:0>255}").into(),
         Kind::SameHash => with_hash(nth, HASH),
@@ -51,7 +56,7 @@ fn with_hash(number: u32, hash: u32) -> Vec<u8> {
         [start.as_bytes(), &end].concat()
     });
     let mut names = tries.filter(|name| !name.contains(&0) && !name.contains(&b'/'));
-    names.next().expect("most of them are names")
+    names.next().expect("most candidates are valid names")
 }
 
 /// Computes the four bytes to append to `start` to get `hash`. A CRC is linear: each of their bits always flips the

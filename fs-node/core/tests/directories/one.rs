@@ -191,7 +191,7 @@ fn equal_hashes_end_in_a_chain() {
             largest = largest.max(one.volume.last_size);
         }
         assert!(largest <= max + 5, "{largest}, not {max}");
-        assert!(largest + 40 > max, "{max} is more than it takes: {largest}");
+        assert!(largest + 40 > max, "the bound {max} is far above {largest}");
         let inode = inode(&one.volume.image, one.directory).expect("a directory");
         assert_eq!(inode.depth, 17);
         one.check();

@@ -65,7 +65,7 @@ fn the_old_name_becomes_a_whiteout() {
 }
 
 #[test]
-fn a_whiteout_comes_only_with_a_rename_that_happens() {
+fn a_rename_that_moves_nothing_leaves_no_whiteout() {
     let mut volume = Volume::make(4096);
     let root = volume.root();
     let [one, other, link, none] =

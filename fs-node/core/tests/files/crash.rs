@@ -226,7 +226,7 @@ impl Node {
         let local = journal::numbers(&volume.image, own).expect("numbers");
         let all = volume.system.statfs;
         let published = volume.run(|tx| journal::publish(tx, all, own, local));
-        published.expect("files of numbers");
+        published.expect("valid statfs files");
 
         let mut count = [0; 8];
         let counted = file::read(&volume.image, &volume.inode(self.count), 0, &mut count);
@@ -234,7 +234,7 @@ impl Node {
         let count = u64::from_be_bytes(count) as usize;
         let durable = self.log.durable();
         let first = self.states.iter().rposition(|&(flush, _)| flush <= durable);
-        let first = first.expect("the first one at least");
+        let first = first.expect("a durable state");
         assert!((first..self.states.len()).contains(&count), "{count}");
         let (_, [plain, journaled]) = &self.states[count];
         journaled.check(&volume.image, &volume.inode(self.files[1]));

@@ -52,7 +52,7 @@ impl Volume {
             let done = self.run_holding(&held, |tx| operation(tx, &mut inode));
             match done {
                 Err(Error::Needs(Need::Group(group))) => {
-                    assert!(!held.contains(&group), "it has group {group}");
+                    assert!(!held.contains(&group), "group {group} is already held");
                     // One group must be enough for each step.
                     held = vec![group];
                 }

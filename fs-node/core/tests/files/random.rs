@@ -99,7 +99,7 @@ impl Both {
                         .volume
                         .go(number, |tx, inode| file::allocate(tx, inode, rest.clone()));
                     let allocated = allocated.expect("room");
-                    assert!(allocated.end > at, "it does not go on");
+                    assert!(allocated.end > at, "the allocation made no progress");
                     at = allocated.end;
                     for extent in &allocated.new {
                         let address = extent.address.expect("a place");

@@ -20,7 +20,7 @@ fn walk(blocks: &dyn Blocks, number: u64, path: &str, files: &mut BTreeMap<Strin
     let mut data = Vec::new();
     if dinode.is_directory() {
         for listed in directory::list(blocks, &dinode).expect("names") {
-            let name = String::from_utf8(listed.name).expect("a name of the system");
+            let name = String::from_utf8(listed.name).expect("a UTF-8 name");
             if !matches!(name.as_str(), "." | "..") {
                 let number = listed.found.inum.address;
                 walk(blocks, number, &format!("{path}/{name}"), files);

@@ -1,4 +1,4 @@
-//! Volumes of `mkfs.gfs2` that gain resource groups and journals.
+//! Tests adding resource groups and journals to a volume.
 
 use fs_core::gfs2::disk::Time;
 use fs_core::gfs2::format::{FormatError, NewGroups};

@@ -68,7 +68,10 @@ pub(crate) fn run(seed: u64) {
         volume.check();
         for (name, wanted) in &names {
             let found = look_up(&volume.image, volume.root(), name);
-            assert!(found.as_ref() == Ok(wanted), "{name:?} is something else");
+            assert!(
+                found.as_ref() == Ok(wanted),
+                "{name:?} has another inode or other data"
+            );
         }
     }
 }

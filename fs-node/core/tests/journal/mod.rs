@@ -34,8 +34,8 @@ fn a_volume_with_files_is_sound_after_a_crash() {
 }
 
 #[test]
-fn a_journal_that_lies_is_refused_or_replayed() {
-    seeds(20, "lies", damage::run);
+fn a_damaged_journal_is_refused_or_replayed() {
+    seeds(20, "damaged_journal", damage::run);
 }
 
 #[test]

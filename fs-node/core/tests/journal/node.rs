@@ -88,7 +88,7 @@ impl Node {
             node.disk.cut_after(node.random.random_range(0..1500));
             let worked = (0..steps).try_for_each(|_| node.step());
             if worked.is_ok() && node.random.random_bool(0.5) && node.end().is_ok() {
-                assert_eq!(node.states.len(), 1, "all of it is durable");
+                assert_eq!(node.states.len(), 1, "every operation is durable");
             }
             let seed = node.random.random();
             image = node.disk.after_cut(seed);
@@ -202,7 +202,7 @@ impl Node {
         let mut transaction = Transaction::new(&view, space, NOW);
         let (all, own) = (self.places.all, self.places.own);
         let published = journal::publish_own(&mut transaction, all, own, self.log.local());
-        published.expect("files of numbers");
+        published.expect("valid statfs files");
         let changes = transaction.finish();
         if self.log.add(changes).is_err() {
             self.make_room();
@@ -256,7 +256,7 @@ impl Node {
             return self.disk.write(*number, block.clone());
         }
         self.disk.flush()?;
-        let (flush, _) = self.flush.take().expect("it is there");
+        let (flush, _) = self.flush.take().expect("a flush is in progress");
         self.log.flushed(flush);
         let durable = self.log.durable();
         while self
@@ -433,5 +433,5 @@ pub(crate) fn repair(
             Err(error) => panic!("the journal cannot be replayed: {error}"),
         }
     }
-    unreachable!("it ends when the power stays")
+    unreachable!("a replay without a power cut returns")
 }

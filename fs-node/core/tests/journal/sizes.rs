@@ -14,7 +14,7 @@ use super::tokens::{Places, State, Way, lay_out};
 
 fn flush(log: &mut Log) -> Flush {
     log.begin_flush(NOW, LogFlags::NORMAL)
-        .expect("there is something in the batch")
+        .expect("the batch is not empty")
 }
 
 /// Creates a log and its disk, with `blocks` file blocks of `bytes` bytes each.
@@ -68,7 +68,7 @@ fn flushes_with_several_descriptors_are_replayed() {
         assert_eq!(blocks, wanted.collect());
         for (number, used) in state {
             let block = replay.read(&image, number).expect("a copy");
-            used.expect(&block.expect("it is there"), number);
+            used.expect(&block.expect("the block is readable"), number);
         }
     }
 }
@@ -78,7 +78,7 @@ fn the_newest_ordered_data_is_written_in_place() {
     let (places, mut log, disk) = start(1024, 10);
     let number = places.first;
     let data = |version| places.block(number, version, Way::Ordered);
-    assert!(!log.rewrite(number, &data(0)), "the log has nothing of it");
+    assert!(!log.rewrite(number, &data(0)), "no write is pending");
     let changes = Changes {
         ordered: [(number, data(1))].into(),
         ..Changes::default()
@@ -87,7 +87,7 @@ fn the_newest_ordered_data_is_written_in_place() {
     assert!(log.rewrite(number, &data(2)));
     let first = flush(&mut log);
     assert_eq!(first.ordered, [(number, data(2))]);
-    assert!(log.rewrite(number, &data(3)), "the older one is on its way");
+    assert!(log.rewrite(number, &data(3)), "an older write is pending");
     assert_eq!(log.latest(number), Some(data(3)));
     first.write(&disk).expect("power");
     log.flushed(first);
@@ -121,5 +121,5 @@ fn data_that_waits_in_memory_has_a_limit() {
         "the refused operation added no blocks"
     );
     log.add(of(10_000, 9000))
-        .expect("one operation may have more");
+        .expect("a single operation may exceed the limit");
 }

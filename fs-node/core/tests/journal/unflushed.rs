@@ -33,5 +33,5 @@ pub(crate) fn run(seed: u64) {
 
     let after = repair(disk.after_cut(seed), &journal, places.all, &mut random);
     let changed = numbers.filter(|&number| after.read(number, under) != before.read(number, under));
-    assert!(matches!(changed.count(), 0 | 6), "a part of the operation");
+    assert!(matches!(changed.count(), 0 | 6), "the operation is partial");
 }

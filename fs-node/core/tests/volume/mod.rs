@@ -107,7 +107,7 @@ impl Volume {
         for first in (0..image.length()).step_by(chunk.len() / bytes) {
             let rest = (image.length() - first) as usize * bytes;
             let part = &mut chunk[..rest.min(1 << 20)];
-            file.read_exact(part).expect("all of it");
+            file.read_exact(part).expect("a readable image");
             for (number, block) in (first..).zip(part.chunks_exact(bytes)) {
                 if block.iter().any(|&byte| byte != 0) {
                     image.write(number, block.into());
@@ -180,7 +180,7 @@ impl Volume {
     /// Frees an inode that has no other block.
     pub(crate) fn free_dinode(&mut self, number: u64) {
         let freed = self.run(|tx| tx.free_dinode(number));
-        freed.expect("nothing else is left");
+        freed.expect("the inode has no other block");
     }
 
     /// Replaces the image, for example after a replay, and recounts the quota usage.

@@ -18,7 +18,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 pub(crate) fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N]
         .try_into()
-        .expect("a slice of just that length")
+        .expect("the slice has the field's length")
 }
 
 pub(crate) fn put_u16(bytes: &mut [u8], at: usize, value: u16) {

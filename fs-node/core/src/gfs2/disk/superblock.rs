@@ -151,7 +151,7 @@ fn text(bytes: &[u8], at: usize) -> Option<String> {
 }
 
 fn put_text(block: &mut [u8], at: usize, text: &str) {
-    assert!(text.len() < NAME_BYTES, "a name with a zero after it");
+    assert!(text.len() < NAME_BYTES, "no room for the name's NUL");
     let field = &mut block[at..at + NAME_BYTES];
     field.fill(0);
     field[..text.len()].copy_from_slice(text.as_bytes());

@@ -208,7 +208,7 @@ impl Filling<'_, '_> {
                 if spare.is_empty() {
                     spare = self.take(goal, level)?;
                 }
-                pointer = spare.pop().expect("as many as there are levels");
+                pointer = spare.pop().expect("one spare block per level");
                 self.tx.create(pointer, glock, BlockKind::Indirect);
                 put_u64(self.tx.edit(number, glock)?, byte, pointer);
             } else if !self.tx.contains(pointer) {

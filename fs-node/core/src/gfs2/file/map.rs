@@ -52,7 +52,7 @@ impl Extent {
 pub fn extent(blocks: &dyn Blocks, inode: &Dinode, at: u64, count: u64) -> Result<Extent, Error> {
     assert!(
         count > 0 && !inode.is_stuffed(),
-        "an extent of an inode that has some"
+        "the count is 0, or the inode is stuffed"
     );
     extents(blocks, inode, at..at.saturating_add(count)).piece()
 }
@@ -138,7 +138,7 @@ impl Extents<'_> {
             self.descend(self.inode.inum.address, 0)?;
         }
         loop {
-            let step = self.path.last().expect("the inode's own block at least");
+            let step = self.path.last().expect("the path starts at the dinode");
             let index = ((at - step.first) / step.span) as usize;
             let pointer = step.pointer(index).ok_or_else(|| {
                 Corrupt::field(self.inode.inum.address, "di_height", height.into())

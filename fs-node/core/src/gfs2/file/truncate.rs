@@ -63,7 +63,7 @@ pub fn truncate(
         truncated.stale = end_at(tx, &mut changed, size)?;
     }
     if changed.flags.contains(DinodeFlags::TRUNCATING) {
-        truncated.progress = go_on(tx, &mut changed)?;
+        truncated.progress = free_past_end(tx, &mut changed)?;
     }
     if truncated.progress == Progress::Done && size > changed.size {
         grow(tx, &mut changed, size)?;
@@ -108,7 +108,7 @@ fn end_at(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Opt
 }
 
 /// Frees blocks past the end of a file that is being truncated.
-fn go_on(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress, Error> {
+fn free_past_end(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress, Error> {
     let end = blocks_of(tx.geometry(), inode.size);
     let progress = cut(tx, inode, end..u64::MAX)?;
     if progress == Progress::Done {

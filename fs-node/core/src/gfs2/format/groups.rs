@@ -28,7 +28,7 @@ pub(super) fn entry(geometry: Geometry, address: u64, length: u32) -> IndexEntry
     let whole = |blocks: u32| blocks & !3;
     // Set aside one block for the header, and as many further bitmap blocks as the remaining blocks need.
     let more = (0..).find(|&more| capacity(geometry, 1 + more) >= whole(length - more));
-    let data = whole(length - 1 - more.expect("a bitmap grows faster than what it speaks of"));
+    let data = whole(length - 1 - more.expect("a long enough bitmap covers the group"));
     let bitmap = bitmap_length(geometry, data);
     IndexEntry {
         address,
@@ -146,7 +146,7 @@ mod tests {
         let geometry = Geometry::new(4096).expect("a block size");
         let mut options = Options::new(geometry, blocks, Time::default());
         options.stripe = stripe;
-        let sections = place(&options, 2053).expect("room for it");
+        let sections = place(&options, 2053).expect("the groups fit");
         let pairs = sections.windows(2);
         pairs
             .map(|pair| (pair[1].entry.address - pair[0].entry.address) as u32)

@@ -1,4 +1,4 @@
-//! Lays out resource groups behind the end of an existing volume.
+//! Lays out resource groups after the end of an existing volume.
 //!
 //! Their headers and bitmaps lie outside the volume, so the caller writes them directly. One transaction then adds
 //! their entries to the index, and their blocks to the statfs counts.

@@ -133,7 +133,7 @@ fn split<'a>(group: Group<'a>, room: usize, parts: &mut Vec<Group<'a>>) {
         return;
     }
     // The formatter chooses these names, at most three per journal, and their hashes never collide that much.
-    assert!(group.depth < HASH_DEPTH_MAX, "names that share too much");
+    assert!(group.depth < HASH_DEPTH_MAX, "too many hashes collide");
     let bit = 1 << (u32::BITS - 1 - u32::from(group.depth));
     let (ones, zeros) = group
         .entries

@@ -86,7 +86,7 @@ impl Draft {
         let blocks = u64::from(mib) << (20 - self.geometry.block_shift());
         // Start with a height that can address one block more than the file has, so that no pointers have to move.
         let height = self.geometry.height_for(blocks);
-        inode.height = height.expect("64 MiB are within reach") as u16;
+        inode.height = height.expect("a tree can address 64 MiB") as u16;
         for nth in 0..blocks {
             self.append(&mut inode, nth)?;
         }

@@ -23,7 +23,8 @@ pub struct Head {
 }
 
 impl Head {
-    /// The flags of a clean header whose writer has left no work undone. No kernel, tool or earlier node sets both.
+    /// The flags of a clean header whose node has left no removed file unfreed. No kernel, tool or older version sets
+    /// both.
     pub const SETTLED: LogFlags = LogFlags::SHUTDOWN.union(LogFlags::USERSPACE);
 
     /// Returns true if there is nothing to replay.
@@ -40,8 +41,8 @@ impl Head {
         is_new || self.flags.contains(LogFlags::UNMOUNT | Self::SETTLED)
     }
 
-    /// Builds the header that follows this clean one once another journal's owner has taken its work over. It still
-    /// shows whose the journal was, and whether it was replayed.
+    /// Builds the header that follows this clean one, once another node has taken over the freeing of removed files. It
+    /// still shows which session owned the journal, and whether it was replayed.
     #[must_use]
     pub fn settled(&self, journal: &Journal, now: Time) -> Self {
         let position = journal.after(self.position, 1);

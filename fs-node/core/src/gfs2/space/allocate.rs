@@ -23,7 +23,7 @@ impl Transaction<'_> {
     /// # Panics
     /// If `count` is 0.
     pub fn allocate(&mut self, goal: u64, count: u32) -> Result<Range<u64>, Error> {
-        assert!(count > 0, "no blocks are no allocation");
+        assert!(count > 0, "an allocation of 0 blocks");
         let (range, _) = self.take(goal, count, BlockState::Used)?;
         Ok(range)
     }

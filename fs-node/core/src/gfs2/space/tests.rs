@@ -179,18 +179,18 @@ impl Both {
                     false => tx.free(run.clone()),
                 });
                 assert_eq!(freed, Ok(()));
-                assert!(self.run(&all, |tx| tx.free(run)).is_err(), "it is free");
+                assert!(self.run(&all, |tx| tx.free(run)).is_err(), "a double free");
             }
             Step::FreeDinode { ref taken } if !self.dinodes.is_empty() => {
                 let number = self.dinodes.swap_remove(taken.index(self.dinodes.len()));
                 assert!(
                     self.run(&all, |tx| tx.free_dinode(number)).is_err(),
-                    "it has a name"
+                    "a linked inode was freed"
                 );
                 self.run(&all, |tx| tx.mark_unlinked(number))
                     .expect("an inode");
                 self.run(&all, |tx| tx.free_dinode(number))
-                    .expect("one without a name");
+                    .expect("an unlinked inode");
             }
             Step::Commit => self.pending.clear(),
             _ => (),
@@ -266,9 +266,9 @@ fn an_empty_group_is_one_run() {
         tx.allocate(0, 1),
         Err(Error::Needs(Need::Space { blocks: 1 }))
     );
-    tx.untake(all.end - 1..all.end).expect("it was taken");
+    tx.untake(all.end - 1..all.end).expect("an allocated block");
     assert_eq!(tx.allocate(0, 5), Ok(all.end - 1..all.end));
-    tx.free(start..start + 1).expect("it was taken");
+    tx.free(start..start + 1).expect("an allocated block");
     // A freed block cannot be reused until the transaction commits.
     assert_eq!(
         tx.allocate(0, 1),

@@ -48,7 +48,7 @@ impl Log {
     /// # Panics
     /// If another flush is under way.
     pub fn begin_flush(&mut self, now: Time, flags: LogFlags) -> Option<Flush> {
-        assert!(self.flushing.is_none(), "one flush after the other");
+        assert!(self.flushing.is_none(), "another flush is under way");
         (!self.batch.is_empty()).then(|| self.begin(now, flags))
     }
 
@@ -58,7 +58,7 @@ impl Log {
     /// # Panics
     /// If another flush is under way.
     pub fn begin_trim(&mut self, now: Time, flags: LogFlags) -> Option<Flush> {
-        assert!(self.flushing.is_none(), "one flush after the other");
+        assert!(self.flushing.is_none(), "another flush is under way");
         let (_, tail) = self.oldest().unwrap_or((self.sequence, self.head));
         // The header itself takes a block.
         let gains = self.journal.distance(self.tail, tail) > 1;
@@ -70,7 +70,7 @@ impl Log {
     /// # Panics
     /// If another flush is under way.
     pub fn begin_claim(&mut self, now: Time, flags: LogFlags) -> Flush {
-        assert!(self.flushing.is_none(), "one flush after the other");
+        assert!(self.flushing.is_none(), "another flush is under way");
         self.begin(now, flags)
     }
 
@@ -79,7 +79,7 @@ impl Log {
     /// # Panics
     /// Unless [`Self::is_clean`].
     pub fn begin_end(&mut self, now: Time, flags: LogFlags) -> Flush {
-        assert!(self.is_clean(), "a journal that is not clean does not end");
+        assert!(self.is_clean(), "the journal is not clean");
         self.begin(now, flags | LogFlags::UNMOUNT)
     }
 

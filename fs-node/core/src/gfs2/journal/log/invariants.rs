@@ -1,6 +1,6 @@
 //! The invariants of a log, which hold after every step.
 //!
-//! | name | statement | who relies on it |
+//! | name | statement | needed for |
 //! |---|---|---|
 //! | room-for-the-batch | the batch fits in the free part of the journal, with a reserve | a flush, which cannot wait |
 //! | flushes-in-order | flushes with copies lie in order from tail to head | replay, which restores the last copy |

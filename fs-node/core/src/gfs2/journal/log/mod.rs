@@ -138,7 +138,7 @@ impl Log {
     /// If the header is not clean.
     #[must_use]
     pub fn new(journal: Journal, head: &Head, local: StatfsChange) -> Self {
-        assert!(head.is_clean(), "what is in the journal is replayed first");
+        assert!(head.is_clean(), "the journal needs a replay first");
         let next = journal.after(head.position, 1);
         Self {
             journal,

@@ -98,7 +98,7 @@ impl Log {
     pub(super) fn settle(&mut self, number: u64) {
         if let Some(committed) = self.committed.remove(number) {
             let flushed = self.flushes.get_mut(&committed.sequence);
-            flushed.expect("its flush counts").left -= 1;
+            flushed.expect("a committed block's flush is listed").left -= 1;
         }
     }
 }

@@ -83,7 +83,7 @@ impl Log {
     /// If one of the glock's blocks is not yet written in place.
     pub fn revoke_all_of(&mut self, under: GlockName) -> Result<(), Full> {
         let waits = self.has_uncommitted(under) || self.committed.of(under).next().is_some();
-        assert!(!waits, "{under:?} has blocks that are not in their places");
+        assert!(!waits, "{under:?} has blocks that are not written in place");
         let copies = self.copies.of(under);
         let copies: Vec<u64> = copies.filter(|&number| !self.is_revoked(number)).collect();
         let changes = Changes {
