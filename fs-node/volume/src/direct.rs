@@ -70,7 +70,7 @@ impl DirectFile {
         Ok(())
     }
 
-    /// Returns where a range begins in its first sector, and aligned room in `memory` for all its sectors.
+    /// Returns a range's offset in its first sector, and an aligned part of `memory` that holds all its sectors.
     fn sectors<'a>(
         &self,
         offset: u64,

@@ -99,7 +99,7 @@ impl<'a> Damaged<'a> {
             1 => block[random.random_range(0..end)] = random.random(),
             2 => {
                 let at = random.random_range(0..end / 8) * 8;
-                let pointer = *known.choose(random).expect("something was read");
+                let pointer = *known.choose(random).expect("a block was read");
                 block[at..at + 8].copy_from_slice(&pointer.to_be_bytes());
             }
             3 => {
@@ -136,7 +136,10 @@ impl Blocks for Damaged<'_> {
         }
         self.reads.set(self.reads.get() + 1);
         let most = READS_PER_BLOCK_MAX * self.length();
-        assert!(self.reads.get() < most, "{most} reads, and no end");
+        assert!(
+            self.reads.get() < most,
+            "{most} reads, and the inspection has not ended"
+        );
         self.seen.borrow_mut().insert(number);
         let changed = self.changed.get(&number).cloned();
         Ok(changed.unwrap_or_else(|| self.original(number).into()))
@@ -288,7 +291,7 @@ impl Recorded {
         look_at_all(&volume);
         let known = volume.metadata();
         for _ in 0..random.random_range(1..6) {
-            let number = *known.choose(random).expect("something was read");
+            let number = *known.choose(random).expect("a block was read");
             volume.damage(number, &known, random);
         }
         volume.read_index(&superblock);

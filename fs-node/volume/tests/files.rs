@@ -66,7 +66,7 @@ impl Volume {
         let mut at = 0;
         while let Some(start) = file::seek_data(&self.image, file, at).expect("a sound file") {
             let end = file::seek_hole(&self.image, file, start).expect("a sound file");
-            at = end.expect("the file's end at least");
+            at = end.expect("the end of the file is a hole");
             found.push((start, at - start));
         }
         found

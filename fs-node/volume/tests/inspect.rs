@@ -219,7 +219,7 @@ fn failed(image: &Path, part: Option<Part>, json: bool) -> (String, String) {
     let image = image.into();
     let mut out = Vec::new();
     let error = Inspect { image, json, part }.run(&mut out);
-    let error = error.expect_err("something is wrong").to_string();
+    let error = error.expect_err("the inspection must fail").to_string();
     assert!(!error.contains('\n'), "one line: {error}");
     (String::from_utf8(out).expect("a text"), error)
 }

@@ -76,7 +76,7 @@ fn an_existing_volume_is_overwritten_only_on_request() {
     };
     let first = report("32m -p lock_nolock -b 1024 --json");
     assert!(first.made && first.lock_table.is_empty() && first.block_size == 1024);
-    let refused = mkfs(&path, "").expect_err("a volume is there").to_string();
+    let refused = mkfs(&path, "").expect_err("a volume exists").to_string();
     let expected = "there is a gfs2 filesystem on it; add -O to overwrite it";
     assert!(refused.ends_with(expected), "{refused}");
 

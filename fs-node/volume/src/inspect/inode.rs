@@ -108,7 +108,7 @@ pub(super) fn show(
     out: &mut dyn Write,
 ) -> Result<(), InspectError> {
     let inode = view.find(which)?;
-    let kind = inode.file_type().expect("a type was read");
+    let kind = inode.file_type().expect("a decoded inode has a type");
     let number = inode.inum.address;
     let error = |source| view.error(source);
     let is_device = matches!(kind, FileType::CharacterDevice | FileType::BlockDevice);

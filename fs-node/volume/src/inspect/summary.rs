@@ -77,7 +77,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
         "groups",
         format_args!("{} resource groups", count(groups as u64)),
     )?;
-    fact(out, "journals", said(&document.journals))?;
+    fact(out, "journals", describe_journals(&document.journals))?;
     fact(
         out,
         "locks",
@@ -88,16 +88,18 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
 }
 
 /// Formats the number of journals, and lists those that are not clean.
-fn said(journals: &[JournalView]) -> String {
+fn describe_journals(journals: &[JournalView]) -> String {
     let count = journals.len();
     let of = |state, name: &str| {
         let some = journals.iter().filter(|one| one.state == state);
         let some: Vec<String> = some.map(|one| one.journal.to_string()).collect();
         (!some.is_empty()).then(|| format!("{name}: {}", some.join(", ")))
     };
-    let said = [of(State::Dirty, "dirty"), of(State::Damaged, "damaged")];
-    match (said.into_iter().flatten().collect::<Vec<_>>(), count) {
-        (said, _) if !said.is_empty() => format!("{count}; {}", said.join("; ")),
+    let unclean = [of(State::Dirty, "dirty"), of(State::Damaged, "damaged")];
+    match (unclean.into_iter().flatten().collect::<Vec<_>>(), count) {
+        (unclean, _) if !unclean.is_empty() => {
+            format!("{count}; {}", unclean.join("; "))
+        }
         (_, 1) => "1, clean".into(),
         _ => format!("{count}, all clean"),
     }

@@ -177,7 +177,7 @@ mod tests {
             ["N", "<NAME", "BLOCKS"],
             &rows.map(|row| row.map(String::from)),
         )
-        .expect("a vector takes everything");
+        .expect("writing to a vector");
         let expected = "
  N  NAME    BLOCKS
  1  a       100000

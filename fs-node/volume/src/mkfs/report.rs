@@ -81,7 +81,7 @@ impl Report {
     pub(super) fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(new) = &self.new else {
             let device = self.device.display();
-            // Scripts tell by these words that `--if-missing` has made nothing.
+            // Scripts recognize by these words that `--if-missing` has made no volume.
             return writeln!(out, "{device}: there is a gfs2 volume, and it stays");
         };
         fact(out, "volume", self.device.display())?;

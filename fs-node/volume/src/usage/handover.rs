@@ -1,4 +1,4 @@
-//! How a node gets a copy of the descriptor with which another node of its machine has claimed a device.
+//! Passes the descriptor with which a node has claimed a device (`O_EXCL`) to another node on the same machine.
 //!
 //! All holders of a claim share one datagram socket, whose abstract name follows from the device's number. Any process
 //! can write to it, so an asker proves that it may open the device: it locks the byte of the device file that its own

@@ -72,7 +72,7 @@ pub(super) fn poll(files: [Option<BorrowedFd<'_>>; 2], pause: Option<Duration>) 
     files.map(|file| file.revents != 0)
 }
 
-/// What lies behind a loop device: `loop_info64` of `linux/loop.h`.
+/// The file or device behind a loop device: `loop_info64` of `linux/loop.h`.
 #[repr(C)]
 #[derive(Default)]
 pub(super) struct Backing {
@@ -86,7 +86,7 @@ pub(super) struct Backing {
 
 const _: () = assert!(size_of::<Backing>() == 232);
 
-/// Asks a loop device, or a partition of one.
+/// Reads the status of a loop device, or of a partition of one.
 pub(super) fn backing(device: &File) -> Option<Backing> {
     const LOOP_GET_STATUS64: u32 = 0x4C05;
     let mut backing = Backing::default();

@@ -111,7 +111,7 @@ impl<'a> Entry<'a> {
     fn inode<M: SerializeMap>(&self, inode: &Dinode, map: &mut M) -> Result<(), M::Error> {
         let geometry = self.view.superblock.geometry;
         let time = |time: Time| (time.seconds, time.nanoseconds);
-        let kind = inode.file_type().expect("a type was read");
+        let kind = inode.file_type().expect("a decoded inode has a type");
         map.serialize_entry("type", type_name(kind))?;
         map.serialize_entry("mode", &format!("{:04o}", inode.mode & 0o7777))?;
         map.serialize_entry("uid", &inode.uid)?;

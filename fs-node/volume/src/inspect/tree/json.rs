@@ -73,7 +73,7 @@ impl Formatter for Spaced {
         while let Some(at) = rest.find(|character: char| !matches!(character, ' '..='~')) {
             writer.write_all(&rest.as_bytes()[..at])?;
             let mut characters = rest[at..].chars();
-            let character = characters.next().expect("one was found");
+            let character = characters.next().expect("the search found a character");
             for unit in character.encode_utf16(&mut [0; 2]) {
                 write!(writer, "\\u{unit:04x}")?;
             }
