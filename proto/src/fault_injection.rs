@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_written_as_it_is_read() {
+    fn a_member_round_trips_as_text() {
         let session = |name: &str| Member::Session(Name::new(name).unwrap());
         for (text, member) in [
             ("1", Member::Server(ServerId(1))),

@@ -74,7 +74,7 @@ impl Frame for ToServerFrame {
             spare::give(self.messages);
         } else {
             let message = render::to_server_frame(self);
-            message.encode(to).expect("there is room");
+            message.encode(to).expect("the buffer has room");
         }
     }
 
@@ -94,7 +94,7 @@ impl Frame for FromServerFrame {
             spare::give(self.messages);
         } else {
             let message = render::from_server_frame(self);
-            message.encode(to).expect("there is room");
+            message.encode(to).expect("the buffer has room");
         }
     }
 

@@ -94,7 +94,7 @@ pub(crate) mod tests {
         assert_eq!(
             inbox.poll_take(&mut context, Vec::pop),
             Poll::Ready(1),
-            "it did not wait"
+            "a queued message is taken at once"
         );
         for _ in 0..2 {
             assert!(inbox.poll_take(&mut context, Vec::pop).is_pending());

@@ -18,8 +18,8 @@ impl<T> Default for Lent<T> {
 
 impl<T> Lent<T> {
     /// Stores the state.
-    pub fn begin(&self, things: Box<T>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(things);
+    pub fn begin(&self, state: Box<T>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
     }
 
     /// Locks the state for the loop; blocks while another task has borrowed it.
@@ -27,8 +27,11 @@ impl<T> Lent<T> {
     /// # Panics
     /// If the loop is not running, or if a borrower has panicked and left the state unknown.
     pub fn own<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
-        let mut things = self.0.lock().expect("nobody panicked who had them");
-        act(things.as_mut().expect("the loop runs"))
+        let mut state = self
+            .0
+            .lock()
+            .expect("no task panicked while it held the state");
+        act(state.as_mut().expect("the loop runs"))
     }
 
     /// Runs `act` if the loop is running, its state is unlocked and its inbox is empty. Otherwise returns `None`.
@@ -39,10 +42,10 @@ impl<T> Lent<T> {
         act: impl FnOnce(&mut T) -> R,
     ) -> Option<R> {
         match self.0.try_lock() {
-            Ok(mut things) => {
-                let things = things.as_mut()?;
+            Ok(mut state) => {
+                let state = state.as_mut()?;
                 // While the state is locked here, the loop cannot be between taking a message and handling it.
-                inbox.take(is_empty).then(|| act(things))
+                inbox.take(is_empty).then(|| act(state))
             }
             // The loop sees a poisoned mutex at its next turn.
             Err(TryLockError::Poisoned(_) | TryLockError::WouldBlock) => None,
@@ -72,10 +75,10 @@ mod tests {
     #[test]
     fn the_state_can_be_borrowed_only_while_the_loop_is_idle() {
         let (lent, inbox) = (Lent::default(), Inbox::default());
-        assert_eq!(borrow(&lent, &inbox, |things| *things), None);
+        assert_eq!(borrow(&lent, &inbox, |state| *state), None);
         lent.begin(Box::new(1));
-        assert_eq!(borrow(&lent, &inbox, |things| *things += 1), Some(()));
-        lent.own(|things| assert_eq!((*things, borrow(&lent, &inbox, |_| ())), (2, None)));
+        assert_eq!(borrow(&lent, &inbox, |state| *state += 1), Some(()));
+        lent.own(|state| assert_eq!((*state, borrow(&lent, &inbox, |_| ())), (2, None)));
         assert_eq!(lent.end(), Some(Box::new(2)));
         assert_eq!(borrow(&lent, &inbox, |_| ()), None);
     }

@@ -75,7 +75,7 @@ const _: () = assert!(
         + GLOCKS_PER_PAGE_MAX * GLOCK_BYTES_MAX
         + CACHES_PER_REPORT_MAX * CACHE_BYTES_MAX
         <= FRAME_BYTES_MAX,
-    "a page of a dump stands in a frame, and by itself in an answer"
+    "a page of a dump must fit into a frame, and alone into a reply"
 );
 
 const _: () = assert!(

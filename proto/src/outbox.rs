@@ -110,7 +110,7 @@ impl<Q: Queue> Outbox<Q> {
     fn lock(&self) -> MutexGuard<'_, State<Q>> {
         self.state
             .lock()
-            .expect("nothing panics while it has the queue")
+            .expect("no task panicked while it held the queue")
     }
 }
 
@@ -185,12 +185,12 @@ mod tests {
         assert_eq!(next(&mut stream, &woken), Poll::Pending);
         outbox.put_along(|queue| (queue.0.push(3), false));
         outbox.wake_for(|queue| queue.0.is_empty());
-        assert_eq!(woken.times(), 0, "it can wait");
+        assert_eq!(woken.times(), 0, "a deferred message wakes nothing");
         outbox.wake_for(|queue| !queue.0.is_empty());
         assert_eq!(woken.times(), 1);
         outbox.put(|queue| queue.0.push(4));
         outbox.end();
-        assert_eq!(woken.times(), 1, "it is awake");
+        assert_eq!(woken.times(), 1, "the stream was already woken");
         assert_eq!(next(&mut stream, &woken), Poll::Ready(Some(vec![3, 4])));
         assert_eq!(next(&mut stream, &woken), Poll::Ready(None));
     }

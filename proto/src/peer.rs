@@ -120,7 +120,7 @@ mod tests {
         let mut queue: VecDeque<PeerMessage> = lengths.map(raft).into();
         let mut frames = Vec::new();
         while !queue.is_empty() {
-            let frame = PeerFrame::of_queue(&mut queue).expect("they all fit");
+            let frame = PeerFrame::of_queue(&mut queue).expect("no message is too long");
             let lengths = frame.messages.into_iter().map(|message| match message {
                 PeerMessage::Raft(bytes) => bytes.len(),
                 other => panic!("{other:?}"),

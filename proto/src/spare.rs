@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(take::<FromServer>(24).capacity(), 24, "much too long");
         let taken = take::<FromServer>(25);
         assert_eq!((taken.capacity(), taken.len()), (100, 0));
-        assert_eq!(take::<FromServer>(25).capacity(), 25, "it is in use");
+        assert_eq!(take::<FromServer>(25).capacity(), 25, "the spare is in use");
     }
 
     #[test]

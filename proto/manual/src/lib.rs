@@ -100,7 +100,7 @@ fn page(title: &str, command: &Command, sections: &[Section]) -> io::Result<Stri
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
     let usage = usage.strip_prefix("Usage: ").unwrap_or(&usage);
-    as_it_stands("SYNOPSIS", usage).to_writer(&mut page)?;
+    verbatim_section("SYNOPSIS", usage).to_writer(&mut page)?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
     if command.has_subcommands() {
@@ -109,7 +109,7 @@ fn page(title: &str, command: &Command, sections: &[Section]) -> io::Result<Stri
     if !sections.is_empty() {
         lists(sections).to_writer(&mut page)?;
     } else if let Some(notes) = command.get_after_long_help() {
-        as_it_stands("NOTES", &notes.to_string()).to_writer(&mut page)?;
+        verbatim_section("NOTES", &notes.to_string()).to_writer(&mut page)?;
     }
     if command.get_version().is_some() {
         man.render_version_section(&mut page)?;
@@ -118,7 +118,7 @@ fn page(title: &str, command: &Command, sections: &[Section]) -> io::Result<Stri
 }
 
 /// Renders a section with its line breaks preserved.
-fn as_it_stands(title: &str, text: &str) -> Roff {
+fn verbatim_section(title: &str, text: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", [title]);
     roff.control("nf", []);

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn every_status_comes_back_as_it_was() {
+    fn every_status_round_trips() {
         let mut read = 0;
         for value in VALUES {
             for refusal_value in VALUES {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_small_enumerations_come_back_as_they_were() {
+    fn the_small_enumerations_round_trip() {
         for each in [Role::Operation, Role::Pin, Role::Fault] {
             assert_eq!(role(enums::role(each).into()), Ok(each));
         }

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_comes_back_as_it_was() {
+    fn every_kind_round_trips() {
         let all = EventKind::ALL.map(|kind| Event { kind, ..denied() });
         let wire = all.iter().cloned().map(render::event).collect();
         assert_eq!(events(wire), Ok(all.to_vec()));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_comes_back_as_it_was() {
+    fn a_history_round_trips() {
         let all = History {
             events: vec![denied()],
             server: ServerId(2),

@@ -96,7 +96,7 @@ fn proposal(wire: wire::Proposed) -> Result<Proposal, WireError> {
     use wire::proposed::Kind;
 
     Ok(match required("a proposal", wire.kind)? {
-        Kind::Started(one) => Proposal::Started(of_a_server(started(one)?)?),
+        Kind::Started(one) => Proposal::Started(check_started(started(one)?)?),
         Kind::Serving(one) => {
             let (by, slots) = serving(one)?;
             Proposal::Serving { by, slots }
@@ -117,7 +117,7 @@ fn proposal(wire: wire::Proposed) -> Result<Proposal, WireError> {
 }
 
 /// Validates a proposal from the network. The same command in a log entry is trusted without these checks.
-fn of_a_server(started: ServerStarted) -> Result<ServerStarted, WireError> {
+fn check_started(started: ServerStarted) -> Result<ServerStarted, WireError> {
     server(started.server.0)?;
     versions(started.versions.min, started.versions.max)?;
     Ok(started)

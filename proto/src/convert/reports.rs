@@ -165,7 +165,7 @@ mod tests {
     use crate::render;
 
     #[test]
-    fn caches_come_back_as_they_were() {
+    fn caches_round_trip() {
         let all = Caches {
             caches: vec![SessionCache {
                 session: SessionId(3),

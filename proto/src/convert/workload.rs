@@ -272,7 +272,7 @@ mod tests {
         assert!(workload_report(wire::WorkloadReport::default()).is_err());
         let mut wire = render::ledgers(result.ledgers.clone());
         wire[0].files[0].certain[0] = 5;
-        assert!(ledgers(wire).is_err(), "more is certain than was tried");
+        assert!(ledgers(wire).is_err(), "`certain` exceeds `attempted`");
         let mut wire = render::ledgers(result.ledgers);
         wire[0].files[0].attempted.clear();
         assert!(ledgers(wire).unwrap_err().to_string().contains("node 3"));

@@ -45,7 +45,7 @@ pub(super) fn write(frame: &FromServerFrame, to: &mut impl BufMut) -> bool {
             event,
         } = message
         else {
-            unreachable!("all were looked at");
+            unreachable!("all messages were checked for the fast path");
         };
         let end = writer.end();
         let kind = write_event(&mut writer, event);
@@ -92,7 +92,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
             writer.number(1, lock.0);
             6
         }
-        _ => unreachable!("all were looked at"),
+        _ => unreachable!("all messages were checked for the fast path"),
     }
 }
 

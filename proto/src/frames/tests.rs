@@ -7,12 +7,12 @@ use super::*;
 use crate::strategies;
 
 /// Decodes with prost and [`convert`].
-fn plainly_to_server(bytes: &[u8]) -> Result<ToServerFrame, FrameError> {
+fn fallback_to_server(bytes: &[u8]) -> Result<ToServerFrame, FrameError> {
     let message = wire::ToServerFrame::decode(bytes)?;
     Ok(convert::to_server_frame(message)?)
 }
 
-fn plainly_from_server(bytes: &[u8]) -> Result<FromServerFrame, FrameError> {
+fn fallback_from_server(bytes: &[u8]) -> Result<FromServerFrame, FrameError> {
     let message = wire::FromServerFrame::decode(bytes)?;
     Ok(convert::from_server_frame(message)?)
 }
@@ -43,9 +43,9 @@ proptest! {
         for frame in [frame, operations] {
             let bytes = render::to_server_frame(frame.clone()).encode_to_vec();
             prop_assert_eq!(written(frame.clone()), &bytes[..]);
-            prop_assert_eq!(ToServerFrame::read(&bytes), plainly_to_server(&bytes));
+            prop_assert_eq!(ToServerFrame::read(&bytes), fallback_to_server(&bytes));
             let bytes = damaged(bytes, &damage, keep);
-            prop_assert_eq!(ToServerFrame::read(&bytes), plainly_to_server(&bytes));
+            prop_assert_eq!(ToServerFrame::read(&bytes), fallback_to_server(&bytes));
         }
     }
 
@@ -61,9 +61,9 @@ proptest! {
         for frame in [frame, events] {
             let bytes = render::from_server_frame(frame.clone()).encode_to_vec();
             prop_assert_eq!(written(frame.clone()), &bytes[..]);
-            prop_assert_eq!(FromServerFrame::read(&bytes), plainly_from_server(&bytes));
+            prop_assert_eq!(FromServerFrame::read(&bytes), fallback_from_server(&bytes));
             let bytes = damaged(bytes, &damage, keep);
-            prop_assert_eq!(FromServerFrame::read(&bytes), plainly_from_server(&bytes));
+            prop_assert_eq!(FromServerFrame::read(&bytes), fallback_from_server(&bytes));
         }
     }
 

@@ -63,7 +63,7 @@ pub(super) fn write(frame: &ToServerFrame, to: &mut impl BufMut) -> bool {
                 to.put_slice(writer.take());
             }
             ToServer::Acknowledge { sequence } => acknowledged = acknowledged.max(Some(*sequence)),
-            _ => unreachable!("all were looked at"),
+            _ => unreachable!("all messages were checked for the fast path"),
         }
     }
     if let Some(sequence) = acknowledged {

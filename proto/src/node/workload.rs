@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn names_round_trip() {
         for group in Group::ALL {
             assert_eq!(group.name().parse(), Ok(group));
         }

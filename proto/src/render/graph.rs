@@ -55,10 +55,10 @@ pub struct GraphParts<'a> {
 /// Encodes the reply to a `GraphRequest`.
 #[must_use]
 pub fn graph_reply(parts: GraphParts<'_>) -> wire::GraphReply {
-    let behind = Behind::index(parts.reports);
+    let index = TaskIndex::new(parts.reports);
     let resource = |resource: &ResourceView| {
         let locks = resource.locks.iter().map(|lock| wire::GraphLock {
-            holders: holders_behind(lock, resource, &behind),
+            holders: holders_behind(lock, resource, &index),
             ..graph_lock(lock, parts.names, parts.now)
         });
         wire::GraphResource {
@@ -75,7 +75,7 @@ pub fn graph_reply(parts: GraphParts<'_>) -> wire::GraphReply {
             .graph
             .edges
             .iter()
-            .map(|edge| graph_edge(edge, &behind, parts.names))
+            .map(|edge| graph_edge(edge, &index, parts.names))
             .collect(),
         cycles: parts.graph.cycles.iter().map(cycle).collect(),
         silent: parts
@@ -90,8 +90,8 @@ pub fn graph_reply(parts: GraphParts<'_>) -> wire::GraphReply {
 /// Encodes each cycle of a graph with its own copy of the edges.
 #[must_use]
 pub fn cycles(graph: &Graph, reports: &[NodeReport], names: &Names) -> Vec<wire::Cycle> {
-    let behind = Behind::index(reports);
-    let edge = |&edge: &usize| graph_edge(&graph.edges[edge], &behind, names);
+    let index = TaskIndex::new(reports);
+    let edge = |&edge: &usize| graph_edge(&graph.edges[edge], &index, names);
     let cycles = graph.cycles.iter().map(|cycle| wire::Cycle {
         edges: cycle.iter().map(edge).collect(),
     });
@@ -127,27 +127,27 @@ fn graph_resource(resource: &ResourceView, names: &Names) -> wire::GraphResource
 }
 
 /// An index of the task names and holders in the sessions' reports.
-struct Behind<'a> {
+struct TaskIndex<'a> {
     tasks: BTreeMap<(SessionId, Owner), &'a str>,
     holders: BTreeMap<(SessionId, LockspaceId, &'a ResourceName), &'a [HolderReport]>,
 }
 
-impl<'a> Behind<'a> {
-    fn index(reports: &'a [NodeReport]) -> Self {
-        let mut behind = Self {
+impl<'a> TaskIndex<'a> {
+    fn new(reports: &'a [NodeReport]) -> Self {
+        let mut index = Self {
             tasks: BTreeMap::new(),
             holders: BTreeMap::new(),
         };
         for report in reports {
             for (owner, name) in &report.tasks {
-                behind.tasks.insert((report.session, *owner), name);
+                index.tasks.insert((report.session, *owner), name);
             }
             for glock in &report.glocks {
                 let key = (report.session, glock.lockspace, &glock.name);
-                behind.holders.insert(key, &glock.holders);
+                index.holders.insert(key, &glock.holders);
             }
         }
-        behind
+        index
     }
 
     fn task(&self, session: SessionId, owner: Owner) -> String {
@@ -162,12 +162,12 @@ impl<'a> Behind<'a> {
 fn holders_behind(
     lock: &LockView,
     resource: &ResourceView,
-    behind: &Behind<'_>,
+    index: &TaskIndex<'_>,
 ) -> Vec<wire::GraphHolder> {
     let key = (lock.session, resource.lockspace, &resource.name);
-    let holders = behind.holders.get(&key).into_iter().copied().flatten();
+    let holders = index.holders.get(&key).into_iter().copied().flatten();
     holders
-        .map(|holder| graph_holder(lock.session, holder, behind))
+        .map(|holder| graph_holder(lock.session, holder, index))
         .collect()
 }
 
@@ -190,10 +190,10 @@ fn graph_lock(lock: &LockView, names: &Names, now: Tick) -> wire::GraphLock {
 fn graph_holder(
     session: SessionId,
     holder: &HolderReport,
-    behind: &Behind<'_>,
+    index: &TaskIndex<'_>,
 ) -> wire::GraphHolder {
     wire::GraphHolder {
-        task: behind.task(session, holder.owner),
+        task: index.task(session, holder.owner),
         mode: enums::mode(holder.mode).into(),
         granted: holder.granted,
         role: enums::role(holder.role).into(),
@@ -203,12 +203,12 @@ fn graph_holder(
     }
 }
 
-fn graph_edge(edge: &Edge, behind: &Behind<'_>, names: &Names) -> wire::GraphEdge {
+fn graph_edge(edge: &Edge, index: &TaskIndex<'_>, names: &Names) -> wire::GraphEdge {
     let task = |task: Task| wire::GraphTask {
         session: task.session.0,
         session_name: names.session(task.session),
         owner: task.owner.0,
-        name: behind.task(task.session, task.owner),
+        name: index.task(task.session, task.owner),
     };
     wire::GraphEdge {
         waiter: Some(task(edge.waiter)),

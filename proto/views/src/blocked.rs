@@ -211,7 +211,7 @@ mod tests {
             command: true,
             ..wire::Blocked::default()
         };
-        let text = blocked(wire).expect("it is known").to_string();
+        let text = blocked(wire).expect("a known kind").to_string();
         assert_eq!(
             text,
             "the locks of node3 (7) wait for its fence, which failed 2 times, the last time with \"no route\"; \
@@ -229,7 +229,7 @@ mod tests {
                 lockspace: "volume".into(),
                 ..wire::Blocked::default()
             };
-            let read = blocked(wire).expect("it is known");
+            let read = blocked(wire).expect("a known kind");
             assert_eq!(read.to_string().lines().count(), 1);
         }
         let newer = wire::Blocked {

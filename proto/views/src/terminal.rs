@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_and_marks_are_spelled_out() {
+    fn visible_text_stays_and_invisible_characters_are_escaped() {
         let text = "bu\u{308}ro 日本語 שלום 🔒 █ µs \\ \"\n";
         assert_eq!(visible(text), text);
         assert_eq!(visible("a\u{202e}b\u{e0001}"), r"a\u202eb\udb40\udc01");

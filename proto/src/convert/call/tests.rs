@@ -9,14 +9,14 @@ use crate::{render, strategies};
 
 proptest! {
     #[test]
-    fn a_call_comes_back_as_it_was(asked in strategies::peer::call()) {
+    fn a_call_round_trips(asked in strategies::peer::call()) {
         let wire = wire::CallAsked { kind: Some(render::call(asked.clone())) };
         let bytes = wire.encode_to_vec();
         prop_assert_eq!(call(wire::CallAsked::decode(&bytes[..]).unwrap()), Ok(asked));
     }
 
     #[test]
-    fn an_answer_comes_back_as_it_was(answer in strategies::peer::call_answer()) {
+    fn an_answer_round_trips(answer in strategies::peer::call_answer()) {
         let bytes = render::call_answer(answer.clone()).encode_to_vec();
         let decoded = wire::CallAnswered::decode(&bytes[..]).unwrap();
         prop_assert_eq!(call_answer(decoded), Ok(answer));

@@ -151,12 +151,12 @@ fn state(commands: Vec<Command>) -> ClusterState {
 
 proptest! {
     #[test]
-    fn a_command_comes_back_as_it_was(one in any_command()) {
+    fn a_command_round_trips(one in any_command()) {
         prop_assert_eq!(command(&render::command(&one)), Ok(one));
     }
 
     #[test]
-    fn a_state_comes_back_as_it_was(commands in vec(any_command(), 0..60)) {
+    fn a_state_round_trips(commands in vec(any_command(), 0..60)) {
         let state = state(commands);
         prop_assert_eq!(convert::snapshot(&render::snapshot(&state)), Ok(state));
     }
@@ -181,7 +181,7 @@ proptest! {
     }
 
     #[test]
-    fn an_answer_comes_back_as_it_was(
+    fn an_answer_round_trips(
         joined in any::<(u64, u64, u32, u64)>(),
         opened in (any::<u32>(), kind(), vec(any::<u64>(), 0..4)),
     ) {
@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn every_refusal_and_the_leader_come_back_as_they_were() {
+fn every_refusal_and_the_leader_round_trip() {
     let mut read = 0;
     for why in -1..40 {
         let wire = wire::ClusterRefusal {
@@ -255,7 +255,7 @@ fn every_refusal_and_the_leader_come_back_as_they_were() {
 }
 
 #[test]
-fn the_map_comes_back_as_it_was_and_has_all_slots() {
+fn the_map_round_trips_and_has_all_slots() {
     let master = MasterPlace {
         server: ServerId(3),
         incarnation: Incarnation(8),

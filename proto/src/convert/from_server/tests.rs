@@ -13,7 +13,7 @@ use crate::{FRAME_BYTES_MAX, GLOCKS_PER_PAGE_MAX, OPERATIONS_PER_FRAME_MAX, rend
 proptest! {
     /// The worst that a faulty server can do to its client is to end the stream.
     #[test]
-    fn no_damage_breaks_the_decoder(
+    fn damaged_bytes_do_not_panic_the_decoder(
         frame in strategies::link::from_server_frame(),
         damage in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..6),
     ) {

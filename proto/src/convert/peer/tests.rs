@@ -19,7 +19,7 @@ proptest! {
     }
 
     #[test]
-    fn a_welcome_comes_back_as_it_was(welcome in strategies::peer::welcome()) {
+    fn a_welcome_round_trips(welcome in strategies::peer::welcome()) {
         let bytes = render::peer_welcome(welcome).encode_to_vec();
         let decoded = wire::PeerWelcome::decode(&bytes[..]).unwrap();
         prop_assert_eq!(peer_welcome(&decoded), Ok(welcome));
@@ -34,7 +34,7 @@ proptest! {
 
     /// Any input is either decoded or refused. A decoded frame survives another round trip.
     #[test]
-    fn no_damage_breaks_the_decoder(
+    fn damaged_bytes_do_not_panic_the_decoder(
         frame in strategies::peer::frame(),
         damage in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..6),
         keep in any::<proptest::sample::Index>(),
@@ -114,7 +114,7 @@ fn refusal_of(kind: Option<Kind>) -> WireError {
 }
 
 #[test]
-fn a_message_without_a_part_is_refused() {
+fn a_message_with_a_missing_field_is_refused() {
     let missing = |kind| match refusal_of(kind) {
         WireError::Missing { what } => what,
         other => panic!("{other}"),

@@ -13,7 +13,7 @@ use crate::{CLAIMS_PER_FRAME_MAX, FRAME_BYTES_MAX, REPORT_ENTRIES_MAX, render, s
 proptest! {
     /// Any input is either decoded or refused. A decoded frame survives another round trip.
     #[test]
-    fn no_damage_breaks_the_decoder(
+    fn damaged_bytes_do_not_panic_the_decoder(
         frame in strategies::link::to_server_frame(),
         damage in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..6),
         keep in any::<proptest::sample::Index>(),

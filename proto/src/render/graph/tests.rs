@@ -93,7 +93,7 @@ fn ids_are_resolved_to_names_and_holders_are_attached_to_their_lock() {
         coverage: &Coverage::default(),
     });
 
-    assert_eq!(reply.silent, ["session 2"], "it has no name any more");
+    assert_eq!(reply.silent, ["session 2"], "an ended session has no name");
     let shown = &reply.resources[0];
     assert_eq!(
         (&shown.lockspace[..], &shown.name[..]),

@@ -109,7 +109,7 @@ fn every_field_of_a_lock_is_listed() {
 }
 
 #[test]
-fn lockspaces_come_back_as_they_were() {
+fn lockspaces_round_trip() {
     let listing = LockspaceListing {
         name: "volume".into(),
         id: LockspaceId(5),

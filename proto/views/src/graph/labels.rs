@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_the_digits_that_matter() {
+    fn times_have_few_digits_and_a_unit() {
         let said = [7, 85_000, 310_400, 1_249_000, 99_990_000, 7_200_000_000].map(time);
         assert_eq!(
             said,
