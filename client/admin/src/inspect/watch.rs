@@ -186,7 +186,7 @@ impl Watch {
                     self.state = watching;
                     self.is_first = true;
                     let State::Watching { endpoint, .. } = &self.state else {
-                        unreachable!("it was just begun");
+                        unreachable!("`begin` returns a watching state");
                     };
                     return Ok(News::Back {
                         endpoint: endpoint.clone(),
