@@ -4,7 +4,6 @@ mod call;
 mod cluster;
 mod cluster_state;
 pub(crate) mod enums;
-mod events;
 mod fault_injection;
 mod fence;
 mod fields;
@@ -23,13 +22,12 @@ pub use cluster::{
     command, entry, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{snapshot, status};
-pub use events::{event, event_kind, history};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
 pub use fields::options as cluster_options;
 pub use from_server::from_server_frame;
 pub use graph::{GraphParts, Names, coverage, cycles, graph_reply, graph_resources};
-pub use listing::{ListedResource, LocksPages, lockspaces};
+pub use listing::{ListedResource, LocksPages, event, event_kind, history, lockspaces};
 pub use node::{node_status, quota_limits, quotas, store_failure};
 pub use peer::{identity, introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
