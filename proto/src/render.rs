@@ -15,7 +15,6 @@ mod peer;
 mod peer_image;
 mod reports;
 mod to_server;
-mod workload;
 
 pub use call::{call, call_answer};
 pub use cluster::{
@@ -28,10 +27,12 @@ pub use fields::options as cluster_options;
 pub use from_server::from_server_frame;
 pub use graph::{GraphParts, Names, coverage, cycles, graph_reply, graph_resources};
 pub use listing::{ListedResource, LocksPages, event, event_kind, history, lockspaces};
-pub use node::{node_status, quota_limits, quotas, store_failure};
+pub use node::{
+    ledgers, node_status, quota_limits, quotas, store_failure, workload, workload_errors,
+    workload_report,
+};
 pub use peer::{identity, introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
 pub use to_server::to_server_frame;
-pub use workload::{ledgers, workload, workload_errors, workload_report};
 
 pub(crate) use fields::value_bytes;
