@@ -3,10 +3,9 @@
 mod call;
 mod cluster;
 mod cluster_state;
-pub(crate) mod enums;
 mod fault_injection;
 mod fence;
-mod fields;
+pub(crate) mod fields;
 mod from_server;
 mod graph;
 mod listing;

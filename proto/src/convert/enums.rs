@@ -115,7 +115,7 @@ pub fn reason(value: i32) -> Result<Reason, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::render::enums;
+    use crate::render::fields;
 
     /// More than the largest number of any enumeration here.
     const VALUES: std::ops::Range<i32> = -1..20;
@@ -125,7 +125,7 @@ mod tests {
         let read: Vec<Mode> = VALUES.filter_map(|value| mode(value).ok()).collect();
         assert_eq!(read, Mode::ALL);
         for each in Mode::ALL {
-            assert_eq!(mode(enums::mode(each).into()), Ok(each));
+            assert_eq!(mode(fields::mode(each).into()), Ok(each));
         }
         assert_eq!(mode_or_none(0), Ok(None));
         assert!(mode(0).is_err() && mode_or_none(7).is_err());
@@ -139,7 +139,7 @@ mod tests {
                 let Ok(parsed) = status(value, refusal_value) else {
                     continue;
                 };
-                let (wire_status, wire_refusal) = enums::status(parsed);
+                let (wire_status, wire_refusal) = fields::status(parsed);
                 let again = status(wire_status.into(), wire_refusal.into());
                 assert_eq!(again, Ok(parsed));
                 if let Status::Refused(_) = parsed {
@@ -156,13 +156,13 @@ mod tests {
     #[test]
     fn the_small_enumerations_round_trip() {
         for each in [Role::Operation, Role::Pin, Role::Fault] {
-            assert_eq!(role(enums::role(each).into()), Ok(each));
+            assert_eq!(role(fields::role(each).into()), Ok(each));
         }
         for each in [Queue::Granted, Queue::Converting, Queue::Waiting] {
-            assert_eq!(queue(enums::queue(each).into()), Ok(each));
+            assert_eq!(queue(fields::queue(each).into()), Ok(each));
         }
         for each in [Reason::Holds, Reason::Queued] {
-            assert_eq!(reason(enums::reason(each).into()), Ok(each));
+            assert_eq!(reason(fields::reason(each).into()), Ok(each));
         }
         for value in [0, 9] {
             assert!(role(value).is_err() && queue(value).is_err() && reason(value).is_err());

@@ -9,7 +9,7 @@ use super::writer::Writer;
 use crate::convert;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::FromServerFrame;
-use crate::render::enums;
+use crate::render::fields;
 use crate::spare;
 
 /// Used to estimate a frame's event count. Few encoded events are smaller.
@@ -66,7 +66,7 @@ pub(super) fn write(frame: &FromServerFrame, to: &mut impl BufMut) -> bool {
 fn write_event(writer: &mut Writer, event: &Event) -> u8 {
     match event {
         Event::Done(done) => {
-            let (status, refusal) = enums::status(done.status);
+            let (status, refusal) = fields::status(done.status);
             writer.number(10, done.value_sequence);
             if let Some((number, value)) = &done.value {
                 writer.number(9, *number);
@@ -74,7 +74,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
             }
             writer.number(7, done.flags.bits());
             writer.number(6, done.token.0);
-            writer.number(5, enums::mode_or_none(done.mode) as u64);
+            writer.number(5, fields::mode_or_none(done.mode) as u64);
             writer.number(4, refusal as u64);
             writer.number(3, status as u64);
             writer.number(2, done.lock.0);
@@ -88,7 +88,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
             5
         }
         Event::Blocking { lock, mode } => {
-            writer.number(2, enums::mode(*mode) as u64);
+            writer.number(2, fields::mode(*mode) as u64);
             writer.number(1, lock.0);
             6
         }

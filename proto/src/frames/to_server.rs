@@ -11,7 +11,7 @@ use super::writer::Writer;
 use crate::convert;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
-use crate::render::enums;
+use crate::render::fields;
 use crate::spare;
 
 /// Used to estimate a frame's operation count. Few encoded operations are smaller.
@@ -86,7 +86,7 @@ fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
         } => {
             writer.number(6, owner.0);
             writer.number(5, flags.bits());
-            writer.number(4, enums::mode(*mode) as u64);
+            writer.number(4, fields::mode(*mode) as u64);
             let name = name.as_bytes();
             if !name.is_empty() {
                 writer.bytes(3, name);
@@ -107,7 +107,7 @@ fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
             }
             writer.number(4, owner.0);
             writer.number(3, flags.bits());
-            writer.number(2, enums::mode(*mode) as u64);
+            writer.number(2, fields::mode(*mode) as u64);
             writer.number(1, lock.0);
             5
         }

@@ -2,8 +2,7 @@
 
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 
-use super::enums;
-use super::fields::slot_map;
+use super::fields::{self, slot_map};
 use super::reports::glocks_query;
 use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
@@ -79,7 +78,7 @@ pub(super) fn event(event: Event) -> wire::stream_event::Kind {
         }),
         Event::Blocking { lock, mode } => Kind::Blocking(wire::Blocking {
             lock: lock.0,
-            mode: enums::mode(mode).into(),
+            mode: fields::mode(mode).into(),
         }),
         Event::Orphaned { lock, owner } => Kind::Orphaned(wire::Orphaned {
             lock: lock.0,
@@ -100,14 +99,14 @@ pub(super) fn event(event: Event) -> wire::stream_event::Kind {
 }
 
 fn done(done: &Done) -> wire::Done {
-    let (status, refusal) = enums::status(done.status);
+    let (status, refusal) = fields::status(done.status);
     let read = done.value.as_ref();
     wire::Done {
         op: done.op.0,
         lock: done.lock.0,
         status: status.into(),
         refusal: refusal.into(),
-        mode: enums::mode_or_none(done.mode).into(),
+        mode: fields::mode_or_none(done.mode).into(),
         token: done.token.0,
         flags: done.flags.bits().into(),
         value: read.map(|(_, value)| value_bytes(value)),

@@ -6,7 +6,7 @@ use dlm_core::deadlock::{Edge, Graph, HolderReport, LockView, NodeReport, Resour
 use dlm_core::{Epoch, LockspaceId, Owner, ResourceName, SessionId, Tick};
 use prost::bytes::Bytes;
 
-use super::enums;
+use super::fields;
 use crate::coverage::Coverage;
 use crate::name::Name;
 use crate::wire;
@@ -176,9 +176,9 @@ fn graph_lock(lock: &LockView, names: &Names, now: Tick) -> wire::GraphLock {
         session: lock.session.0,
         session_name: names.session(lock.session),
         lock: lock.lock.0,
-        queue: enums::queue(lock.queue).into(),
-        granted: enums::mode_or_none(lock.granted).into(),
-        requested: enums::mode_or_none(lock.requested).into(),
+        queue: fields::queue(lock.queue).into(),
+        granted: fields::mode_or_none(lock.granted).into(),
+        requested: fields::mode_or_none(lock.requested).into(),
         age_us: now.since(lock.since),
         owner: lock.owner.0,
         serial: lock.serial,
@@ -194,9 +194,9 @@ fn graph_holder(
 ) -> wire::GraphHolder {
     wire::GraphHolder {
         task: index.task(session, holder.owner),
-        mode: enums::mode(holder.mode).into(),
+        mode: fields::mode(holder.mode).into(),
         granted: holder.granted,
-        role: enums::role(holder.role).into(),
+        role: fields::role(holder.role).into(),
         pins: holder.pins,
         age_us: holder.age_us,
         owner: holder.owner.0,
@@ -215,10 +215,10 @@ fn graph_edge(edge: &Edge, index: &TaskIndex<'_>, names: &Names) -> wire::GraphE
         holder: Some(task(edge.holder)),
         lockspace: names.lockspace(edge.lockspace),
         name: Bytes::copy_from_slice(edge.name.as_bytes()),
-        wants: enums::mode(edge.wants).into(),
-        holds: enums::mode(edge.holds).into(),
-        reason: enums::reason(edge.reason).into(),
-        role: enums::role(edge.role).into(),
+        wants: fields::mode(edge.wants).into(),
+        holds: fields::mode(edge.holds).into(),
+        reason: fields::reason(edge.reason).into(),
+        role: fields::role(edge.role).into(),
         pins: edge.pins,
         waited_us: edge.waited_us,
     }

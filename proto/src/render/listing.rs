@@ -6,7 +6,7 @@ use dlm_core::detail::{LockDetail, ResourceDetail};
 use dlm_core::{Epoch, ServerId, Tick};
 use prost::bytes::Bytes;
 
-use super::enums;
+use super::fields;
 use super::graph::Names;
 use super::value_bytes;
 use crate::coverage::Coverage;
@@ -122,13 +122,13 @@ fn locked_lock(lock: &LockDetail, names: &Names, now: Tick) -> wire::LockedLock 
         session_name: names.session(lock.session),
         lock: lock.lock.0,
         owner: lock.owner.0,
-        queue: enums::queue(lock.queue).into(),
-        granted: enums::mode_or_none(lock.granted).into(),
-        requested: enums::mode_or_none(lock.requested).into(),
+        queue: fields::queue(lock.queue).into(),
+        granted: fields::mode_or_none(lock.granted).into(),
+        requested: fields::mode_or_none(lock.requested).into(),
         flags: lock.flags.bits(),
         status_flags: lock.status.bits().into(),
         token: lock.token.0,
-        told: enums::mode_or_none(lock.told).into(),
+        told: fields::mode_or_none(lock.told).into(),
         age_us: now.since(lock.since),
         orphan: lock.orphan,
     }
@@ -140,7 +140,7 @@ pub fn lockspaces(lockspaces: Vec<LockspaceListing>, coverage: Coverage) -> wire
     let lockspaces = lockspaces.into_iter().map(|lockspace| wire::Lockspace {
         name: lockspace.name,
         id: lockspace.id.0,
-        options: Some(enums::lockspace_options(lockspace.options)),
+        options: Some(fields::lockspace_options(lockspace.options)),
         sessions: lockspace
             .sessions
             .into_iter()
@@ -164,7 +164,7 @@ pub fn lockspaces(lockspaces: Vec<LockspaceListing>, coverage: Coverage) -> wire
 pub fn event(event: Event) -> wire::Event {
     let by = event.by.map(|(by, name)| (by.0, name));
     let (by, by_name) = by.unwrap_or_default();
-    let status = event.status.map(enums::status);
+    let status = event.status.map(fields::status);
     wire::Event {
         server: event.server.0,
         sequence: event.sequence,
@@ -177,8 +177,8 @@ pub fn event(event: Event) -> wire::Event {
         session_name: event.session_name,
         lock: event.lock.0,
         owner: event.owner.0,
-        had: enums::mode_or_none(event.had).into(),
-        mode: enums::mode_or_none(event.mode).into(),
+        had: fields::mode_or_none(event.had).into(),
+        mode: fields::mode_or_none(event.mode).into(),
         token: event.token.0,
         waited_us: event.waited_us,
         held_us: event.held_us,

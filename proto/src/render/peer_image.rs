@@ -6,7 +6,7 @@ use dlm_core::recovery::{ImageChunk, ImageEntry, ImageLock, ImageResource, Image
 use dlm_core::{Epoch, ResourceName, SlotId};
 use prost::bytes::Bytes;
 
-use super::enums;
+use super::fields;
 use super::from_server::event;
 use super::value_bytes;
 use crate::wire;
@@ -91,10 +91,10 @@ fn lock(image: &ImageLock) -> wire::ImageLock {
         serial: image.serial,
         token: image.token.0,
         flags: image.flags.bits(),
-        queue: enums::queue(image.queue).into(),
-        granted: enums::mode_or_none(image.granted).into(),
-        requested: enums::mode_or_none(image.requested).into(),
-        told: enums::mode(image.told).into(),
+        queue: fields::queue(image.queue).into(),
+        granted: fields::mode_or_none(image.granted).into(),
+        requested: fields::mode_or_none(image.requested).into(),
+        told: fields::mode(image.told).into(),
         status_flags: image.status.bits().into(),
         marks: image.marks.into(),
         unstored: image.unstored.as_ref().map(value_bytes),

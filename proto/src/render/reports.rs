@@ -3,7 +3,7 @@
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use prost::bytes::Bytes;
 
-use super::enums;
+use super::fields;
 use crate::caches::{Cache, CacheCounters, Caches};
 use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport};
 use crate::holders::HoldersReport;
@@ -44,9 +44,9 @@ fn glock(glock: &Glock) -> wire::Glock {
     let object = glock.object.as_ref();
     wire::Glock {
         name: Bytes::copy_from_slice(glock.name.as_bytes()),
-        state: enums::mode(glock.state).into(),
-        target: enums::mode(glock.target).into(),
-        demanded: enums::mode_or_none(glock.demanded).into(),
+        state: fields::mode(glock.state).into(),
+        target: fields::mode(glock.target).into(),
+        demanded: fields::mode_or_none(glock.demanded).into(),
         demanded_us: glock.demanded_us,
         flags: glock.flags,
         references: glock.references,
@@ -60,7 +60,7 @@ fn glock(glock: &Glock) -> wire::Glock {
 fn holder(holder: &GlockHolder) -> wire::GlockHolder {
     let task = holder.task.as_ref();
     wire::GlockHolder {
-        state: enums::mode(holder.state).into(),
+        state: fields::mode(holder.state).into(),
         flags: holder.flags,
         granted: holder.granted,
         owner: holder.owner.0,
@@ -111,9 +111,9 @@ fn local_holder(holder: &HolderReport) -> wire::LocalHolder {
     wire::LocalHolder {
         serial: holder.serial,
         owner: holder.owner.0,
-        mode: enums::mode(holder.mode).into(),
+        mode: fields::mode(holder.mode).into(),
         granted: holder.granted,
-        role: enums::role(holder.role).into(),
+        role: fields::role(holder.role).into(),
         pins: holder.pins,
         age_us: holder.age_us,
     }

@@ -5,9 +5,9 @@ use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::recovery::{Claim, KnownValue, Stands};
 use prost::bytes::Bytes;
 
-use super::fields::nonce;
+use super::fields::{self, nonce};
 use super::reports::holders_report;
-use super::{enums, value_bytes};
+use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
 use crate::trace::TraceContext;
@@ -125,7 +125,7 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
             lockspace: lockspace.0,
             lock: lock.0,
             name: Bytes::copy_from_slice(name.as_bytes()),
-            mode: enums::mode(mode).into(),
+            mode: fields::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
         }),
@@ -137,7 +137,7 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
             value,
         } => Kind::Convert(wire::Convert {
             lock: lock.0,
-            mode: enums::mode(mode).into(),
+            mode: fields::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
             value: value.as_ref().map(value_bytes),
@@ -190,7 +190,7 @@ fn claim(claim: Claim) -> wire::Claim {
         owner: claim.owner.0,
         flags: claim.flags.bits(),
         stands: Some(stands(claim.stands)),
-        granted: enums::mode_or_none(claim.granted).into(),
+        granted: fields::mode_or_none(claim.granted).into(),
         token: claim.token.0,
         orphan: claim.orphan,
         uses_values: claim.uses_values,
@@ -202,7 +202,7 @@ fn claim(claim: Claim) -> wire::Claim {
 fn stands(stands: Stands) -> wire::claim::Stands {
     match stands {
         Stands::Granted { mode, unanswered } => wire::claim::Stands::Held(wire::ClaimHeld {
-            mode: enums::mode(mode).into(),
+            mode: fields::mode(mode).into(),
             unanswered: unanswered.map(|op| op.0),
         }),
         Stands::Converting {
@@ -212,15 +212,15 @@ fn stands(stands: Stands) -> wire::claim::Stands {
             serial,
             given,
         } => wire::claim::Stands::Converting(wire::ClaimConverting {
-            held: enums::mode(held).into(),
-            wanted: enums::mode(wanted).into(),
+            held: fields::mode(held).into(),
+            wanted: fields::mode(wanted).into(),
             op: op.0,
             serial,
             given: given.as_ref().map(value_bytes),
         }),
         Stands::Waiting { wanted, op, serial } => {
             wire::claim::Stands::Waiting(wire::ClaimWaiting {
-                wanted: enums::mode(wanted).into(),
+                wanted: fields::mode(wanted).into(),
                 op: op.0,
                 serial,
             })
