@@ -3,7 +3,6 @@
 //! [`find`] lists the nodes of a volume, and [`NodeHandle`] is the client for one of them. A node implements
 //! [`Orders`] and serves it through [`NodeService`], so it needs no gRPC code of its own.
 
-mod error;
 mod find;
 mod handle;
 #[doc(hidden)]
@@ -11,7 +10,6 @@ pub mod here;
 mod mounts;
 mod service;
 
-pub use error::{NodeServiceError, OrderError};
 pub use find::{FoundNode, find, only_volume};
 pub use glockwork_proto::Name;
 pub use glockwork_proto::node::{
@@ -23,9 +21,9 @@ pub use glockwork_proto::node::{
 };
 pub use handle::{NodeCallError, NodeHandle, Reports};
 pub use mounts::{FoundMount, announce_mount, announce_stall, find_mounts, stalls};
-pub use service::{NodeService, Orders};
 #[doc(hidden)]
-pub use {error::NodeServiceError as DoorError, service::NodeService as Door};
+pub use service::{NodeService as Door, NodeServiceError as DoorError};
+pub use service::{NodeService, NodeServiceError, OrderError, Orders};
 
 #[doc(hidden)]
 pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
