@@ -277,10 +277,10 @@ impl Member<'_> {
         Some(())
     }
 
-    /// Works on a step, and returns whether it is done. Once a valve is shut, no wait for another node is endless.
+    /// Works on a step, and returns whether it is done. Once a barrier is closed, waits for other nodes are bounded.
     fn attempt(&self, step: Step) -> Result<bool, IoError> {
         let (filesystem, volume) = (self.filesystem, &self.filesystem.volume);
-        let valves = volume.valves();
+        let barriers = volume.barriers();
         let publish = || filesystem.publish_numbers(Owner(0), self.journal, PATIENCE);
         match step {
             Step::Gather => Ok(true),
@@ -292,12 +292,12 @@ impl Member<'_> {
                 filesystem.sync_all().map(|()| true)
             }
             Step::Free => {
-                if !valves.removals.is_shut() {
-                    valves.removals.shut(REMOVALS_WAIT_MAX);
+                if !barriers.removals.is_closed() {
+                    barriers.removals.close(REMOVALS_WAIT_MAX);
                 }
                 Ok(!filesystem.orphans.awaited.wait_for_next())
             }
-            Step::Count => Ok(valves.counts.shut(PATIENCE) && publish()?),
+            Step::Count => Ok(barriers.counts.close(PATIENCE) && publish()?),
             Step::Stop => {
                 let stop = || {
                     volume
@@ -305,23 +305,23 @@ impl Member<'_> {
                         .freeze(volume)
                         .map_err(|error| filesystem.failed(&error))
                 };
-                Ok(valves.changes.shut(PATIENCE) && publish()? && stop()?)
+                Ok(barriers.changes.close(PATIENCE) && publish()? && stop()?)
             }
         }
     }
 
     fn thaw(&self) {
-        let (volume, valves) = (&self.filesystem.volume, self.filesystem.volume.valves());
+        let (volume, barriers) = (&self.filesystem.volume, self.filesystem.volume.barriers());
         if let Err(error) = volume.log().thaw(volume) {
             self.filesystem.failed(&error);
         }
-        for valve in [
-            &volume.device().valve,
-            &valves.changes,
-            &valves.counts,
-            &valves.removals,
+        for barrier in [
+            &volume.device().barrier,
+            &barriers.changes,
+            &barriers.counts,
+            &barriers.removals,
         ] {
-            valve.open();
+            barrier.open();
         }
     }
 }

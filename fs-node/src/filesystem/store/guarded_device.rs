@@ -7,11 +7,11 @@ use std::{fmt, io};
 use dlm_locks::Client;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 
+use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
 use super::temporary::Requests;
 use super::tenure::Tenure;
-use super::valve::Valve;
 use super::{DeviceFile, RawBuf, Store};
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
@@ -25,8 +25,8 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
-    /// Shut while the volume is frozen. The tenure's sectors bypass it.
-    pub(crate) valve: Valve,
+    /// Closed while the volume is frozen. The tenure's sectors bypass it.
+    pub(crate) barrier: FreezeBarrier,
 }
 
 impl GuardedDevice {
@@ -41,7 +41,7 @@ impl GuardedDevice {
             registration: OnceLock::new(),
             closed: OnceLock::new(),
             requests: Requests::default(),
-            valve: Valve::default(),
+            barrier: FreezeBarrier::default(),
         })
     }
 
@@ -107,7 +107,7 @@ impl GuardedDevice {
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
+        let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.barrier.enter());
         self.requests.repeat(|| {
             loop {
                 let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;

@@ -5,6 +5,7 @@ mod duties;
 mod error;
 mod fault_injection;
 mod file;
+mod freeze_barrier;
 pub(crate) mod gate;
 mod guarded_device;
 pub(crate) mod last_words;
@@ -16,7 +17,6 @@ pub mod reservations;
 pub(crate) mod silence;
 mod temporary;
 pub(crate) mod tenure;
-mod valve;
 
 pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
@@ -24,6 +24,7 @@ pub(crate) use duties::Duties;
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
+pub(crate) use freeze_barrier::FreezeBarriers;
 pub use gate::writer_name;
 pub(crate) use guarded_device::GuardedDevice;
 pub use lease_timer::{LeaseTimer, Permit};
@@ -33,7 +34,6 @@ pub(crate) use overlay::Overlay;
 pub use silence::{Silence, process_name};
 pub use temporary::is_temporary;
 pub use tenure::{is_copy, live_owner, live_owner_asking};
-pub(crate) use valve::Valves;
 
 use std::io;
 

@@ -104,7 +104,7 @@ impl Filesystem {
             || dinode.accessed <= dinode.changed
             || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
         // A reader must not wait for a thaw.
-        let is_freezing = || self.volume.valves().removals.is_shut();
+        let is_freezing = || self.volume.barriers().removals.is_closed();
         let is_due = is_stale && !is_freezing() && !dinode.flags.contains(DinodeFlags::NO_ATIME);
         is_due.then_some(HolderRequest {
             name: GlockName::inode(dinode.inum.address),

@@ -260,7 +260,7 @@ impl Filesystem {
         is_directory: bool,
         changed: &dyn Fn(Option<u64>),
     ) -> Result<Option<Inum>, IoError> {
-        let _inside = self.volume.valves().removals.enter();
+        let _inside = self.volume.barriers().removals.enter();
         let gone = again(|| {
             let inode = self
                 .find(owner, parent, name)?
@@ -345,7 +345,7 @@ impl Filesystem {
         whiteout: Option<(u32, u32)>,
         changed: &dyn Fn([Option<u64>; 2]),
     ) -> Result<Moved, IoError> {
-        let _inside = self.volume.valves().removals.enter();
+        let _inside = self.volume.barriers().removals.enter();
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
         let moved = again(|| {

@@ -72,7 +72,7 @@ impl Filesystem {
         let mut buffer = Buffer::at_least(data.len());
         buffer[..data.len()].copy_from_slice(data);
         let (addr, len) = (buffer.as_ptr() as usize, data.len());
-        let _inside = self.volume.valves().changes.enter();
+        let _inside = self.volume.barriers().changes.enter();
         match self
             .volume
             .write_data(&dinode, offset, &[RawBuf { addr, len }])

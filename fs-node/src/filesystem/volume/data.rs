@@ -54,7 +54,7 @@ impl Volume {
         segments: &[Segment],
         mut data: &[u8],
     ) -> io::Result<()> {
-        let _inside = self.valves.changes.enter();
+        let _inside = self.barriers.changes.enter();
         for segment in segments {
             let (part, rest) = data.split_at(length(segment) as usize);
             self.store
@@ -72,14 +72,14 @@ impl Volume {
 
     /// Queues whole blocks for byte `at` of the device. The caller holds `under` in EX.
     pub(crate) fn queue_at(&self, under: GlockName, at: u64, data: &[u8]) -> io::Result<()> {
-        let _inside = self.valves.changes.enter();
+        let _inside = self.barriers.changes.enter();
         self.store.put(under, at, data)
     }
 
     /// Queues zeros for new blocks. The caller holds `under` in EX.
     pub(crate) fn queue_zeros(&self, under: GlockName, extents: &[file::Extent]) -> io::Result<()> {
         let shift = self.geometry().block_shift();
-        let _inside = self.valves.changes.enter();
+        let _inside = self.barriers.changes.enter();
         extents.iter().try_for_each(|extent| {
             let at = extent.address.expect("its blocks are allocated") << shift;
             self.store

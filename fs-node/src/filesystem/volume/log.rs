@@ -129,8 +129,8 @@ impl Log {
     ) -> io::Result<()> {
         let is_counted = changes.statfs != StatfsChange::default()
             && !changes.blocks.contains_key(&volume.system().statfs);
-        let _counted = is_counted.then(|| volume.valves.counts.enter());
-        let _inside = volume.valves.changes.enter();
+        let _counted = is_counted.then(|| volume.barriers.counts.enter());
+        let _inside = volume.barriers.changes.enter();
         volume.alive()?;
         let bytes = volume.geometry().block_bytes();
         // Write these now: later, the page cache may have newer data for the same blocks.
@@ -161,7 +161,7 @@ impl Log {
         volume: &Volume,
         mut make: impl FnMut() -> Result<Changes, Error>,
     ) -> io::Result<()> {
-        let _inside = volume.valves.changes.enter();
+        let _inside = volume.barriers.changes.enter();
         volume.alive()?;
         loop {
             let places = volume.change_places();
@@ -407,19 +407,20 @@ impl Log {
         }
     }
 
-    /// Works like [`Self::end`], and then keeps all other threads from the device. The caller has shut the valves.
+    /// Works like [`Self::end`], and then blocks all other threads' writes. The caller has closed the volume's
+    /// freeze barriers.
     pub(crate) fn freeze(&self, volume: &Volume) -> io::Result<bool> {
         let is_clean = self.end_with(volume, LogFlags::FREEZE)?;
         if is_clean {
-            volume.device().valve.shut(Duration::MAX);
+            volume.device().barrier.close(Duration::MAX);
             volume.store().flush()?;
         }
         Ok(is_clean)
     }
 
-    /// Undoes the clean header of [`Self::freeze`], if it got that far. The caller opens the valves afterwards.
+    /// Undoes the clean header of [`Self::freeze`], if it got that far. The caller opens the barriers afterwards.
     pub(crate) fn thaw(&self, volume: &Volume) -> io::Result<()> {
-        match volume.device().valve.is_shut() {
+        match volume.device().barrier.is_closed() {
             true => self.claim(volume),
             false => Ok(()),
         }

@@ -34,7 +34,7 @@ use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
 use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{
-    GuardedDevice, Store, Valves, VolumeError, read_block, write_blocks,
+    FreezeBarriers, GuardedDevice, Store, VolumeError, read_block, write_blocks,
 };
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct Volume {
     places: RwLock<()>,
     log: OnceLock<Log>,
     withdrawn: OnceLock<String>,
-    valves: Valves,
+    barriers: FreezeBarriers,
 }
 
 impl Volume {
@@ -80,7 +80,7 @@ impl Volume {
             places: RwLock::new(()),
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
-            valves: Valves::default(),
+            barriers: FreezeBarriers::default(),
         })
     }
 
@@ -115,8 +115,8 @@ impl Volume {
         self.device.as_ref()?.oldest_request()
     }
 
-    pub(crate) const fn valves(&self) -> &Valves {
-        &self.valves
+    pub(crate) const fn barriers(&self) -> &FreezeBarriers {
+        &self.barriers
     }
 
     /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.

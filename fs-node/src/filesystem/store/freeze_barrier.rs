@@ -1,0 +1,105 @@
+//! Barriers that block threads while the volume is frozen. `node/freeze.rs` closes and opens them.
+
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+/// Guards a section of code. While the barrier is closed, only the thread that closed it can enter.
+#[derive(Debug, Default)]
+pub(crate) struct FreezeBarrier {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    inside: usize,
+    closed_by: Option<ThreadId>,
+}
+
+/// The guard of a thread that has entered a barrier. The thread must not enter it again while it holds this.
+pub(crate) struct BarrierGuard<'a>(&'a FreezeBarrier);
+
+impl FreezeBarrier {
+    /// Waits until this thread may enter.
+    pub(crate) fn enter(&self) -> BarrierGuard<'_> {
+        let is_closed = |state: &mut State| {
+            state
+                .closed_by
+                .is_some_and(|by| by != thread::current().id())
+        };
+        let woken = self.changed.wait_while(self.state(), is_closed);
+        woken.unwrap_or_else(PoisonError::into_inner).inside += 1;
+        BarrierGuard(self)
+    }
+
+    /// Blocks further threads, and returns whether those inside have left within `patience`.
+    pub(crate) fn close(&self, patience: Duration) -> bool {
+        let mut state = self.state();
+        state.closed_by = Some(thread::current().id());
+        let woken = self
+            .changed
+            .wait_timeout_while(state, patience, |state| state.inside > 0);
+        woken.unwrap_or_else(PoisonError::into_inner).0.inside == 0
+    }
+
+    pub(crate) fn open(&self) {
+        self.state().closed_by = None;
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state().closed_by.is_some()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for BarrierGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.inside -= 1;
+        if state.inside == 0 && state.closed_by.is_some() {
+            self.0.changed.notify_all();
+        }
+    }
+}
+
+/// The barriers above the device, in the order in which a freeze closes them.
+#[derive(Debug, Default)]
+pub(crate) struct FreezeBarriers {
+    /// For operations that may remove an inode's last name. They wait before they take a glock.
+    pub(crate) removals: FreezeBarrier,
+    /// For transactions that change the node's statfs counts, except those that publish them.
+    pub(crate) counts: FreezeBarrier,
+    /// For all transactions and queued data.
+    pub(crate) changes: FreezeBarrier,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn only_the_thread_that_closed_the_barrier_enters() {
+        let (barrier, is_open) = (FreezeBarrier::default(), AtomicBool::new(false));
+        let early = barrier.enter();
+        assert!(!barrier.close(Duration::ZERO));
+        drop(early);
+        assert!(barrier.close(Duration::ZERO));
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let _late = barrier.enter();
+                assert!(is_open.load(Ordering::SeqCst));
+            });
+            drop(barrier.enter());
+            thread::sleep(Duration::from_millis(20));
+            is_open.store(true, Ordering::SeqCst);
+            barrier.open();
+        });
+    }
+}
