@@ -1,4 +1,4 @@
-//! Asking the lock servers whether other machines use a volume. `store/gate.rs` is the nodes' side of this.
+//! Asking the lock servers whether other machines use a volume. `store/exclusion.rs` is the nodes' side of this.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

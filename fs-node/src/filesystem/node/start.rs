@@ -23,7 +23,7 @@ use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, Userfaultfd};
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{
-    DeviceFile, Duties, FaultyStore, GuardedDevice, Store, gate, lone_session, reservations,
+    DeviceFile, Duties, FaultyStore, GuardedDevice, Store, exclusion, lone_session, reservations,
 };
 use crate::filesystem::vfs::{Filesystem, Orphans, Retirement};
 use crate::filesystem::volume::Volume;
@@ -120,8 +120,8 @@ impl Node {
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
             // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
-            pass_gate(&config, &volume, &client, cancel)?;
-            let disk = gate::pass_with_key(&config.volume, volume.device(), &usage)?;
+            check_no_offline_writer(&config, &volume, &client, cancel)?;
+            let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
         });
         let membership = membership.transpose().inspect_err(say_goodbye)?;
@@ -159,13 +159,13 @@ fn open_device(
             if !terms.pause_max.is_zero() {
                 device = device.with_bar().map_err(system("opening the volume"))?;
             }
-            return Ok((device, gate::pass_here(path)?));
+            return Ok((device, exclusion::mark_mounted(path)?));
         }
         Sharing::Alone => DeviceFile::open_alone,
         Sharing::ReadOnly => DeviceFile::open_read_only,
     };
-    // Pass the gate first, because it waits for a predecessor that is exiting, and reports one that keeps running.
-    let usage = gate::pass_alone(path, sharing == Sharing::Alone)?;
+    // Mark the volume first: that waits for a predecessor that is exiting, and reports one that keeps running.
+    let usage = exclusion::mark_exclusive(path, sharing == Sharing::Alone)?;
     Ok((open(path)?, usage))
 }
 
@@ -233,14 +233,14 @@ async fn warn_if_unfenced(config: &NodeConfig) {
 }
 
 /// Checks that no command on another machine writes the volume.
-fn pass_gate(
+fn check_no_offline_writer(
     config: &NodeConfig,
     volume: &Volume,
     client: &Client,
     cancel: &Cancel,
 ) -> Result<(), NodeError> {
-    let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
-    Ok(Handle::current().block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))??)
+    let checking = exclusion::check_no_offline_writer(&config.volume, volume.superblock(), client);
+    Ok(Handle::current().block_on(cancel.or_within(ANSWER_WAIT_MAX, checking))??)
 }
 
 /// Mounts the volume in a new session. After an error nothing writes to the volume any more.
@@ -263,7 +263,7 @@ fn join(
     let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
     let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
     if sharing == Sharing::Cluster {
-        pass_gate(&config, volume, &client, cancel)?;
+        check_no_offline_writer(&config, volume, &client, cancel)?;
     }
     if sharing != Sharing::ReadOnly {
         look_before_replay(volume)?;

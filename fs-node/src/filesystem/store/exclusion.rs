@@ -27,13 +27,13 @@ pub fn writer_name(superblock: &Superblock) -> String {
 }
 
 /// Marks the volume as mounted for commands on this machine. Fails if one of them is writing it.
-pub(crate) fn pass_here(path: &Path) -> Result<Usage, VolumeError> {
+pub(crate) fn mark_mounted(path: &Path) -> Result<Usage, VolumeError> {
     Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
 }
 
 /// Returns the volume's disk if it is set to use reservations. A key belongs to a machine, so the node must then be
 /// this machine's only one. A predecessor counts until its last write has ended, which the new key would let through.
-pub(crate) fn pass_with_key(
+pub(crate) fn disk_with_reservations(
     path: &Path,
     device: &dyn Store,
     usage: &Usage,
@@ -49,14 +49,14 @@ pub(crate) fn pass_with_key(
 }
 
 /// Keeps all other nodes and commands of this machine off the volume. Fails if one of them uses it.
-pub(crate) fn pass_alone(path: &Path, writes: bool) -> Result<Usage, VolumeError> {
+pub(crate) fn mark_exclusive(path: &Path, writes: bool) -> Result<Usage, VolumeError> {
     Usage::begin_alone(path, writes).map_err(|source| refused(path, source))
 }
 
 /// Checks that no command on another machine is writing the volume. The result is final only once the volume's
 /// lockspace is open. But a session that owes a replay there cannot leave cleanly, so a node should also check before
 /// it opens the lockspace.
-pub(crate) async fn pass_in_cluster(
+pub(crate) async fn check_no_offline_writer(
     path: &Path,
     superblock: &Superblock,
     client: &Client,
