@@ -48,36 +48,36 @@ impl Blocks {
         wants: &[Want],
         if_held: IfHeld,
     ) -> Result<(), IoError> {
-        // A single request is atomic, so it needs no door (see `Asker::door`).
-        let mut needs_door = wants.len() > 1;
-        let door_mode = match wants.iter().all(|&(_, access)| is_shared(access)) {
+        // A single request is atomic, so it needs no serialization lock (see `Asker::serialize`).
+        let mut must_serialize = wants.len() > 1;
+        let serialization_mode = match wants.iter().all(|&(_, access)| is_shared(access)) {
             true => Mode::Pr,
             false => Mode::Ex,
         };
         while wants.iter().any(|want| !self.has(want)) {
-            let door = match needs_door {
-                true => Some(asker.door(door_mode).await?),
+            let serialization = match must_serialize {
+                true => Some(asker.serialize(serialization_mode).await?),
                 false => None,
             };
             let Some(refused) = self.ask_all(asker, wants, TRY).await? else {
                 return Ok(());
             };
-            // Release the provisional locks before the door, so that its next holder does not conflict with them.
+            // Release the provisional locks first, or the serialization lock's next holder would conflict with them.
             self.settle(asker).await?;
-            // Release the door before waiting: a waiter that holds it would look like a deadlock.
-            if let Some(door) = door {
-                door.unlock().await?;
+            // Release the serialization lock before waiting: a waiter that holds it would look like a deadlock.
+            if let Some(serialization) = serialization {
+                serialization.unlock().await?;
             }
             match if_held {
                 IfHeld::Wait => {
                     self.wait(asker, refused).await?;
-                    if needs_door {
+                    if must_serialize {
                         self.settle(asker).await?;
                     }
                 }
-                IfHeld::Fail if needs_door => return Err(IoError::WouldBlock),
-                // The conflict may be with a provisional lock or a delegation, both of which the door excludes.
-                IfHeld::Fail => needs_door = true,
+                IfHeld::Fail if must_serialize => return Err(IoError::WouldBlock),
+                // The conflict may be with a provisional lock or a delegation. The serialization lock excludes both.
+                IfHeld::Fail => must_serialize = true,
             }
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
 //!
-//! A *delegation* is two ordinary locks in PR: the file's door, and the block of the whole file. The second keeps every
-//! exclusive lock out. The first makes even a try wait, because no try fails without having had the door. On a blocking
-//! callback the node *publishes*: it takes the block locks that its owners would have had. Only then does it release
-//! the two. So a try still fails only for a real holder, and other nodes need not know of delegations.
+//! A *delegation* is two ordinary locks in PR: the file's serialization lock ([`Asker::serialize`]), and the block of
+//! the whole file. The second keeps every exclusive lock out. The first makes even a try wait, because a try fails only
+//! while it holds the serialization lock. On a blocking callback the node *publishes*: it takes the block locks that
+//! its owners would have had. Only then does it release the two. So a try still fails only for a real holder, and other
+//! nodes need not know of delegations.
 //!
 //! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has the table.
 
@@ -49,7 +50,7 @@ enum Delegation {
 /// An owner whose locks a delegation covers. Dropping it unlocks them.
 pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
 
-/// No task waits for the door while it holds this mutex, so the mutex cannot keep a delegation from ending.
+/// No task waits for the serialization lock while it holds this mutex, so it cannot keep a delegation from ending.
 struct Delegated {
     owner: Owner,
     blocks: Blocks,
@@ -163,22 +164,22 @@ impl Delegated {
     }
 }
 
-/// Takes the door and the whole file, unless an owner has an exclusive lock or waits for one.
+/// Takes the serialization lock and the whole file, unless an owner has an exclusive lock or waits for one.
 async fn acquire(asker: &Asker<'_>) -> Result<[Guard; 2], IoError> {
     let caller = Caller {
         owner: DELEGATE,
         ..asker.caller
     };
     let asker = Asker { caller, ..*asker };
-    let door = asker.door(Mode::Pr).await?;
+    let serialization = asker.serialize(Mode::Pr).await?;
     let whole = asker.request(Block::WHOLE, Mode::Pr, RequestFlags::NOQUEUE);
-    Ok([door, whole.await?])
+    Ok([serialization, whole.await?])
 }
 
 /// Keeps a delegation until it blocks a request or expires, and then ends it.
-async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut door, mut whole]: [Guard; 2]) {
+async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]: [Guard; 2]) {
     tokio::select! {
-        _ = door.blocked() => {}
+        _ = serialization.blocked() => {}
         _ = whole.blocked() => {}
         () = sleep(DELEGATION_TIME_MAX) => {}
     }
@@ -191,9 +192,9 @@ async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut door, mut whole]: [Guard;
             sleep(PUBLISH_PAUSE).await;
         }
     }
-    // The door's next holder must not find the whole file locked.
+    // The serialization lock's next holder must not find the whole file locked.
     let _ = whole.unlock().await;
-    let _ = door.unlock().await;
+    let _ = serialization.unlock().await;
 }
 
 async fn publish(

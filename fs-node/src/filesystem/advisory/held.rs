@@ -159,8 +159,8 @@ impl HeldRanges {
         Ok(())
     }
 
-    /// Tries a change, undoes it, and returns whether it was granted. Holds the door (`Asker::door`) meanwhile, so that
-    /// the attempt does not make other owners' requests fail.
+    /// Tries a change, undoes it, and returns whether it was granted. Holds the file's serialization lock meanwhile, so
+    /// that the attempt does not make other owners' requests fail.
     pub(crate) async fn probe(
         &mut self,
         locks: &Arc<RangeLocks>,
@@ -170,7 +170,7 @@ impl HeldRanges {
     ) -> Result<bool, IoError> {
         let asker = &locks.asker(inode, caller, false).await?;
         self.leave_delegation(asker).await?;
-        let _door = asker.door(Mode::Ex).await?;
+        let _serialization = asker.serialize(Mode::Ex).await?;
         let refused = self.blocks.ask_all(asker, &change.missing, TRY).await;
         self.blocks.settle(asker).await?;
         Ok(refused?.is_none())

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::caller::Caller;
 use super::delegation::DELEGATE;
-use super::ranges::{DOOR, RangeLocks, named_block};
+use super::ranges::{RangeLocks, SERIALIZATION_SUFFIX, named_block};
 use crate::filesystem::error::IoError;
 
 /// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
@@ -46,7 +46,7 @@ impl RangeLocks {
         owner: Owner,
     ) -> Result<(), IoError> {
         let asker = self.asker(inode, self.task(owner), false).await?;
-        asker.door(Mode::Ex).await.map(drop)
+        asker.serialize(Mode::Ex).await.map(drop)
     }
 
     /// Finds the first lock of another owner that conflicts with the requested range. It misses those that a node has
@@ -148,8 +148,8 @@ impl RangeLocks {
     async fn claims(&self) -> Result<Vec<Claim>, IoError> {
         let mut claims = Vec::new();
         let note = |claim: Claim, _| {
-            // A door's holder releases it without waiting for anybody.
-            if !claim.name.ends_with(DOOR.as_bytes()) {
+            // The holder of a serialization lock releases it without waiting for another owner.
+            if !claim.name.ends_with(SERIALIZATION_SUFFIX.as_bytes()) {
                 claims.push(claim);
             }
         };

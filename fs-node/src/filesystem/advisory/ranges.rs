@@ -22,11 +22,13 @@ pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::
 /// Further tries and unlocks wait, so that they never fill the session's queue, which the glocks need too.
 const RANGE_OPERATIONS_MAX: usize = 4096;
 
-pub(super) const DOOR: &str = " door";
+/// Ends the resource name of a file's serialization lock ([`Asker::serialize`]). Nodes of all versions must use the
+/// same name.
+pub(super) const SERIALIZATION_SUFFIX: &str = " door";
 
-/// A wait for a door lasts this long only during a recovery. If interrupts ended it earlier, frequent signals could
-/// keep a program from locking a free range.
-const DOOR_GRACE: Duration = Duration::from_millis(500);
+/// A wait for a serialization lock lasts this long only during a recovery. If interrupts ended it earlier, frequent
+/// signals could keep a program from locking a free range.
+const SERIALIZATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The node's side of all locks on ranges.
 pub(crate) struct RangeLocks {
@@ -120,18 +122,22 @@ impl Asker<'_> {
             .await
     }
 
-    /// Takes the file's door: a lock that serializes requests for several blocks. Those for shared locks take it in PR,
-    /// since they cannot refuse each other. EX also ends all delegations.
+    /// Takes the file's *serialization lock*, which makes a request for several blocks atomic. Requests for shared
+    /// locks take it in PR, since they cannot refuse each other. EX also ends all delegations.
     ///
     /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
-    /// it holds the door, so the door is free again after a few round trips.
-    pub(super) async fn door(&self, mode: Mode) -> Result<Guard, IoError> {
-        let name = format!("{:x}{DOOR}", self.inode);
+    /// it holds this lock, so the lock is free again after a few round trips.
+    pub(super) async fn serialize(&self, mode: Mode) -> Result<Guard, IoError> {
+        let name = format!("{:x}{SERIALIZATION_SUFFIX}", self.inode);
         // If other threads of the owners wait for ranges, the lock manager may see a cycle that ends by itself.
         let flags = RequestFlags::NODLCKWT;
         let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
         match self.interruptible {
-            true => self.caller.unless_interrupted(DOOR_GRACE, asking).await,
+            true => {
+                self.caller
+                    .unless_interrupted(SERIALIZATION_GRACE, asking)
+                    .await
+            }
             false => Ok(asking.await?),
         }
     }
