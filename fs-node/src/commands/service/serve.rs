@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use dlm_admin::nodes::{Door, Name};
+use dlm_admin::nodes::{Name, NodeService};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::Tls;
 use fs_node::node::Sharing;
@@ -59,34 +59,34 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
 }
 
 async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
-    let mut told_to_end = pin!(told_to_end()?);
+    let mut stop_signal = pin!(stop_signal()?);
     glockwork_net::log::redirect(|line| Stderr::line(line));
     // Also without TLS, so that a hang-up does not end the node.
     tokio::spawn(Tls::renew_on_hangup(config.tls.as_ref())?);
-    let door = match &config.mount {
+    let listener = match &config.mount {
         // Without lock servers, nobody could find the node or check a caller's rights.
         Some(mount) if mount.sharing != Sharing::Cluster => None,
-        _ => Some(Door::bind(config.listen).await?),
+        _ => Some(NodeService::bind(config.listen).await?),
     };
     let http = match config.http_listen {
         Some(addr) => Some(Http::bind(addr).await?),
         None => None,
     };
-    let address = door.as_ref().map(|door| {
+    let address = listener.as_ref().map(|listener| {
         let Some(given) = &config.advertise else {
-            return glockwork_net::address::text(door.addr());
+            return glockwork_net::address::text(listener.addr());
         };
         let host = given.strip_suffix(":0");
         host.map_or_else(
             || given.clone(),
-            |host| format!("{host}:{}", door.addr().port()),
+            |host| format!("{host}:{}", listener.addr().port()),
         )
     });
     let patience = config
         .mount
         .as_ref()
         .map_or(Duration::ZERO, |mount| mount.patience);
-    let member = match Member::join(config, address.as_deref(), patience, &mut told_to_end).await? {
+    let member = match Member::join(config, address.as_deref(), patience, &mut stop_signal).await? {
         Ok(member) => member,
         Err(code) => return Ok(code),
     };
@@ -122,11 +122,11 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     let service = Service {
         config,
         mounted: mounted.as_ref(),
-        listen: door.as_ref().map(Door::addr),
+        listen: listener.as_ref().map(NodeService::addr),
         address: address.as_deref(),
         shown,
     };
-    let ended = service.work(member, door, told_to_end).await;
+    let ended = service.work(member, listener, stop_signal).await;
     ended.map(|()| ExitCode::SUCCESS)
 }
 
@@ -145,18 +145,18 @@ impl Service<'_> {
     async fn work(
         &self,
         mut member: Member,
-        mut door: Option<Door>,
-        mut told_to_end: impl Future + Unpin,
+        mut listener: Option<NodeService>,
+        mut stop_signal: impl Future + Unpin,
     ) -> anyhow::Result<()> {
         let mount = self.mounted.map(|mounted| &mounted.mount);
         loop {
             let node = member.node.clone();
             let runs = Runs::new(node.clone(), mount.cloned());
-            let orders = self.take_orders(door.take(), &node, runs.clone());
+            let orders = self.take_orders(listener.take(), &node, runs.clone());
             // The node is listed until it is fenced, so it gives its status also after a failure.
             let mut ending = pin!(async {
                 tokio::select! {
-                    _ = &mut told_to_end => Ok(()),
+                    _ = &mut stop_signal => Ok(()),
                     _ = async { or_never(self.mounted).await.unmounted().await } => Ok(()),
                     broken = orders => broken,
                 }
@@ -187,11 +187,16 @@ impl Service<'_> {
         self.config.mount.iter().any(|mount| mount.is_dedicated)
     }
 
-    /// Serves a node's orders. Without a `door`, it listens on the previous node's address.
-    async fn take_orders(&self, door: Option<Door>, node: &Node, runs: Runs) -> anyhow::Result<()> {
+    /// Serves a node's orders. Without a `listener`, it listens on the previous node's address.
+    async fn take_orders(
+        &self,
+        listener: Option<NodeService>,
+        node: &Node,
+        runs: Runs,
+    ) -> anyhow::Result<()> {
         let (config, listen) = (&self.config.node, or_never(self.listen).await);
-        let door = match door {
-            Some(door) => door,
+        let listener = match listener {
+            Some(listener) => listener,
             None => listen_again(listen).await,
         };
         let mount = self.mounted.map(|mounted| mounted.mount.clone());
@@ -201,8 +206,9 @@ impl Service<'_> {
         );
         let orders =
             OrderHandler::new(node.clone(), mount, self.is_dedicated(), runs, name, volume);
-        let door = door.guarded_by(&config.servers, node.lockspace());
-        door.serve(Arc::new(orders), self.config.tls.as_ref())
+        let listener = listener.guarded_by(&config.servers, node.lockspace());
+        listener
+            .serve(Arc::new(orders), self.config.tls.as_ref())
             .await?;
         anyhow::bail!("the node's gRPC server has stopped; start the node again")
     }
@@ -242,10 +248,10 @@ impl Service<'_> {
     }
 }
 
-async fn listen_again(listen: SocketAddr) -> Door {
+async fn listen_again(listen: SocketAddr) -> NodeService {
     loop {
-        match Door::bind(listen).await {
-            Ok(door) => return door,
+        match NodeService::bind(listen).await {
+            Ok(listener) => return listener,
             Err(error) => tracing::warn!(%error, "the node cannot take orders yet"),
         }
         sleep(RETRY).await;
@@ -253,7 +259,7 @@ async fn listen_again(listen: SocketAddr) -> Door {
 }
 
 /// Catches SIGINT and SIGTERM from now on. The future gives the exit code of a start that the signal cuts short.
-fn told_to_end() -> std::io::Result<impl Future<Output = ExitCode>> {
+fn stop_signal() -> std::io::Result<impl Future<Output = ExitCode>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
