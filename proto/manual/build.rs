@@ -1,7 +1,7 @@
 //! Adds the commit to the version that the programs print.
 //!
-//! `GLOCKWORK_COMMIT` names it. Otherwise an optimized build asks git. A debug build does not, because then every commit
-//! would compile all programs again.
+//! `GLOCKWORK_COMMIT` names it. Otherwise an optimized build asks git. A debug build does not, because then every
+//! commit would compile all programs again.
 
 use std::env;
 use std::path::Path;
