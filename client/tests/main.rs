@@ -36,7 +36,7 @@ async fn open(endpoint: &str, name: &str, lockspace: &str) -> Lockspace {
 }
 
 async fn within<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("it never happens")
+    timeout(PATIENCE, what).await.expect("timed out")
 }
 
 async fn eventually(what: &str, is_so: impl Fn() -> bool) {

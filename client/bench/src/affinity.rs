@@ -70,7 +70,7 @@ impl Drop for Pinned {
 /// Splits off the last processor, because the kernel's own work tends to run on the first.
 fn parted(all: &CpuSet) -> (CpuSet, CpuSet) {
     let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
-    let last = last.expect("this process runs somewhere");
+    let last = last.expect("the set has a processor");
     let (mut one, mut rest) = (CpuSet::new(), *all);
     one.set(last);
     rest.unset(last);

@@ -118,7 +118,7 @@ async fn pairs<C: LockClient>(
             Mode::Ex
         }
     });
-    let mut mode = || modes.next().expect("there is no last one");
+    let mut mode = || modes.next().expect("the cycle is endless");
     client.prepare(name).await?;
     let mut tally = Tally::default();
     let mut held = None;

@@ -64,7 +64,7 @@ impl Echo {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
-        let said = process.stdout.take().expect("it is piped");
+        let said = process.stdout.take().expect("stdout is piped");
         let said = BufReader::new(said).lines().next_line().await?;
         let said = said.ok_or(io::ErrorKind::UnexpectedEof)?;
         let (grpc, tcp) = said.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;

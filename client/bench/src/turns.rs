@@ -236,7 +236,7 @@ impl Bench {
     /// Kills the leader of each replicated service under load.
     async fn failover(&mut self) -> Result<(), BenchError> {
         eprintln!("failover");
-        let cluster = self.cluster.as_mut().expect("it needs servers of its own");
+        let cluster = self.cluster.as_mut().expect("failover requires --start");
         let killed = async {
             tokio::time::sleep(KILLED_AFTER).await;
             cluster.kill_leader().await

@@ -104,7 +104,7 @@ mod tests {
         }
         for stride in 0..40 {
             let taken = places((0..1024).map(|number| number << stride)).len();
-            assert!(taken >= 40, "{taken} places with a stride of 2^{stride}");
+            assert!(taken >= 40, "{taken} buckets with a stride of 2^{stride}");
         }
     }
 }

@@ -105,7 +105,7 @@ impl Real {
                 self.failed.push(holder.0);
                 None
             }
-            Output::Dlm(Message::Unlock | Message::Cancel) => panic!("nobody asked for {output:?}"),
+            Output::Dlm(Message::Unlock | Message::Cancel) => panic!("unexpected {output:?}"),
             Output::Granted { .. } | Output::ArmTimer { .. } => None,
         }
     }

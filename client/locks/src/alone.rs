@@ -133,7 +133,7 @@ const fn refused(why: CommandRefusal) -> Outcome {
     Outcome::Failed(Failure::Refused(why))
 }
 
-/// An error of any method says why the session ends.
+/// The driver's loop. If a method fails, the session ends, and the error is the reason.
 struct LocalDriver {
     session: SessionId,
     shared: Arc<Shared>,
@@ -143,7 +143,7 @@ struct LocalDriver {
     last_op: OpId,
     callers: IdMap<OpId, ReplyTo>,
     listeners: IdMap<LockId, Listener>,
-    /// For locks that were granted after their guard was dropped.
+    /// The unlocks for locks that were granted after their guard was dropped.
     unlocks: Vec<Command>,
 }
 
@@ -216,7 +216,7 @@ impl LocalDriver {
                 lock,
                 LockNotice::Orphaned(owner),
             ),
-            // The others only matter if a master can be lost.
+            // The other events only matter if a master can be lost.
             _ => return Ok(()),
         };
         listener.map_or(Ok(()), |listener| listener.notify(lock, notice))

@@ -94,7 +94,7 @@ impl Channels {
         }
     }
 
-    /// Lets each `Join` ask for this lease.
+    /// Sets the lease that each `Join` asks for.
     pub(crate) const fn wanting(mut self, lease_us: u64) -> Self {
         self.lease_us = lease_us;
         self

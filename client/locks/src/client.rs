@@ -41,13 +41,14 @@ pub enum Beginning {
     Resume(Box<SavedSession>),
 }
 
-/// What a session asks for beyond the usual. The default is that of [`Client::connect`].
+/// Optional settings of a session. The defaults are those of [`Client::connect`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// How long the session waits after its lease for a leader to renew it. Meanwhile all its calls work or wait, and
-    /// [`Lease::left`] is zero. **Its owner must check that before it acts on a lock.**
+    /// [`Lease::left`] is zero. **The session's owner must check the lease before it acts on a lock.**
     pub pause_max: Duration,
-    /// The lease that it wants instead of a shorter default. One above the servers' limit is [`ConnectError::Tls`].
+    /// The lease to ask for if the servers' default is shorter. A lease above the servers' limit fails with
+    /// [`ConnectError::Tls`].
     pub lease: Option<Duration>,
 }
 
@@ -81,7 +82,7 @@ pub fn alone(id: SessionId, seed: u64) -> Client {
     }
 }
 
-/// Joins like [`Client::connect`], on other terms, and may vouch for an earlier session.
+/// Joins like [`Client::connect`], but with the given [`Terms`], and may vouch for an earlier session.
 ///
 /// # Errors
 /// [`ConnectError`].
@@ -280,7 +281,7 @@ impl Client {
         self.session.send(Command::Close);
         let mut sent = self.counters().operations_sent;
         while timeout(CLOSE_MAX, self.session.ended()).await.is_err() {
-            // The goodbye may stand behind a million unlocks, and a program that exits without it is fenced.
+            // The goodbye may be queued behind a million unlocks, and a program that exits without it is fenced.
             let before = std::mem::replace(&mut sent, self.counters().operations_sent);
             if sent - before < crate::limits::STEPS_AT_ONCE_MAX as u64 {
                 tracing::debug!(target: "dlm_client::connect", "the cluster did not confirm the session's end in time");

@@ -241,7 +241,7 @@ impl Listener {
         Ok(())
     }
 
-    /// Reports that the lock went without an unlock while the session lives. Fails like [`ReplyTo::deliver`].
+    /// Reports that the lock was removed without an unlock while the session lives. Fails like [`ReplyTo::deliver`].
     pub(crate) fn gone(&self) -> Result<(), String> {
         self.lost();
         match self {

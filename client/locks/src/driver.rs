@@ -43,7 +43,8 @@ mod turns;
 /// can drop a million guards at once.
 const UNLOCKS_UNDER_WAY_MAX: usize = 1 << 15;
 
-/// Stands for a denied lockspace inside the machine. No server refuses an opening this way, and the session goes on.
+/// The refusal that the driver passes to the machine if a server denies the right to open a lockspace. No server
+/// refuses an opening with this value, and it does not end the session.
 pub(crate) const OPENING_DENIED: CommandRefusal = CommandRefusal::LockspaceNotOpen;
 
 pub(crate) struct Driver {
@@ -355,7 +356,7 @@ impl Driver {
         self.step(Incoming::Answered { call, answer });
     }
 
-    /// Ends a session that its certificate has no right to.
+    /// Ends the session because its certificate lacks a right.
     fn denied(&mut self, why: String) {
         if let Some(joining) = self.joining.take() {
             joining.denied(why.clone());
@@ -542,7 +543,7 @@ impl Driver {
     }
 }
 
-/// Returns whether no caller, and no other session as far as this one knows, waits for a message.
+/// Returns whether a message may be delayed: no caller waits for it, and no other session is known to.
 fn may_wait(message: &ToServer, machine: &SessionMachine<ReplyTo>) -> bool {
     match message {
         ToServer::Acknowledge { .. } => true,

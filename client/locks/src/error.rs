@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::limits::{CONNECT_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
 
-/// How a server's denial begins.
+/// The prefixes of the messages with which a server denies a right or a lease.
 const DENIALS: [&str; 3] = [
     "the certificate of ",
     "the lock servers cannot fence ",
@@ -198,7 +198,7 @@ pub enum LockError {
     /// A limit of this client is reached.
     #[error("there are {max} {what} already; release some, or try again later")]
     Limit {
-        /// The name of the limited things.
+        /// A description of the items that the limit counts.
         what: &'static str,
         /// The limit.
         max: usize,

@@ -12,7 +12,7 @@ use crate::endpoints::{Servers, transport};
 use crate::error::denial;
 use crate::limits::LATE_ANSWER_MAX;
 
-/// The pause after all servers were asked in vain.
+/// The pause before the next round, if no server has given the answer.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 /// Asks until the leader answers; see [`crate::internal::was_evicted`].

@@ -16,9 +16,9 @@ use crate::limits::TASK_NAMES_MAX;
 
 /// The session, and its reports.
 pub struct Line {
-    /// Gives the lease, and closes the session.
+    /// The handle for reading the lease and closing the session.
     pub client: Client,
-    /// Ends with the session. Each request and each lock adds few reports, which bounds the queue.
+    /// The channel closes when the session ends. It stays short, because each request and each lock adds few reports.
     pub reports: mpsc::UnboundedReceiver<Report>,
 }
 

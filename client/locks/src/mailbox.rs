@@ -22,7 +22,7 @@ use crate::limits::HAPPENED_MAX;
 /// The capacity that an emptied command queue keeps.
 const CAPACITY_KEPT_MAX: usize = 1 << 10;
 
-/// The cell's only bounded lane.
+/// The index of the stream events, the only bounded queue in the [`LoopCell`].
 const EVENTS: usize = 0;
 
 pub(crate) struct CallResult {

@@ -223,7 +223,7 @@ impl Reader {
                 .into_iter()
                 .chain(frame.glocks_query.map(Query::Glocks))
             {
-                // If so many wait, the server would give up before the answer.
+                // If the queue is full, drop the query: the server would give up before it got the answer.
                 let _ = reporter.try_send(query);
             }
         }

@@ -40,7 +40,8 @@ impl Tls {
         Credentials::read(ca, identity).map(Self).map_err(unusable)
     }
 
-    /// Returns the paths that [`Tls::read`] was given, in their order, if another program could read them too.
+    /// Returns the paths that were passed to [`Tls::read`], in order, up to the first that is not a regular file.
+    /// Another program can read these too.
     #[doc(hidden)]
     #[must_use]
     pub fn paths(&self) -> &[PathBuf] {
@@ -53,7 +54,7 @@ impl Tls {
         Some(self.0.current().expiry()?.at)
     }
 
-    /// Returns a line for the operator if that is less than 30 days away.
+    /// Returns a warning for the operator if [`Tls::expires_at`] is less than 30 days away.
     #[must_use]
     pub fn expiry_warning(&self) -> Option<String> {
         self.0.current().expiry_warning()
@@ -76,7 +77,7 @@ fn unusable(errors: Vec<TlsError>) -> ConnectError {
     ConnectError::Tls { why }
 }
 
-/// Sets up the port of a node or a fence agent. With `tls`, callers must present a certificate from a trusted
+/// Sets up the port of a node or a container fencer. With `tls`, callers must present a certificate from a trusted
 /// authority.
 pub fn listen(
     socket: TcpListener,

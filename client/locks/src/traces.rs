@@ -160,7 +160,11 @@ mod tests {
         traces.begins(LockId(2), OpId(6));
         let messages = [sent(4), sent(5), sent(6)];
         assert_eq!(traces.of(&messages), [(OpId(5), trace)]);
-        assert_eq!(traces.of(&messages), [(OpId(5), trace)], "it is sent again");
+        assert_eq!(
+            traces.of(&messages),
+            [(OpId(5), trace)],
+            "a resend has it too"
+        );
         traces.ends(OpId(5));
         assert!(traces.are_none());
     }

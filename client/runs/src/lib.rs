@@ -34,7 +34,7 @@
 //! seen.nodes = vec![NodeSeen { name: "node2".into(), lives: vec![life] }];
 //! for action in &scenario.actions {
 //!     let done_us = action.at_us + 1_200;
-//!     seen.events.push(Event::of_node(done_us, action.verb.event(), "node2", "as was said"));
+//!     seen.events.push(Event::of_node(done_us, action.verb.event(), "node2", "as scheduled"));
 //! }
 //! let run = Run::of(seen);
 //! assert_eq!(run.verdict.exit_code(), 1, "node2 never came back, though it was healed");

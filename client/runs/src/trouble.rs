@@ -110,7 +110,7 @@ mod tests {
                 (2, 3, None),
                 (6, 7, Some(7))
             ],
-            "a heal does not release a store; the first restart ends a kill, the second is trouble itself"
+            "a heal does not release a store; the first restart ends a kill, the second is a fault itself"
         );
     }
 }

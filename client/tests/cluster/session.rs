@@ -52,7 +52,7 @@ async fn a_session_that_cannot_be_renewed_is_lost_by_its_own_clock() {
     script.silent.store(true, Ordering::SeqCst);
     while !guard.is_lost() {
         let may_expire = script.may_expire();
-        assert!(guard.is_lost() || !may_expire, "it ends first");
+        assert!(guard.is_lost() || !may_expire, "the client gives up first");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(within(guard.blocked()).await, None);

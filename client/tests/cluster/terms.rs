@@ -1,4 +1,4 @@
-//! What a mount asks of real servers beyond the usual: a longer lease, and whether it was evicted.
+//! Tests of a mount's special requests, against real servers: a longer lease, and the question whether it was evicted.
 
 use std::time::Duration;
 

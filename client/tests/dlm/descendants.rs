@@ -1,4 +1,4 @@
-//! What becomes of the processes that a command starts outside its process group.
+//! Tests of how `dlm lock` ends the processes that a command starts outside its process group.
 
 use std::fs::{self, File};
 

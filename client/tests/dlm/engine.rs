@@ -1,4 +1,4 @@
-//! A mock container engine for the fence agent: Docker's socket API with fake containers.
+//! A mock container engine for the container fencer: Docker's socket API with fake containers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -28,7 +28,10 @@ async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {
     other.lockspace("jobs").await.unwrap();
     let healed = succeeds(&endpoint, &["fault", "heal"]).await;
     assert_eq!(healed, "All faults are healed.\n");
-    timeout(PATIENCE, lock).await.expect("it goes on").unwrap();
+    timeout(PATIENCE, lock)
+        .await
+        .expect("granted after the heal")
+        .unwrap();
 }
 
 #[tokio::test]

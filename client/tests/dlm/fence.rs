@@ -23,7 +23,7 @@ const OLD: [(&str, &str); 3] = [
     ("GLOCKWORK_LEASE_LEFT_MS", "0"),
 ];
 
-/// A running fence agent and its address.
+/// A running container fencer and its address.
 struct Agent {
     address: String,
     _child: Child,
@@ -103,7 +103,7 @@ async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session()
         "node1 is fenced: one-node1 was started after it had joined.\n"
     );
     assert_eq!(engine.kills_and_starts("node1"), (0, 0));
-    // If the session's age is unknown, the agent assumes that it runs in the container.
+    // If the session's age is unknown, the fencer assumes that the session runs in the container.
     agent.fences("7", "node1", &[]).await;
     assert_eq!(engine.of("node1").kills, 1);
 }

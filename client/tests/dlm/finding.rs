@@ -32,7 +32,7 @@ async fn no_node_is_missed_while_slots_recover() {
     let (nodes, mounts) = tokio::join!(find(&servers, "volume"), find_mounts(&servers, "volume"));
     assert_eq!([nodes.unwrap().len(), mounts.unwrap().len()], [NODES; 2]);
 
-    // Without a majority the slots never return, and a part of the nodes must not pass for all.
+    // Without a majority the slots never recover, and a partial list of nodes must not look complete.
     cluster.stop_server(ServerId(2)).await;
     let error = find(&servers, "volume").await.unwrap_err().to_string();
     assert!(error.contains("slots were not seen"), "{error}");

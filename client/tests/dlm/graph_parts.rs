@@ -26,7 +26,7 @@ impl Scene {
         for (name, job) in [("holder", "nightly"), ("other", "daily")] {
             let client = join(&endpoint, name).await;
             let jobs = client.lockspace("jobs").await.expect("it opens");
-            guards.push(jobs.lock(job, Mode::Ex).await.expect("it is free"));
+            guards.push(jobs.lock(job, Mode::Ex).await.expect("the lock is free"));
         }
         let waiter = join(&endpoint, "waiter").await;
         let jobs = waiter.lockspace("jobs").await.expect("it opens");
@@ -41,7 +41,7 @@ impl Scene {
         };
         let before = Instant::now();
         while !scene.graph(&[]).await.contains("waiter") {
-            assert!(before.elapsed() < PATIENCE, "it does not wait");
+            assert!(before.elapsed() < PATIENCE, "the waiter never appears");
         }
         scene
     }

@@ -18,8 +18,11 @@ fn kinds(history: &str) -> Vec<Value> {
 async fn history_lists_events_in_order() {
     let (_server, endpoint) = serve().await;
     let jobs = open(&endpoint, "backup", "jobs").await;
-    let mut guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
-    guard.convert(Mode::Pr).await.expect("it goes down");
+    let mut guard = jobs
+        .lock("nightly", Mode::Ex)
+        .await
+        .expect("the lock is free");
+    guard.convert(Mode::Pr).await.expect("a down-conversion");
     drop(guard);
     let until_released = async {
         loop {
@@ -56,7 +59,10 @@ async fn glocks_go_by_the_names_that_listings_show() {
     }
     // A name that only looks like a glock's is used literally if that glock has no history.
     let volume = open(&endpoint, "backup", "volume").await;
-    let _odd = volume.lock("2/2b", Mode::Pr).await.expect("it is free");
+    let _odd = volume
+        .lock("2/2b", Mode::Pr)
+        .await
+        .expect("the lock is free");
     let text = succeeds(&endpoint, &["history", "volume", "2/2b"]).await;
     assert!(text.starts_with("volume \"2/2b\": "), "{text}");
 }

@@ -1,4 +1,4 @@
-//! The `dlm` program against a server, as processes.
+//! Tests that run the `dlm` program as a process, against a server.
 
 mod caches;
 mod descendants;

@@ -16,7 +16,7 @@ async fn graph_with_waits(endpoint: &str, waiting: u64) -> String {
         while inspect::status(&servers(endpoint)).await.unwrap().waiting != waiting {
             sleep(Duration::from_millis(20)).await;
         }
-        // A session that answers late is no part of the test.
+        // Retry if a session reports too late, which can happen on a busy machine.
         loop {
             let text = succeeds(endpoint, &["graph"]).await;
             if !text.contains("did not report") {

@@ -37,7 +37,7 @@ impl Node {
     pub(crate) async fn leave(self) {
         let glocks = self.glocks.clone();
         let released = tokio::task::spawn_blocking(move || glocks.release_all());
-        released.await.expect("it does not panic");
+        released.await.expect("the task does not panic");
         drop(self.glocks);
         self.client.close().await;
     }

@@ -107,7 +107,7 @@ pub(crate) async fn comes_to(endpoint: &str, sessions: usize, waiting: u64) {
 }
 
 pub(crate) fn lines_of(child: &mut Child) -> Lines<BufReader<ChildStdout>> {
-    BufReader::new(child.stdout.take().expect("it is piped")).lines()
+    BufReader::new(child.stdout.take().expect("stdout is piped")).lines()
 }
 
 pub(crate) async fn next_line(lines: &mut Lines<BufReader<ChildStdout>>) -> String {
@@ -115,7 +115,7 @@ pub(crate) async fn next_line(lines: &mut Lines<BufReader<ChildStdout>>) -> Stri
 }
 
 pub(crate) fn pid_of(child: &Child) -> Pid {
-    let id = child.id().expect("it was not waited for");
+    let id = child.id().expect("the child is not reaped yet");
     Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
 }
 

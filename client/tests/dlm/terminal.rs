@@ -192,5 +192,5 @@ async fn other_commands_raise_their_limit_on_open_files() {
             .count()
             == 2
     };
-    eventually("it is raised", is_raised).await;
+    eventually("the limit is raised", is_raised).await;
 }

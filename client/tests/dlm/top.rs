@@ -72,7 +72,7 @@ async fn a_frame_shows_the_deadlock_who_waits_and_what_is_cached() {
         "top", "--once", "--format", "svg", "--size", "80x24", "--output", name,
     ];
     assert_eq!(succeeds(&endpoint, &arguments).await, "");
-    let svg = fs::read_to_string(&file).expect("it was written");
+    let svg = fs::read_to_string(&file).expect("the picture exists");
     assert!(svg.starts_with("<svg ") && svg.contains("dlm top"), "{svg}");
 }
 

@@ -69,10 +69,19 @@ async fn watch_prints_matching_events_until_ctrl_c() {
     let other = join(&endpoint, "other").await;
     let jobs = client.lockspace("jobs").await.expect("it opens");
     let others = other.lockspace("jobs").await.expect("it opens");
-    drop(others.lock("nightly", Mode::Pr).await.expect("it is free"));
-    drop(jobs.lock("daily", Mode::Ex).await.expect("it is free"));
+    drop(
+        others
+            .lock("nightly", Mode::Pr)
+            .await
+            .expect("the lock is free"),
+    );
+    drop(
+        jobs.lock("daily", Mode::Ex)
+            .await
+            .expect("the lock is free"),
+    );
     let mut guard = jobs.lock("nightly", Mode::Ex).await.expect("it comes");
-    guard.convert(Mode::Pr).await.expect("it goes down");
+    guard.convert(Mode::Pr).await.expect("a down-conversion");
     let token = guard.token().0;
     drop(guard);
     let granted = watching.next().await;
@@ -133,7 +142,10 @@ async fn watch_switches_to_another_server_if_its_server_is_lost() {
     assert_eq!(watching.next_of("lost").await["endpoint"], endpoint[..]);
     assert_eq!(watching.next_of("back").await["endpoint"], other[..]);
     let jobs = open(&other, "backup", "jobs").await;
-    let _guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
+    let _guard = jobs
+        .lock("nightly", Mode::Ex)
+        .await
+        .expect("the lock is free");
     loop {
         let event = watching.next_of("event").await;
         if event["name"] == "nightly" {
@@ -151,7 +163,10 @@ async fn text_output_has_a_header_and_a_line_for_each_event() {
     assert!(next_line(&mut lines).await.starts_with("TIME (UTC)"));
     assert_eq!(next_line(&mut lines).await, "* all servers are reporting");
     let jobs = open(&endpoint, "backup", "jobs").await;
-    let _guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
+    let _guard = jobs
+        .lock("nightly", Mode::Ex)
+        .await
+        .expect("the lock is free");
     let line = next_line(&mut lines).await;
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(

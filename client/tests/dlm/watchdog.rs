@@ -79,7 +79,7 @@ async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_
     let (_server, endpoint) = serve().await;
     let held = Held::start_deaf(&endpoint, &LOCK).await;
     let [dlm, watchdog, commands @ ..] = &held.pids()[..] else {
-        panic!("dlm, the watchdog, and the command");
+        panic!("expected dlm, the watchdog and the command");
     };
     assert_eq!(*dlm, held.pid());
     held.signal(Signal::STOP);

@@ -59,11 +59,11 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     let raw = within(b.lock(name, Mode::Ex)).await.unwrap();
     assert_eq!(taken(&calls), ["forget"]);
     // The other session's grant may arrive before the answer to this session's demotion.
-    eventually("it is given up", || mine.cached().is_none()).await;
+    eventually("the lock is given up", || mine.cached().is_none()).await;
     assert_eq!(
         theirs.cached(),
         None,
-        "those of one session exclude each other, too"
+        "cached locks of one session exclude each other too"
     );
     raw.unlock().await.unwrap();
 }
@@ -119,7 +119,11 @@ async fn leaving_the_lockspace_writes_back_first() {
     let mine = a.cached_with("x", hooks).unwrap();
     drop(mine.lock(Access::Exclusive).await.unwrap());
     let raw = a.lock("y", Mode::Ex).await.unwrap();
-    assert_eq!(within(a.clone().leave()).await, Ok(1), "the raw one");
+    assert_eq!(
+        within(a.clone().leave()).await,
+        Ok(1),
+        "only the raw lock counts"
+    );
     assert_eq!(taken(&calls), ["write back", "forget"]);
     assert!(raw.is_lost());
     assert_eq!(mine.lock(Access::Shared).await.err(), Some(LockError::Gone));

@@ -53,7 +53,7 @@ async fn hooks_run_in_order_before_the_other_node_is_granted() {
     assert_eq!(
         b.hooks.take(),
         ["instantiate"],
-        "once, for the conversion too"
+        "the conversion does not instantiate again"
     );
 
     drop(within(a.lock(State::Df)).await.unwrap());
@@ -165,7 +165,7 @@ async fn glock_limits_and_misuse_return_named_errors() {
     );
     assert!(
         node.hooks.take().is_empty(),
-        "not instantiated where that is switched off"
+        "not instantiated if that is switched off"
     );
 
     let owner = node.glocks.task("twice");

@@ -68,10 +68,10 @@ async fn second_of_two_conflicting_upgrades_fails_with_deadlock() {
     assert_eq!(
         within(second.blocked()).await,
         Some(Mode::Ex),
-        "the first one waits now"
+        "the first conversion waits"
     );
     assert_eq!(second.convert(Mode::Ex).await, Err(LockError::Deadlock));
-    assert_eq!(second.mode(), Mode::Pr, "it keeps what it had");
+    assert_eq!(second.mode(), Mode::Pr, "the lock keeps its mode");
     drop(second);
     assert_eq!(within(waits).await.unwrap().unwrap().mode(), Mode::Ex);
 }
@@ -85,7 +85,7 @@ async fn a_dropped_request_leaves_no_lock_behind() {
         tokio::pin!(waits);
         // The callback says that the request has reached the queue.
         tokio::select! {
-            _ = &mut waits => panic!("it is held"),
+            _ = &mut waits => panic!("granted although held"),
             wanted = held.blocked() => assert_eq!(wanted, Some(Mode::Ex)),
         }
     }
@@ -121,7 +121,7 @@ async fn a_dropped_conversion_keeps_the_lock_usable() {
         let waits = mine.convert(Mode::Ex);
         tokio::pin!(waits);
         tokio::select! {
-            _ = &mut waits => panic!("the other one holds"),
+            _ = &mut waits => panic!("granted although held"),
             wanted = other.blocked() => assert_eq!(wanted, Some(Mode::Ex)),
         }
     }

@@ -50,7 +50,7 @@ async fn a_dead_nodes_locks_are_given_away_when_a_survivor_has_replayed_its_jour
     b.replayed(dead).await.unwrap();
     let granted = within(waits).await.unwrap();
     assert!(granted.token() > held.token());
-    assert_eq!(b.replayed(dead).await, Err(NOT_NAMED), "it is done");
+    assert_eq!(b.replayed(dead).await, Err(NOT_NAMED), "already reported");
 }
 
 #[tokio::test(flavor = "multi_thread")]

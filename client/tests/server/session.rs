@@ -96,7 +96,7 @@ async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
     let waits = node.lock(State::Ex);
     tokio::pin!(waits);
     tokio::select! {
-        _ = &mut waits => panic!("it is held"),
+        _ = &mut waits => panic!("granted although held"),
         () = node.shows("f:W") => {}
     }
     node.hooks.take();
@@ -129,7 +129,7 @@ async fn a_hook_that_panics_ends_the_session() {
     drop(bad.lock(State::Ex).await.unwrap());
     within(good.lock(State::Ex))
         .await
-        .expect("the end of the session released it");
+        .expect("the session's end has released the glock");
     let error = bad.lock(State::Sh).await.unwrap_err();
     assert!(error.to_string().contains("panicked"), "{error}");
 }

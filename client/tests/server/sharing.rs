@@ -62,7 +62,7 @@ async fn direct_io_and_sharing_exclude_each_other() {
     let wants = b.lock(State::Df);
     tokio::pin!(wants);
     tokio::select! {
-        _ = &mut wants => panic!("it is shared"),
+        _ = &mut wants => panic!("granted although held in SH"),
         () = a.shows("f:Dq") => {}
     }
     drop(shared);
@@ -120,7 +120,7 @@ async fn a_dropped_wait_leaves_the_queue() {
         let wants = b.lock(State::Ex);
         tokio::pin!(wants);
         tokio::select! {
-            _ = &mut wants => panic!("it is held"),
+            _ = &mut wants => panic!("granted although held"),
             () = b.shows("f:W") => {}
         }
     }
@@ -149,7 +149,7 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
     let wants = b.glocks.lock_async(task(&b, "writer", Role::Fault));
     tokio::pin!(wants);
     tokio::select! {
-        _ = &mut wants => panic!("it is held"),
+        _ = &mut wants => panic!("granted although held"),
         () = a.shows("f:Dq") => {}
     }
     let uri = format!("http://{}", server.addr());
@@ -157,7 +157,7 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
         InspectClient::new(Endpoint::from_shared(uri).unwrap().connect().await.unwrap());
     let look = inspect.graph(GraphRequest::default());
     let graph = tokio::select! {
-        _ = &mut wants => panic!("it is held"),
+        _ = &mut wants => panic!("granted although held"),
         graph = look => graph.unwrap().into_inner(),
     };
     let [edge] = &graph.edges[..] else {

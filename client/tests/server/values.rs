@@ -194,7 +194,7 @@ async fn dropped_adopt_convert_and_unlock_futures_leave_nothing_pending() {
     assert_eq!(
         reader.value(),
         valid(b"one"),
-        "it was faster than the cancel"
+        "the value was stored before the cancel arrived"
     );
     held.convert(Mode::Nl).await.unwrap();
     {

@@ -181,7 +181,7 @@ impl Plan {
         }
         let mut failed = None;
         while let Some(prepared) = preparing.join_next().await {
-            match prepared.expect("it does not panic") {
+            match prepared.expect("the task does not panic") {
                 Ok(found) => shared.state().checked.get_or_insert_default().merge(&found),
                 Err(error) => failed = failed.or(Some(error)),
             }
@@ -287,7 +287,7 @@ async fn verify(shared: &Arc<Shared>) {
     }
     let mut all = Some(shared.state().checked.take().unwrap_or_default());
     while let Some(read) = reading.join_next().await {
-        match read.expect("it does not panic") {
+        match read.expect("the task does not panic") {
             Ok(found) => {
                 if let Some(all) = &mut all {
                     all.merge(&found);

@@ -253,7 +253,7 @@ impl Program {
         let spawned = command.process_group(0).spawn();
         let mut child =
             spawned.map_err(|error| format!("the control command cannot be run: {error}"))?;
-        let messages = child.stderr.take().expect("it is piped");
+        let messages = child.stderr.take().expect("stderr is piped");
         let mut messages = BufReader::new(messages.take(MESSAGES_BYTES_MAX)).lines();
         let mut last =
             "the control command did not start it; see docs/workloads.md for its verb exec"
@@ -270,7 +270,7 @@ impl Program {
     /// Collects the output and the exit status. Kills the program if `stop` completes first.
     pub(crate) async fn finish(mut self, stop: impl Future<Output = ()>) -> Attempt {
         let mut attempt = Attempt::default();
-        let mut output = self.child.stdout.take().expect("it is piped");
+        let mut output = self.child.stdout.take().expect("stdout is piped");
         let mut tail = VecDeque::new();
         let read = async {
             let mut piece = [0; 4096];

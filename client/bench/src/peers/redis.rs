@@ -86,7 +86,7 @@ impl Client {
     /// Fills the key and token buffers.
     fn name(&mut self, name: u32, number: u64) {
         self.key.clear();
-        write!(self.key, "lock {name}").expect("there is memory");
+        write!(self.key, "lock {name}").expect("writing to a vector");
         self.token[8..].copy_from_slice(&number.to_le_bytes());
     }
 

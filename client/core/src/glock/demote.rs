@@ -8,8 +8,8 @@ use super::state::State;
 use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
-/// How often glocks that are kept together and stay in use get more time. Passing them on costs about 3 ms, mostly for
-/// reading the cache again, which is a twentieth of four turns.
+/// How often the time may be extended for glocks that are kept together and stay in use. Passing them to another node
+/// costs about 3 ms, mostly for reading the cache again, which is a twentieth of four turns.
 const EXTENSIONS_MAX: u8 = 4;
 
 /// A pending request to demote the glock.

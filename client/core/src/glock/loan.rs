@@ -1,9 +1,10 @@
 //! Lending a glock to a cache that the hooks cannot empty, such as the kernel's page cache above a FUSE mount.
 //!
-//! Emptying such a cache takes holders: the kernel writes dirty pages back, and waits for reads in flight. So a lent
-//! glock keeps its state and grants every holder that the state covers, even past a due demand or a waiter that needs
-//! more. Those two recall the loan instead, and proceed once it is returned. A promotion has to wait too, because it
-//! can end in UN. Only a reader's loan stays through a promotion, and is recalled if the master refuses that.
+//! Emptying such a cache needs new holders: the kernel writes dirty pages back, and waits for reads in flight. So a
+//! lent glock keeps its state and grants every holder that the state covers, even ahead of a due demand or of a waiter
+//! that needs a stronger state. The demand or waiter recalls the loan instead, and proceeds once it is returned. A
+//! promotion has to wait too, because it can end in UN. Only a reader's loan ([`Glock::lend_to_reader`]) stays through
+//! a promotion, and is recalled if the master refuses the promotion.
 
 use dlm_core::Tick;
 
@@ -94,7 +95,7 @@ impl Glock {
         if self.fail_tries(out) {
             self.grant(now, out);
         }
-        // A waiter for EX behind others gets its promotion when it is first.
+        // A waiter for EX gets its promotion once it is first in the queue, so it needs no recall.
         let needs_recall =
             |waiter: &Holder| !(waiter.accepts(state) || promotes && wants_ex(waiter));
         if is_demanded || self.queue.waiters().any(needs_recall) {

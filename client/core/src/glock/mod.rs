@@ -89,14 +89,14 @@ pub struct Glock {
     pub(crate) hold: HoldTime,
     /// When the cached state last changed.
     pub(crate) changed_at: Tick,
-    /// Whether the minimum hold time applies since then: a page fault was served, or an operation on several glocks is
-    /// likely to follow.
+    /// Whether the minimum hold time applies since `changed_at`: a page fault was served, or an operation on several
+    /// glocks is likely to follow.
     pub(crate) fault_served: bool,
     /// The time until which the glock is kept for operations on several glocks. A demotion clears it.
     pub(crate) kept: Option<Tick>,
     /// Whether it has been kept since its last promotion. The next promotion then gets the minimum hold time.
     pub(crate) was_kept: bool,
-    /// How often that time was extended while another node waited.
+    /// How often `kept` was extended while another node waited.
     pub(crate) extensions: u8,
     /// The time until which a thread may use its page after a slow fault.
     pub(crate) in_use_until: Tick,

@@ -179,7 +179,7 @@ fn the_life_of_a_glock() {
     assert_eq!(
         play.enqueue(2, State::Sh, PLAIN),
         vec![granted(2)],
-        "and costs no message again"
+        "a cached lock needs no message"
     );
     assert_eq!(play.release(2), vec![]);
     assert_eq!(play.callback(Mode::Ex), vec![Output::Sync]);

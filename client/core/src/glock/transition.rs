@@ -136,7 +136,8 @@ impl Glock {
         let (flags, owner, may_wait) = match self.queue.first_waiter() {
             Some(first) if change.why == Why::Promote => {
                 let mut flags = promote_flags(self.linked, from, change.to, first.flags);
-                // Behind the nodes that wait for its turn to end, a kept glock would deadlock and lose that turn.
+                // Other nodes' conversions wait for a kept glock. Queued behind them, it would deadlock and lose its
+                // turn.
                 if self.kept.is_some() {
                     flags.remove(RequestFlags::QUECVT);
                 }

@@ -174,7 +174,8 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     fn bulk_ended(&mut self, now: Tick, op: OpId, one: BulkOp<T>, out: &mut Vec<Action<T>>) {
-        // The book still has locks with a pending operation, and persistent ones whose `Orphaned` event is late.
+        // The lock book still has the locks with a pending operation, and persistent ones whose `Orphaned` event is
+        // late.
         let gone = match one.kind {
             EverywhereKind::OwnerEnded { owner } => self
                 .book

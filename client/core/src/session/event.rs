@@ -30,7 +30,7 @@ pub struct Config {
     pub attests: Option<Attest>,
     /// At least one server.
     pub endpoints: Vec<Endpoint>,
-    /// The lease in here is replaced by the one that the cluster grants on joining.
+    /// The timeouts and periods. The lease that the cluster grants on joining replaces the one given here.
     pub timing: Timing,
     /// Randomizes retry pauses, so that clients do not all retry at once.
     pub seed: u64,
@@ -122,7 +122,7 @@ pub enum Action<T: Tag> {
         lock: LockId,
         notice: LockNotice,
     },
-    /// The locks of these listeners went with their task, their lockspace or the session.
+    /// The locks of these listeners were removed with their task, their lockspace or the session.
     Gone(Vec<T::Listener>),
     /// Replay the journal of a dead, fenced session. Its locks in that lockspace are released only after
     /// [`Request::Replayed`]. Each order is emitted once, including those listed when the lockspace was opened. It
@@ -191,7 +191,7 @@ pub enum Failure {
     NotJoined,
     /// Too many requests of this kind are in progress.
     Operations,
-    /// The session was lost, or ends.
+    /// The session was lost, or is ending.
     Over,
     /// The cluster refused.
     Refused(CommandRefusal),

@@ -1,4 +1,4 @@
-//! The lock book: for each lock, the data of its claim and the caller's listener.
+//! The *lock book*, a session's record of its locks: for each, the data of its claim and the caller's listener.
 //!
 //! A lock takes 120 bytes, plus its listener, name, value and index entries. Entries are boxed, so growing the table
 //! moves only pointers and does not stall a session with a million locks.
@@ -115,7 +115,7 @@ impl Lock {
                 }
             }
             OperationKind::Cancel { .. } => {
-                // The master remembers it until a conversion comes, and so will the next one.
+                // The master remembers the cancel until the next conversion. A claim passes it on to a new master.
                 if !matches!(done.status, Status::Refused(_)) {
                     self.flags |= RequestFlags::CANCEL;
                 }
@@ -337,5 +337,5 @@ impl<L: Clone> Book<L> {
     }
 }
 
-// Keeps the size at the top of this file true.
+// The header of this file states this size.
 const _: () = assert!(size_of::<Lock>() <= 120);

@@ -141,7 +141,11 @@ mod tests {
         assert_eq!(take(&mut map, 9, place(4, 9, PlaceOrigin::Lost)), 0);
         assert_eq!(map.slot(slot).epoch, Epoch(0));
         assert_eq!(take(&mut map, 12, place(4, 9, PlaceOrigin::Lost)), 1);
-        assert_eq!(map.slot(slot).claims, Claims::None, "it joined later");
+        assert_eq!(
+            map.slot(slot).claims,
+            Claims::None,
+            "joined after the epoch began"
+        );
         assert_eq!(take(&mut map, 20, place(5, 20, PlaceOrigin::Lost)), 1);
         assert_eq!(map.slot(slot).claims, Claims::Owed);
         assert_eq!(take(&mut map, 15, place(4, 9, PlaceOrigin::Lost)), 0);

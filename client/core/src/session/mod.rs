@@ -580,7 +580,7 @@ impl<T: Tag> SessionMachine<T> {
                 versions: self.config.versions,
                 attests: self.config.attests,
             },
-            // The caller gets any refusal of these.
+            // A refusal of these calls goes to the caller and is not retried.
             Job::Open(_) | Job::Leave(..) | Job::Replayed(..) => return,
         };
         self.calls.begin(now, job, request);

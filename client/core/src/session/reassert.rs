@@ -270,7 +270,7 @@ fn reassertion(claim: Option<Claim>, held: Option<Mode>, named: Option<OpId>) ->
     }
 }
 
-/// Builds a claim whose `stands` the caller must still set.
+/// Builds the common part of a claim. The caller must still set the field `stands`.
 fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Claim {
     let flags = main.and_then(|op| flags_of(&op.kind)).unwrap_or(lock.flags);
     Claim {

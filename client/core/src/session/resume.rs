@@ -16,7 +16,7 @@ use super::locks::{Lock, Pending};
 use super::streams::RUN_SHIFT;
 use super::{SessionMachine, Space, lease};
 
-/// What identifies a session to the cluster.
+/// The data that identifies a session to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub session: SessionId,
@@ -101,7 +101,7 @@ impl<T: Tag> SessionMachine<T> {
         })
     }
 
-    /// Returns what to save of a lock, or `None` if it is not held.
+    /// Returns the state to save for a lock, or `None` if it is not held.
     #[must_use]
     pub fn grant(&self, lock: LockId) -> Option<Grant> {
         let lock = self.book.get(lock)?;

@@ -9,7 +9,7 @@ use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
-/// Each process of a session numbers its streams and operations from its run, shifted by this many bits.
+/// The stream and operation ids of a session's process start at its `SavedSession::run`, shifted by this many bits.
 pub(super) const RUN_SHIFT: u32 = 40;
 
 /// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
@@ -114,8 +114,8 @@ impl Stream {
         out: &mut Vec<Action<T>>,
     ) -> Result<(), Miscounted> {
         if self.incarnation != Some(welcome.incarnation) {
-            // A new process knows nothing of the messages to the previous one.
-            // The first one that a resumed session meets may know those of its predecessor.
+            // A new server process knows nothing of the messages to the previous one. But the first server process that
+            // a resumed session meets may have received messages from the session's earlier process.
             let continues = self.incarnation.is_none() && stream.0 >> RUN_SHIFT > 0;
             *self = Self {
                 incarnation: Some(welcome.incarnation),

@@ -121,7 +121,7 @@ fn settle(world: &mut World) {
             .any(|id| world.tasks[id].glock == waiter.glock);
         assert!(
             held,
-            "{} waits on node {} for nobody",
+            "{} waits on node {} although no task holds the glock",
             waiter.state, waiter.node
         );
     }

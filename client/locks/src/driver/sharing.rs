@@ -6,13 +6,13 @@
 
 use dlm_core::Tick;
 
-/// Requests at shorter intervals promise a frame to each server soon.
+/// If requests come at shorter intervals than this, the next frame to each server is expected soon.
 const BUSY_US: u64 = 250;
 
 /// The longest delay of an unlock.
 const DELAY_US_MAX: u64 = 1_000;
 
-/// What the driver has queued since the last flush.
+/// The most urgent kind of message that the driver has queued since the last flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Queued {
     #[default]

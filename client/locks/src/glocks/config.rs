@@ -9,10 +9,10 @@ use crate::limits::GLOCKS_MAX_DEFAULT;
 
 /// The objects cached under the glocks: gfs2's glock operations.
 ///
-/// [`Objects::caches`], [`Objects::resource`], [`Objects::freed`] and [`Objects::dump`] must be quick and must not call [`super::Glocks`].
-/// The hooks `sync`, `invalidate` and `instantiate` run on threads that may block, outside the table's mutexes, and one
-/// at a time per glock. They must not wait for a glock. A panic in a hook ends the session, because the state of the
-/// cache is then unknown.
+/// [`Objects::caches`], [`Objects::resource`], [`Objects::freed`] and [`Objects::dump`] must be quick and must not call
+/// [`super::Glocks`]. The hooks `sync`, `invalidate` and `instantiate` run on threads that may block, outside the
+/// table's mutexes, and one at a time per glock. They must not wait for a glock. A panic in a hook ends the session,
+/// because the state of the cache is then unknown.
 pub trait Objects: Send + Sync + 'static {
     /// Writes back all dirty data. Called before a glock leaves EX, while it has no holder.
     fn sync(&self, name: GlockName);
@@ -74,7 +74,7 @@ pub trait Objects: Send + Sync + 'static {
         None
     }
 
-    /// Says which programs and files are behind the glocks' present users. It is called only when a server asks for
+    /// Names the programs and files behind the current holders and waiters. It is called only when a server asks for
     /// the lock graph, on a thread that may block briefly, and must not wait for a glock.
     fn describe(&self, users: &[User], description: &mut Description) {
         let _ = (users, description);

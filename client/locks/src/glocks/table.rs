@@ -599,7 +599,7 @@ impl Effects {
     }
 }
 
-/// Returns the task of a new holder. Only errors for those name a task.
+/// Returns the task of a new holder, or 0 for other inputs: only a new holder's errors name a task.
 fn input_owner(input: Input) -> Owner {
     match input {
         Input::Enqueue { owner, .. } => owner,

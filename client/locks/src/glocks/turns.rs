@@ -74,7 +74,7 @@ impl Glocks {
         let result = wait();
         let awaited = &mut table.turns.lock().awaited;
         let at = awaited.iter().position(|it| *it == name);
-        awaited.swap_remove(at.expect("this task has added it"));
+        awaited.swap_remove(at.expect("this task has added the name"));
         result
     }
 }

@@ -1,4 +1,4 @@
-//! The programs and files behind a table's locks, which its user describes when a server draws the lock graph.
+//! Lets the user of a glock table name the programs and files behind its locks, for the servers' lock graph.
 
 use dlm_core::Owner;
 use glock_core::GlockName;
@@ -18,7 +18,7 @@ pub struct User {
     pub granted: bool,
 }
 
-/// What [`super::Objects::describe`] adds to the lock graph. Control characters become `?`.
+/// The names that [`super::Objects::describe`] adds to the lock graph. Control characters become `?`.
 #[derive(Debug, Default)]
 pub struct Description(pub(super) Vec<(Owner, Name)>);
 
@@ -33,7 +33,7 @@ impl Description {
         self.note(Note::Program(owner), name);
     }
 
-    /// Gives the path of a file. One of more than about 480 bytes loses its beginning.
+    /// Sets the path of a file. A path of more than about 480 bytes is cut at the front.
     pub fn path(&mut self, inode: u64, path: &str) {
         // A piece ends up to three bytes early, between two characters.
         let room = (NAME_BYTES_MAX - 4) * usize::from(Note::PIECES_MAX);

@@ -97,7 +97,8 @@ impl Glocks {
             );
             round_trips *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
-            // A try needs no waiter for its answer, and would be in the way of the next one.
+            // If the caller does not wait for a try, dequeue it: its reply needs no waiter, and a waiter would be in
+            // the way of the next try.
             if !(is_try && within.is_zero())
                 && let Some(entry) = self.inner.shard(name).glocks.get_mut(&name)
                 && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == id)

@@ -93,5 +93,5 @@ fn config(config: &Config, scenario: Option<&Scenario>) -> String {
 
 /// Serializes to a single line: with a line for each interval the file would be far too long.
 fn json(document: &impl Serialize) -> String {
-    serde_json::to_string(document).expect("numbers, texts and lists are JSON") + "\n"
+    serde_json::to_string(document).expect("plain data always serializes") + "\n"
 }

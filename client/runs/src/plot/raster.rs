@@ -17,7 +17,7 @@ const BOLD: &[u8] = include_bytes!("font/bold.ttf");
 pub(super) fn png(drawing: &Drawing) -> Vec<u8> {
     let pixels = |length: f64| (length as f32 * SCALE).ceil().max(1.) as u32;
     let pixmap = Pixmap::new(pixels(drawing.width), pixels(drawing.height));
-    let mut pixmap = pixmap.expect("a picture has some thousand pixels each way");
+    let mut pixmap = pixmap.expect("the picture's size is valid");
     pixmap.fill(color(PAPER, 1.));
     for shape in &drawing.shapes {
         match shape {
@@ -40,7 +40,7 @@ pub(super) fn png(drawing: &Drawing) -> Vec<u8> {
             Shape::Text(at, text) => write(&mut pixmap, *at, text),
         }
     }
-    pixmap.encode_png().expect("memory takes all of it")
+    pixmap.encode_png().expect("encoding into memory")
 }
 
 fn scale() -> Transform {
@@ -77,7 +77,7 @@ fn lines(points: &[Point], closed: bool) -> Option<tiny_skia::Path> {
 
 fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
     let font = if text.bold { BOLD } else { REGULAR };
-    let face = Face::parse(font, 0).expect("the font is a part of the program");
+    let face = Face::parse(font, 0).expect("the embedded font is valid");
     let each = text.size as f32 / f32::from(face.units_per_em());
     let glyph = |each: char| {
         let found = face.glyph_index(each).or_else(|| face.glyph_index('?'));

@@ -55,17 +55,17 @@ fn operations_over_time_have_rows_gaps_and_events() {
     assert_eq!(
         count(ops.svg(), "polyline", "#D55E00"),
         4,
-        "the line of what hurt: at its label, and in each row"
+        "the fault's line: at its label, and in each row"
     );
     assert_eq!(
         count(ops.svg(), "polygon", "#D55E00"),
         1,
-        "from when to when node2 was cut off"
+        "the period in which node2 was cut off"
     );
     assert_eq!(
         count(ops.svg(), "polyline", "#008764"),
         10,
-        "two lines of what mended, two pieces of node2's line"
+        "the lines of two events that end the fault, and two pieces of node2's line"
     );
     assert!(
         count(ops.svg(), "polygon", "#EEEEEE") >= 1,

@@ -174,7 +174,7 @@ impl Scenario {
             },
             at: self.actions.iter().map(timed).collect(),
         };
-        toml::to_string(&written).expect("tables of texts and numbers are TOML")
+        toml::to_string(&written).expect("plain data always serializes")
     }
 }
 

@@ -7,7 +7,7 @@
 //! seconds = 30
 //! tasks = 2
 //! files = 6
-//! file-size = "1m"           # of which each task has its part; left out: two I/Os for each task
+//! file-size = "1m"           # each task gets a part; default: two I/Os for each task
 //! io = "32k"
 //! reads-percent = 50
 //! seed = 1
@@ -21,7 +21,7 @@
 //! time = "5s"
 //! do = "cut"
 //! target = "node2"
-//! one-way = "from"           # only what goes from it is lost; "to": only what goes to it
+//! one-way = "from"           # only traffic from the target is lost; "to": only traffic to it
 //! for = "8s"                 # then it is healed
 //! ```
 //!

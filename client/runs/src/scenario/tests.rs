@@ -55,7 +55,7 @@ fn every_section_is_parsed() {
     let settings = &scenario.settings;
     assert_eq!(settings.policy, Some(Policy::Nofault));
     assert_eq!(settings.io_bytes, Some(65_536));
-    assert_eq!(settings.filled(3), *settings, "nothing is left open");
+    assert_eq!(settings.filled(3), *settings, "every setting is given");
     assert_eq!(scenario.expect, Expect::Deadlock);
     let bounds = scenario.bounds;
     assert_eq!(
@@ -256,7 +256,7 @@ fn unmatched_undos_and_duplicate_faults_are_reported() {
         "do = \"burn\", target = \"a\"",
         "do = \"heal\", target = \"a\"",
     );
-    assert_eq!(said.lines().count(), 2, "all of it at once: {said}");
+    assert_eq!(said.lines().count(), 2, "both mistakes at once: {said}");
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn the_scenarios_of_the_deployment_fit_its_cluster() {
         let name = &scenario.name;
         assert!(
             scenario.text.starts_with("# "),
-            "{name} says at its top what should happen"
+            "{name} begins with a comment on its expected outcome"
         );
         let length_us = scenario.settings.seconds.unwrap() * 1_000_000;
         let last = scenario.actions.last().unwrap();

@@ -97,7 +97,7 @@ fn verdict(change: impl FnOnce(&mut Observations)) -> Verdict {
     assert_eq!(
         Verdict::of(&run),
         run.verdict,
-        "it does not depend on itself"
+        "judging again gives the same verdict"
     );
     assert_eq!(run.verdict.exit_code() == 0, run.verdict.faults.is_empty());
     run.verdict

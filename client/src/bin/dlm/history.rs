@@ -119,7 +119,7 @@ async fn find(
         }
         found.get_or_insert((object, history));
     }
-    Ok(found.expect("at least one may be meant"))
+    Ok(found.expect("there is at least one candidate"))
 }
 
 fn text(object: &Object, history: &History, read: SystemTime) -> String {

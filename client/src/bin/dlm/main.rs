@@ -72,7 +72,7 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
     let mut builder = match cli.command {
-        // While a pager takes no output, a second thread answers the server's probes.
+        // While a write to a pager blocks, a second thread answers the server's probes.
         Command::Locks(_) | Command::Dump(_) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),
     };
@@ -103,7 +103,7 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
             _ => cli.servers()?,
         };
         match &cli.command {
-            Command::Lock(_) => unreachable!("it has run above"),
+            Command::Lock(_) => unreachable!("handled above"),
             Command::Cluster(arguments) => cluster::run(arguments).await?,
             Command::Agent(arguments) => agent::run(servers, arguments).await?,
             Command::Graph(arguments) => return graph::run(&servers, arguments).await,

@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(found("3").ok(), Some(3));
         let several = found("a").unwrap_err().to_string();
         assert!(several.contains("a (1), a (3)"), "{several}");
-        assert_eq!(found("2").ok(), Some(2), "a number is a number");
+        assert_eq!(found("2").ok(), Some(2), "a number is not a name");
         assert!(found("c").unwrap_err().to_string().contains("\"c\""));
     }
 }

@@ -69,7 +69,7 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
-    // This comes first, because in a pause the servers are usually silent.
+    // Check this machine's mounts first: while they are paused, the servers usually do not answer.
     let here = here::troubles(servers);
     let lines = here
         .iter()
@@ -86,7 +86,8 @@ pub(crate) async fn run(
     shown
 }
 
-/// Lists the mounts that have failed or stall. Their locks say so, which only a cluster with all its slots can list.
+/// Lists the mounts that have failed or stall. Mounts publish that in locks, so this needs a cluster that serves all
+/// slots.
 async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<FoundMount> {
     if status.coverage.slots < SLOTS {
         return Vec::new();

@@ -62,7 +62,7 @@ Example: show who has to wait in a lockspace
 fn kinds() -> impl TypedValueParser<Value = EventKind> {
     let named = |name: String| EventKind::ALL.into_iter().find(|kind| kind.name() == name);
     PossibleValuesParser::new(EventKind::ALL.map(EventKind::name))
-        .map(move |name| named(name).expect("it is one of them"))
+        .map(move |name| named(name).expect("clap has checked the name"))
 }
 
 pub(crate) async fn run(

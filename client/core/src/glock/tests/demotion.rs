@@ -73,7 +73,7 @@ fn a_due_demotion_precedes_new_local_holders() {
     assert_eq!(
         play.enqueue(2, State::Sh, PLAIN),
         vec![],
-        "it shares, and stands behind all the same"
+        "a compatible holder waits behind the demand too"
     );
     assert_eq!(play.release(1), vec![invalidate(State::Un)]);
     assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
@@ -104,7 +104,7 @@ fn a_fault_that_was_served_delays_a_callback_once() {
     assert_eq!(
         play.after(20).release(2),
         vec![],
-        "releases do not push the time"
+        "a release does not postpone the deadline"
     );
     assert_eq!(play.after(69).step(Input::Timer), vec![]);
     assert_eq!(
@@ -187,7 +187,7 @@ fn the_hold_time_adapts() {
     play.after(crate::limits::WAIT_LONG_US + 1).release(1);
     assert_eq!(
         play.glock.hold.now, 150_000,
-        "a local holder waited for long"
+        "a local holder had a long wait"
     );
     play.release(2);
     play.callback(Mode::Pr);
@@ -230,7 +230,7 @@ fn a_slow_page_fault_delays_a_due_demotion() {
     assert_eq!(
         play.enqueue(2, State::Ex, FAULT),
         vec![],
-        "whoever comes now stands behind the demand all the same"
+        "a new holder still waits behind the demand"
     );
     assert_eq!(play.after(99).step(Input::Timer), vec![]);
     assert_eq!(play.after(1).step(Input::Timer), vec![Output::Sync]);
@@ -280,7 +280,11 @@ fn glocks_needed_together_are_kept_from_the_last_grant() {
     let until = play.glock.useful_until(play.now);
     assert_eq!(until, play.now.plus(HOLD));
     play.step(Input::Keep { until });
-    assert_eq!(play.release(1), vec![], "others here may use it, too");
+    assert_eq!(
+        play.release(1),
+        vec![],
+        "the glock stays for other local tasks"
+    );
     assert_eq!(
         play.after(60).enqueue(2, State::Df, PLAIN),
         vec![granted(2)]

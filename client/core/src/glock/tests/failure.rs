@@ -17,7 +17,7 @@ fn an_interrupted_wait_cancels_its_request() {
     assert_eq!(
         play.enqueue(2, State::Sh, PLAIN),
         vec![],
-        "the answer is still to come"
+        "the reply is still pending"
     );
     assert_eq!(
         play.reply(Status::Cancelled, None),
@@ -32,7 +32,7 @@ fn a_cancel_that_comes_too_late_leaves_the_lock_cached() {
     assert_eq!(
         play.release(1),
         vec![CANCEL],
-        "giving up without wanting an answer"
+        "a dequeued waiter cancels its request and gets no answer"
     );
     assert_eq!(play.granted(Mode::Ex), vec![]);
     assert_eq!(play.glock.state(), State::Ex);

@@ -98,5 +98,5 @@ fn a_pending_demand_disables_the_fast_path() {
     assert!(!play.glock.let_go_at_once(HolderId(1)));
     let asks = (State::Sh, PLAIN, Owner(5));
     assert_eq!(play.glock.hold_at_once(play.now, HolderId(2), asks), None);
-    assert!(!play.glock.let_go_at_once(HolderId(3)), "there is none");
+    assert!(!play.glock.let_go_at_once(HolderId(3)), "no such holder");
 }

@@ -41,7 +41,7 @@ fn a_try_that_is_not_cached_asks_without_queueing() {
     assert_eq!(
         play.enqueue(3, State::Sh, TRY),
         vec![],
-        "it waits for the answer under way"
+        "the try waits for the pending reply"
     );
     assert_eq!(play.enqueue(4, State::Sh, PLAIN), vec![]);
     assert_eq!(

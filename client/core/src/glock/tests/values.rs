@@ -51,15 +51,19 @@ fn a_value_that_was_set_is_stored_on_leaving_ex() {
     assert_eq!(play.hook_done(), vec![convert(Mode::Pr, VALBLK, 0)]);
     assert_eq!(play.glock.unstored_value(), Some(&[7; VALUE_BYTES]));
     play.granted(Mode::Pr);
-    assert_eq!(play.glock.unstored_value(), None, "it is stored");
+    assert_eq!(play.glock.unstored_value(), None, "the value is stored");
     assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![granted(2)]);
-    assert_eq!(play.glock.value(), value(7), "nobody could set another");
+    assert_eq!(play.glock.value(), value(7), "PR excludes other writers");
     assert!(!play.glock.set_value([8; VALUE_BYTES]), "not from SH");
     play.release(2);
     play.callback(Mode::Ex);
     assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
     play.granted(Mode::Nl);
-    assert_eq!(play.glock.value(), GlockValue::NONE, "others may set it");
+    assert_eq!(
+        play.glock.value(),
+        GlockValue::NONE,
+        "other nodes may set the value"
+    );
     assert_eq!(
         play.enqueue(3, State::Sh, PLAIN),
         vec![convert(Mode::Pr, QUECVT | VALBLK, 3)]
@@ -75,7 +79,7 @@ fn a_value_that_was_only_read_is_not_stored() {
         ..value(3)
     };
     let mut play = Play::holds(State::Ex, Some(lost));
-    assert_eq!(play.glock.value(), lost, "it says that it is not valid");
+    assert_eq!(play.glock.value(), lost, "the value is marked invalid");
     play.release(1);
     play.callback(Mode::Ex);
     play.hook_done();

@@ -35,7 +35,7 @@ fn each_invariant_detects_its_violation() {
             session.book.get_mut(LockId(1)).expect("a lock").token = Token(0);
         }),
         ("sent-or-unsent", |session| {
-            session.ops.get_mut(&OpId(2)).expect("it").sent = false;
+            session.ops.get_mut(&OpId(2)).expect("an op").sent = false;
         }),
         ("numbers-in-order", |session| {
             let mut streams = session.streams.values_mut();

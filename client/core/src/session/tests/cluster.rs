@@ -338,7 +338,7 @@ impl Cluster {
                 process.events.retain(|event| event.0 > sequence);
                 return;
             }
-            ToServer::Hello(_) => panic!("a second greeting"),
+            ToServer::Hello(_) => panic!("a second hello"),
         };
         if number <= process.last_number {
             return;

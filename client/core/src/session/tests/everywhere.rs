@@ -58,7 +58,11 @@ fn repeated_leave_call_succeeds_if_the_lockspace_is_already_left() {
     stage.input(Input::Everywhere { ticket, kind });
     let why = CommandRefusal::LockspaceNotOpen;
     let failed = Answer::Failed(Failure::Refused(why));
-    assert_eq!(stage.answers(), vec![(2, failed)], "it is not open");
+    assert_eq!(
+        stage.answers(),
+        vec![(2, failed)],
+        "the lockspace is not open"
+    );
 }
 
 #[test]
@@ -72,7 +76,7 @@ fn bulk_operation_is_resent_to_the_new_master_of_a_moved_slot() {
         FromServer::Map(map(20, 2, PlaceOrigin::Planned, 2)),
     );
     stage.welcome(2, 0, map(20, 2, PlaceOrigin::Planned, 2));
-    assert_eq!(everywhere(&stage), 1, "the new master is told at once");
+    assert_eq!(everywhere(&stage), 1, "sent to the new master at once");
     stage.sequence = 1;
     stage.event(1, ("a", 1), purged(2, 0));
     assert_eq!(

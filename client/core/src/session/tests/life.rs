@@ -28,7 +28,7 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
     assert_eq!(at, endpoint(3));
     stage.answer(call, CallAnswer::Failed);
     assert_eq!(stage.out, vec![], "a pause comes first");
-    let due = stage.session.wake_at().expect("it is tried again");
+    let due = stage.session.wake_at().expect("a retry is scheduled");
     assert!((10_000..=20_000).contains(&due.0), "{due:?}");
     stage.at(20).input(Input::Clock);
     let (late, at) = stage.call(|_| true);
@@ -40,7 +40,7 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
         .input(Input::Clock);
     let (call, _) = stage.call(|call| matches!(call, Call::Join { .. }));
     stage.answer(late, CallAnswer::Refused(CommandRefusal::NotYours));
-    assert_eq!(lost(&stage), vec![], "it was given up");
+    assert_eq!(lost(&stage), vec![], "the attempt was abandoned");
     stage.answer(call, CallAnswer::Refused(CommandRefusal::NotYours));
     assert_eq!(lost(&stage), vec![Loss::Join(CommandRefusal::NotYours)]);
 }
@@ -94,7 +94,7 @@ fn a_refusal_without_a_slot_completes_the_pending_operation() {
     stage.receive(StreamId(1), message);
     assert_eq!(stage.statuses(), vec![(2, Status::Refused(why))]);
     stage.operate(3, unlock(1));
-    assert_eq!(stage.operations(), vec![(3, 3)], "it is still held");
+    assert_eq!(stage.operations(), vec![(3, 3)], "the lock is still held");
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn lock_weakened_by_its_claim_is_reported() {
     let (lock, mode) = (LockId(1), Mode::Cr);
     assert_eq!(said, vec![Output::Weakened { lock, mode }]);
     let (_, _, said) = claimed(Mode::Ex, convert(1, Mode::Nl, NONE));
-    assert_eq!(said, vec![], "it was given up by its holder");
+    assert_eq!(said, vec![], "the holder asked for the weaker mode");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_value_stored_by_a_down_conversion_is_claimed_in_every_recovery() {
     for _ in 0..2 {
         let claim = stage.claims().remove(0);
         assert_eq!(claim.value_sequence, 1);
-        let known = claim.value.expect("what it stored");
+        let known = claim.value.expect("the stored value");
         let filled = value.clone().fitted(ValueLength::default());
         assert_eq!((known.sequence, Some(known.bytes)), (1, filled));
     }

@@ -141,7 +141,7 @@ fn opening_a_lockspace_with_pending_replays_fetches_the_orders() {
         lockspace, options, ..
     } = opened()
     else {
-        panic!("it is open");
+        panic!("expected `Opened`");
     };
     let replays = vec![DEAD];
     stage.answer(

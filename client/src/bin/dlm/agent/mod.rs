@@ -100,7 +100,8 @@ fn allowance(text: &str) -> Result<(Option<u32>, String), String> {
     Ok((user, pattern.to_owned()))
 }
 
-/// Splits an allowance at its commas. The whole stays too, since a lockspace's name may have one.
+/// Splits the patterns of an `--allow` at commas. Also keeps the unsplit text, since a lockspace's name may have a
+/// comma.
 fn each_pattern(
     (user, patterns): &(Option<u32>, String),
 ) -> impl Iterator<Item = (Option<u32>, String)> {

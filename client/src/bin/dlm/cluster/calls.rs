@@ -1,7 +1,7 @@
 //! Calls between hosts: one line of JSON each way, over TLS.
 //!
-//! Each side shows its authority's own certificate, and the other knows it by its digest, as with ssh. So neither names
-//! nor dates matter, and only root can speak for a host.
+//! Each side presents the certificate of its own authority (`roster.rs`), and the other recognizes it by its digest, as
+//! with ssh. So neither names nor dates matter, and only root can act for a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use super::roster::{Digest, Host, Roster};
 
 pub(super) const PORT: u16 = 7178;
 
-/// The limit for a host that is in the roster, and for any other caller.
+/// The longest message from a host in the roster, and from any other caller.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 pub(super) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
 /// How long a connection, a handshake or a message may take.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
-/// An unmount writes back all changes first.
+/// How long an unmount may take. It writes back all changes first.
 const UNMOUNT_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,9 +42,9 @@ pub(super) enum Request {
         host: Host,
         can_serve: bool,
     },
-    /// Gives the caller's roster, and asks for the other's.
+    /// Sends the caller's roster, and asks for that of the called host.
     Exchange(Roster),
-    /// Asks the host to give up the volumes of `fs-node add`, unless a program uses one.
+    /// Asks the host to unmount the volumes of `fs-node add`, unless a program uses one.
     Unmount,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Reply {
     Refused(String),
 }
 
-/// Calls the host at `address` if it has the authority `id`. An impostor hears nothing of the request.
+/// Calls the host at `address`. Sends the request only after that host has proved that it has the authority `id`.
 pub(super) async fn call(
     own: &Authority,
     (id, address): (&str, &str),
@@ -68,7 +68,7 @@ pub(super) async fn call(
         .with_client_auth_cert(vec![own.certificate.clone()], own.private_key())?;
     let opening = async {
         let socket = glockwork_net::address::connect(address, PORT).await?;
-        let name = ServerName::try_from("glockwork").expect("it is a DNS name");
+        let name = ServerName::try_from("glockwork").expect("a valid DNS name");
         TlsConnector::from(Arc::new(config))
             .connect(name, socket)
             .await

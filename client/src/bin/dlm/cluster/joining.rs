@@ -16,7 +16,7 @@ use super::roster::{Host, Membership, Roster};
 use super::store::Store;
 use super::units;
 
-/// An address of each family that stands for "elsewhere" in a look at the routes (RFC 5737, RFC 3849).
+/// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
 const ELSEWHERE: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
 const TOKEN_BYTES_MAX: u64 = 4096;
 
@@ -154,7 +154,7 @@ fn choose_address(given: Option<&str>, targets: &[&str]) -> Result<String> {
     found.context("no route shows this host's address; give the one that the other hosts reach with --address")
 }
 
-/// Writes the settings and starts the services, as far as that is not done, and reports them.
+/// Writes the settings and starts the services, unless that is already done. Returns the report for the user.
 async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     let all = store.membership()?;
     let Host {

@@ -1,4 +1,4 @@
-//! A host's authority, the certificates that it signs, and the tokens that name it.
+//! A host's certificate authority, the certificates that it signs, and the tokens that invite other hosts.
 
 use std::fmt::{self, Write};
 use std::net::IpAddr;
@@ -84,7 +84,7 @@ impl Authority {
         PrivateKeyDer::Pkcs8(self.key.serialize_der().into())
     }
 
-    /// Signs the certificate that the host's programs show. It is valid from 1975, because clocks differ.
+    /// Signs the certificate that the host's programs present. It is valid from 1975, because clocks differ.
     pub(super) fn issue(&self, host: &Host, key: &str, now: u64) -> Result<String> {
         let mut names = vec![host.name.clone(), host.address.clone()];
         names.dedup();
@@ -104,7 +104,7 @@ impl Authority {
     }
 }
 
-/// Describes an authority. It does not expire: it ends with its host's removal.
+/// Returns the parameters of an authority. It does not expire: only its host's removal ends it.
 fn authority_parameters(key: &KeyPair) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     let mark = digest(key.public_key_raw());
@@ -132,7 +132,7 @@ pub(super) fn address(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Returns a host's name without its domain, in small letters.
+/// Returns a host's name without its domain, in lowercase.
 pub(super) fn host_name(text: &str) -> Result<String, &'static str> {
     let short = text.split('.').next().unwrap_or_default();
     match DnsName::try_from(short) {
@@ -141,7 +141,7 @@ pub(super) fn host_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// What an invited host needs: whom to call, how to recognize it, and what to tell it.
+/// An invitation for a new host: the inviting host's address and authority, and the secret to present to it.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     pub(super) address: String,

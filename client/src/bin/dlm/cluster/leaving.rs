@@ -15,7 +15,7 @@ use super::service::exchange;
 use super::store::Store;
 use super::units;
 
-/// Removes a host. Its key goes last, because its mounts and its server need that for an orderly end.
+/// Removes a host. Revokes its key last, because its mounts and its server need the key to shut down cleanly.
 pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     let (own, roster) = (Arc::new(store.authority()?), store.membership()?.roster);
     let (id, host) = (roster.find(name))
@@ -48,8 +48,8 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
         store.change(|all| all.roster.remove(id))?;
         store.publish(keys::now())?;
     }
-    // If this host removes itself, its own service learns of that from the answers. So the service ends only after
-    // another host knows of the removal.
+    // If this host removes itself, its own service learns of the removal only from the other hosts' answers. So the
+    // service ends only after another host knows of the removal.
     let mut silent = exchange(store, &own, &next, &roster.hosts).await?;
     ensure!(
         store
@@ -161,7 +161,7 @@ pub(super) fn reset(store: &Store) -> Result<String> {
     if !store.own_directory().exists() {
         return Ok("dlm cluster has not set this host up, so nothing has changed.\n".into());
     }
-    // A busy volume refuses, before anything else has changed.
+    // This fails if a volume is busy, so do it before anything else has changed.
     units::remove_volumes()?;
     systemctl(&["stop", units::HOST])?;
     units::take_down(store)?;

@@ -125,7 +125,7 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError
                 "-" => joining::read_token()?,
                 _ => token.clone(),
             };
-            // Clap would repeat a nearly right secret in its message.
+            // Parse it here: clap's error message would print a token that is almost right, with its secret.
             let token = text.parse().map_err(CommandError::Usage)?;
             joining::join(&store, &token, address.as_deref()).await
         }
@@ -142,7 +142,7 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError
 async fn list(store: &Store, is_json: bool) -> Result<String> {
     let mut hosts = Vec::from_iter(store.membership()?.roster.hosts.into_values());
     hosts.sort_by(|one, other| one.name.cmp(&other.name));
-    // The list is most useful when the servers are in trouble.
+    // Print the list even if the servers do not answer: it is most useful then.
     let cluster = inspect::cluster(&store.servers()?).await;
     let cluster = cluster.map_err(warning::say).ok();
     let mut table = Table::new(&[">HOST", ">ADDRESS", "<SERVER", ">STATE"]);

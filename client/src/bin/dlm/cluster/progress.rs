@@ -1,4 +1,4 @@
-//! Waits for the lock servers to follow a command, and says what is left to do.
+//! Waits until the lock servers have applied a change, and advises on the number of servers.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use dlm_admin::inspect::ClusterStatus;
 use dlm_admin::machine;
 use tokio::time::{Instant, sleep};
 
-/// How long a command waits for the lock servers to follow it.
+/// How long a command waits for the lock servers to apply its change.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const WAIT_STEP: Duration = Duration::from_millis(300);
 
-/// Says what a cluster lacks that cannot lose a server.
+/// Returns advice if the cluster has too few servers to survive the loss of one.
 pub(super) const fn advice(cluster: &ClusterStatus) -> &'static str {
     match cluster.servers.len() {
         1 => "Add two more hosts with dlm cluster invite, so that one of them may fail.\n",

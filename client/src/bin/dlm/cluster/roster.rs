@@ -1,10 +1,11 @@
-//! Who belongs to the cluster, and who is invited.
+//! The cluster's hosts and the open invitations.
 //!
-//! Every host is an authority, and signs only its own certificates. The cluster trusts the authorities in its *roster*.
-//! So no key ever moves, no host is special, and a removal revokes all that the host has signed.
+//! Every host is a certificate authority, and signs only its own certificates. The cluster trusts the authorities in
+//! its *roster*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
+//! certificates that the host has signed.
 //!
-//! Hosts exchange whole rosters. An entry never changes and a removal is final, so they agree after any order of
-//! exchanges. This file does no I/O.
+//! Hosts exchange whole rosters. An entry never changes and a removal is final, so the rosters converge after any order
+//! of exchanges. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ pub(super) type Digest = String;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Host {
-    /// Without its domain, in small letters.
+    /// Without its domain, in lowercase.
     pub(super) name: String,
     /// An IP address or a DNS name.
     pub(super) address: String,
@@ -47,7 +48,7 @@ impl Host {
 pub(super) struct Roster {
     pub(super) hosts: BTreeMap<Digest, Host>,
     pub(super) removed: BTreeSet<Digest>,
-    /// A number is never used twice, so that an old list of peers names no new server.
+    /// The highest server number so far. A number is never reused, so that an old list of peers names no new server.
     pub(super) last_server: u64,
 }
 
@@ -87,7 +88,7 @@ struct Invitation {
     used_by: Option<Digest>,
 }
 
-/// All that a host stores. Invitations stay on the host that made them, which alone decides on their one use.
+/// The state that a host stores. An invitation stays on the host that made it, so that it can be used only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
     pub(super) own: Host,
@@ -127,7 +128,7 @@ impl Membership {
         }
     }
 
-    /// Notes an invitation, in place of any earlier one for that name.
+    /// Records an invitation, and replaces any earlier one for that name.
     pub(super) fn invite(
         &mut self,
         name: &str,
@@ -151,7 +152,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Adds the host that has shown the secret, and gives it a server's number if it offers to run one that is wanted.
+    /// Adds the host that has presented the secret. Gives it a server number if it can run a server and the cluster
+    /// needs another.
     pub(super) fn admit(
         &mut self,
         secret: &Digest,
@@ -161,7 +163,7 @@ impl Membership {
     ) -> Result<(), Refusal> {
         let invitation = self.invitations.get(secret).ok_or(Refusal::Unknown)?;
         match &invitation.used_by {
-            // The answer to its first call was lost.
+            // A repeated call: the answer to the host's first one was lost.
             Some(user) if *user == id && self.roster.hosts.contains_key(&id) => return Ok(()),
             Some(_) => return Err(Refusal::Used),
             None if now >= invitation.expires => return Err(Refusal::Expired),

@@ -1,6 +1,6 @@
-//! `dlm cluster serve`: admits invited hosts, keeps the roster in step with the others, and renews the certificate.
+//! `dlm cluster serve`: admits invited hosts, exchanges rosters with the other hosts, and renews the certificate.
 //!
-//! It is a process of its own, because strangers may call it. No lock or lease needs it.
+//! It is a separate process, because untrusted callers can reach it. No lock or lease depends on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +22,11 @@ use super::store::{Store, any_address};
 use super::units;
 use crate::warning::say;
 
-/// How often the service looks at its files, and calls one other host.
+/// How often the service checks its files, and calls one other host.
 const ROUND: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: u64 = 256;
 
-/// Serves until the host is removed, and then takes its set-up down.
+/// Serves until the host is removed, and then undoes the host's set-up.
 pub(super) async fn run(store: &Store) -> Result<()> {
     let (all, id) = (store.membership()?, store.authority()?.id());
     // The lock server starts after this, and would refuse an expired certificate.
@@ -57,7 +57,7 @@ pub(super) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
     let mut listener = Listener::new(socket, Port::Http).at_most(CONNECTIONS_MAX);
     let answering = async {
         loop {
-            // The caller learns of its failure. In the log, a flood of them would hide all else.
+            // Errors are not logged: the caller sees them, and a flood of them would hide all other lines.
             tokio::spawn(Arc::clone(&service).answer(listener.accept().await));
         }
     };
@@ -93,7 +93,7 @@ pub(super) async fn exchange(
     while let Some(called) = calls.join_next().await {
         match called? {
             (id, _, Ok(Reply::Done(theirs))) => store.change(|all| {
-                // It may have been removed during the call.
+                // The other host may have been removed during the call.
                 if all.roster.hosts.contains_key(&id) {
                     all.roster.merge(theirs);
                 }
@@ -112,7 +112,8 @@ struct Service {
 }
 
 impl Service {
-    /// Tells all hosts of each change, and one host in each round, in case that it has missed one.
+    /// Sends each change of the roster to all hosts. Also sends the roster to one host in each round, in case that host
+    /// has missed a change.
     async fn keep_up(&self) -> Result<()> {
         let mut told = Roster::default();
         for round in 0.. {
@@ -192,7 +193,7 @@ impl Service {
     }
 }
 
-/// Checks what a joining host says of itself, because it goes into every host's settings.
+/// Validates the entry that a joining host sends, because it goes into every host's settings.
 fn check(host: &Host, caller: &Digest) -> Result<()> {
     let shown = CertificateDer::pem_slice_iter(host.authority.as_bytes());
     let shown: Result<Vec<_>, _> = shown.map(|one| one.map(|one| digest(&one))).collect();

@@ -1,4 +1,5 @@
-//! A host's files. Its authority and its membership are the originals, and all others follow from them.
+//! A host's files. Its authority and its membership (`roster.rs`) are the sources, and all others are derived from
+//! them.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -54,7 +55,7 @@ impl Store {
         self.own_directory().join(name)
     }
 
-    /// Keeps other commands and the service away from the files, until the result is dropped.
+    /// Locks the files against other commands and the service, until the result is dropped.
     fn lock(&self) -> Result<File> {
         let locked = File::open(&self.0).and_then(|directory| {
             flock(&directory, FlockOperation::LockExclusive)?;
@@ -63,7 +64,7 @@ impl Store {
         locked.with_context(|| format!("cannot lock {}", self.0.display()))
     }
 
-    /// Makes the host's authority, unless an interrupted command has done that.
+    /// Creates the host's authority, unless an interrupted command has done that.
     pub(super) fn create_authority(&self) -> Result<Authority> {
         for directory in [&self.0, &self.own_directory()] {
             if !directory.exists() {
@@ -133,7 +134,7 @@ impl Store {
         Ok(put(&self.path(MEMBERSHIP), &text, Readers::Owner)?)
     }
 
-    /// Brings the files that programs read up to date, and says whether it has renewed the certificate.
+    /// Updates the files that programs read. Returns whether it has renewed the certificate.
     pub(super) fn publish(&self, now: u64) -> Result<bool> {
         let _lock = self.lock()?;
         let Membership { own, roster, .. } = self.membership()?;
@@ -184,7 +185,7 @@ impl Store {
         Ok(servers.with_tls(self.tls()?))
     }
 
-    /// Says whether the server's file sets more than that of the package does.
+    /// Returns whether the server's settings file has more settings than the one from the package.
     pub(super) fn has_server_settings(&self) -> Result<bool> {
         let text = read(&self.server_settings())?.unwrap_or_default();
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
@@ -192,7 +193,7 @@ impl Store {
         Ok(settings.any(|line| line != data_line()))
     }
 
-    /// Says whether the server's file is one of ours.
+    /// Returns whether `dlm cluster` has written the server's settings file.
     pub(super) fn runs_server(&self) -> Result<bool> {
         let text = read(&self.server_settings())?.unwrap_or_default();
         Ok(text.contains(&*self.path(KEY).to_string_lossy()))
@@ -231,7 +232,8 @@ impl Store {
         Ok(put(&self.server_settings(), &text, Readers::All)?)
     }
 
-    /// Leaves the server's file as the package has it, and keeps the old one for what the operator has added.
+    /// Restores the package's settings file for the server. Keeps the old file, which may have the operator's
+    /// additions.
     pub(super) fn reset_server_settings(&self) -> Result<()> {
         let path = self.server_settings();
         if self.has_server_settings()? {

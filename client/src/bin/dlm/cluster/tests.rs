@@ -200,7 +200,7 @@ async fn hosts_that_were_down_hear_of_a_join_and_of_a_removal() {
     for host in [&one, &two] {
         host.comes_to_trust(&three, false).await;
     }
-    // It comes back with its old roster, is told, and ends.
+    // The host comes back with its old roster, learns of its removal, and stops serving.
     three.serve().await.await.unwrap().unwrap();
     assert!(!first.is_finished());
     assert_eq!((one.roster(), two.roster()), (without.clone(), without));

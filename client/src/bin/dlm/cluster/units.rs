@@ -16,7 +16,7 @@ pub(super) fn is_installed(unit: &str) -> bool {
     systemctl(&["cat", unit]).is_ok()
 }
 
-/// Refuses a machine with a set-up by hand, which the commands would overwrite.
+/// Fails if the machine was set up by hand, because the commands would overwrite that.
 pub(super) fn check_unused(store: &Store) -> Result<()> {
     let has_data = fs::read_dir(SERVER_DATA).is_ok_and(|mut all| {
         all.any(|entry| entry.is_ok_and(|entry| entry.file_name() != "lost+found"))
@@ -49,7 +49,7 @@ pub(super) fn remove_volumes() -> Result<()> {
 /// step has begun.
 pub(super) fn take_down(store: &Store) -> Result<()> {
     remove_volumes()?;
-    // The membership would say that too, but it may be damaged.
+    // The membership also records whether the host runs a server, but it may be damaged.
     if store.runs_server()? {
         systemctl(&["disable", "--now", SERVER])?;
         for entry in fs::read_dir(SERVER_DATA).into_iter().flatten() {

@@ -33,7 +33,7 @@ struct Wanted<'a> {
     options: ConnectOptions,
     arguments: &'a LockArguments,
     front: Option<Pid>,
-    /// The task's name, if it runs within another `dlm lock`.
+    /// The task's name in the lock graph, if this `dlm lock` runs within another.
     within: Option<String>,
     /// Whether to fail instead of waiting for other locks.
     tries: bool,

@@ -1,5 +1,5 @@
-//! Receives the orders of the caller of `dlm lock` in the process that has the session. They arrive as signals, and on
-//! a terminal through the front process (`front.rs`).
+//! Turns the user's signals into orders for the watchdog, in the process that has the session. On a terminal that
+//! process is the *keeper*, and it also gets orders from the *front* process (`front.rs`).
 
 use std::future::pending;
 use std::io;
@@ -42,8 +42,8 @@ struct Front {
 }
 
 impl Caller {
-    /// Starts listening. The keeper's standard input is its link to the front, until this replaces it with the front's
-    /// own.
+    /// Starts listening. The keeper's standard input is its link to the front, until this function replaces it with the
+    /// front's standard input.
     pub(super) fn listen(is_keeper: bool) -> io::Result<Self> {
         // A watchdog that ignores CHLD never learns the command's status.
         signals::reset_for_children(&[Signal::CHILD])?;

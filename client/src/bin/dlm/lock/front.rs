@@ -174,11 +174,12 @@ impl Front {
     }
 
     fn pass_on(&self, signal: Signal) {
-        // The command's id is free once it has ended, while the watchdog may still be ending the rest.
+        // Once the command has ended, its process id may be reused while the watchdog still ends its descendants.
         let Some(command) = self.command.filter(|&it| descends(it, getpid())) else {
             return self.keeper.send(Order::Signal(signal).message());
         };
-        // These fail only if the command has just ended. The watchdog has to know why it ends, before it does.
+        // These fail only if the command has just ended. The watchdog gets the signal first, so that it knows why the
+        // command ends.
         if let Some(watchdog) = lineage(command)
             .nth(1)
             .filter(|_| INTERRUPTS.contains(&signal))

@@ -42,7 +42,7 @@ pub(crate) async fn run(
     }
     let mut caller = Caller::listen(is_keeper).map_err(CommandError::Watchdog)?;
     let ended = hold(servers(), arguments, &mut caller).await;
-    // No signal cuts this short: `timeout` and a hang-up send theirs twice.
+    // Further signals do not interrupt the goodbye, because `timeout` and a hang-up send their signal twice.
     joined::leave().await;
     caller.finish(ended.as_ref().ok().copied()).await;
     ended.map(Ending::exit_code)

@@ -1,7 +1,7 @@
 //! Finds the `dlm lock` whose command has started this one, for the lock graph.
 //!
-//! The outer watchdog's command line names its session. Unlike a variable, that is still there after `sudo` or
-//! `env -i`.
+//! The outer watchdog's command line names its session. Unlike an environment variable, it is still readable after
+//! `sudo` or `env -i`.
 
 use std::fs;
 

@@ -37,7 +37,7 @@ pub(super) enum CommandOutcome {
     Silent,
     /// The session could not be renewed for too long, and the command was ended.
     NotRenewed,
-    /// The command had to be ended for this reason, but some of its processes are left, and have been named.
+    /// The command had to be ended for this reason, but some of its processes survived. The user has got their list.
     Outlived(&'static str),
 }
 
@@ -45,7 +45,7 @@ pub(super) enum CommandOutcome {
 pub(super) struct Supervised<'a> {
     link: Link,
     watchdog: Child,
-    /// They become this process's if the watchdog dies.
+    /// This process adopts the command's processes if the watchdog dies.
     descendants: Descendants,
     caller: &'a mut Caller,
     /// The command's process group.
@@ -83,7 +83,7 @@ impl<'a> Supervised<'a> {
         let start = || -> io::Result<_> {
             let descendants = Descendants::adopt()?;
             let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-            // Before the watchdog runs, so that it has something to receive.
+            // Send this before the watchdog starts, which expects it as its first message.
             link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
             let watchdog = Command::new(THIS_PROGRAM)
                 .arg0(watchdog::NAME)
@@ -189,7 +189,7 @@ impl<'a> Supervised<'a> {
     fn pass_on(&self, order: Order) {
         self.order(order);
         if let Order::Signal(Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM) = order {
-            // The sender sees a process that runs, and cannot know that the command is stopped.
+            // The signal's sender sees a running `dlm lock`, and cannot know that the command is stopped.
             self.order(Order::Signal(Signal::CONT));
         }
     }
@@ -247,7 +247,8 @@ impl<'a> Supervised<'a> {
     /// Kills the command, which must not outlive a dead or hung watchdog.
     async fn abandoned(mut self) -> Result<CommandOutcome, CommandError> {
         let _ = self.watchdog.kill();
-        // Without a report, no process is in this group, and each one gets its own signal.
+        // If the watchdog has not reported the command's group, use an empty one. Each process is then signalled
+        // singly.
         let group = self
             .group
             .unwrap_or_else(|| Pid::from_child(&self.watchdog));

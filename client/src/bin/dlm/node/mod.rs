@@ -296,7 +296,7 @@ fn handle(servers: &Servers, found: &[FoundNode], name: &str) -> Result<NodeHand
     Ok(NodeHandle::new(&node.name, &node.address, servers.tls())?)
 }
 
-/// Says what a late order waits for, if the node still gives its status.
+/// Adds the cause to the error of an order that has timed out, if the node still reports its status.
 async fn explained<T>(
     node: &NodeHandle,
     result: Result<T, NodeCallError>,
@@ -323,7 +323,7 @@ async fn listed(servers: &Servers, found: Vec<FoundNode>) -> Result<Vec<Listed>,
     }
     let mut nodes = Vec::new();
     for (found, status) in asking {
-        let status = match status.await.expect("it does not panic") {
+        let status = match status.await.expect("the task does not panic") {
             Ok(status) => Some(status.into()),
             Err(error) => {
                 crate::warning::say(&error);

@@ -25,7 +25,7 @@ impl Owner {
     pub(super) fn quota(self) -> QuotaOwner {
         let user = self.user.map(QuotaOwner::User);
         let group = self.group.map(QuotaOwner::Group);
-        user.or(group).expect("clap wants one of them")
+        user.or(group).expect("clap requires one of them")
     }
 }
 

@@ -1,6 +1,6 @@
 //! `dlm top`.
 //!
-//! | file | what |
+//! | file | topic |
 //! |---|---|
 //! | `feed.rs` | polls the servers and follows their events |
 //! | `model.rs`, `resources.rs`, `rates.rs`, `spent.rs`, `nodes.rs` | the state, as plain data |

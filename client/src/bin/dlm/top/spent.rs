@@ -150,7 +150,7 @@ impl Spent {
 /// Returns the mode's index, weakest first.
 fn place(mode: Mode) -> usize {
     let place = Mode::ALL.into_iter().position(|each| each == mode);
-    place.expect("all modes are there")
+    place.expect("every mode is listed")
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Signals all that a command has started, whatever process group or session it is in.
+//! Signals all processes that a command has started, whatever process group or session they are in.
 //!
-//! The process that does so is a subreaper (prctl(2)): it becomes the parent of each descendant whose own parent ends.
-//! So no descendant can leave its tree, and none is left once it has no child. Its children keep their ids, and those
-//! of their groups, until it reaps them.
+//! The signalling process is a subreaper (prctl(2)): it becomes the parent of each descendant whose own parent ends. So
+//! no descendant can leave its tree, and none is left once it has no child. The kernel does not reuse the process and
+//! group ids of its children until it reaps them.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use rustix::process::{
 
 use super::processes::{self, Process};
 
-/// How often KILL is repeated, and an end is looked for.
+/// How often the caller repeats KILL, and checks whether the processes have ended.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a killed process may take to end, as in a write to a slow disk, before it is reported instead.
@@ -39,7 +39,7 @@ pub(crate) enum Reach {
 
 /// The descendants of this process.
 pub(crate) struct Descendants {
-    /// Those that it had before it started the command, as after a shell's `exec`.
+    /// The descendants from before the command's start, as after a shell's `exec`. They get no signal.
     spared: Vec<Process>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Survivors {
     seen: Vec<Process>,
     /// Some descendants are not in `/proc`.
     are_hidden: bool,
-    /// Another KILL may find fewer or others.
+    /// Whether another KILL may find fewer or other processes.
     pub(crate) are_dying: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
     has_child(WaitId::Pgid(Some(group))) && kill_process_group(group, signal).is_ok()
 }
 
-/// Returns whether nothing is left within reach, without a look into `/proc`.
+/// Returns whether no process is left within reach. Does not read `/proc`.
 pub(super) fn are_gone(group: Pid, reach: Reach) -> bool {
     !has_child(WaitId::All)
         || (reach == Reach::Group && test_kill_process_group(group) == Err(Errno::SRCH))
@@ -92,7 +92,7 @@ impl Descendants {
         }
         for process in self.find(group, reach).0 {
             if !has_group_got_it || process.group != Some(group) {
-                // KILL finds those that this misses.
+                // The later KILL reaches any process that this misses.
                 let _ = process.signal(signal);
             }
         }

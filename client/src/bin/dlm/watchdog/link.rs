@@ -64,7 +64,7 @@ pub(crate) enum Report {
     Alive,
     /// The command exited before the watchdog began to terminate it.
     Finished,
-    /// Some processes could not be ended, and the watchdog has named them.
+    /// Some processes could not be ended, and the watchdog has listed them for the user.
     Outlived,
     /// The command has ended, and so have the processes that had to end with it.
     Ended(Ending),
@@ -334,6 +334,6 @@ mod tests {
         File::from(received).read_to_string(&mut text).unwrap();
         assert_eq!(text, "over");
         (&ours).write_all(b"short").unwrap();
-        assert!(receive_stdin(&theirs).is_err(), "there is none in it");
+        assert!(receive_stdin(&theirs).is_err(), "no descriptor was sent");
     }
 }

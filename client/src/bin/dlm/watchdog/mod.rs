@@ -123,7 +123,7 @@ fn end_on_panic(group: Pid) {
 /// Reads a clock that keeps running while the machine sleeps, as leases do.
 fn now() -> Duration {
     let now = clock_gettime(ClockId::Boottime);
-    Duration::try_from(now).expect("time since the machine started")
+    Duration::try_from(now).expect("boot time is not negative")
 }
 
 fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
@@ -157,7 +157,7 @@ struct Guard {
     descendants: Descendants,
     /// These signals come from the front, or from a process that signals the whole job.
     interrupts: SignalFd,
-    /// What the last KILL has found.
+    /// The processes that the last KILL has found.
     survivors: Option<Survivors>,
     ending: Option<Ending>,
     watch: Watch,
@@ -190,7 +190,7 @@ impl Guard {
                 self.step(Input::Settled);
             }
         }
-        let ending = self.ending.expect("it is over only when the command is");
+        let ending = self.ending.expect("the command has ended");
         self.report(Report::Ended(ending));
     }
 

@@ -1,4 +1,4 @@
-//! What `/proc` says about other processes.
+//! Reads the state and the ancestry of other processes from `/proc`.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ const GENERATIONS_MAX: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub(crate) id: Pid,
-    /// In clock ticks. It tells the process from a later one with the same id.
+    /// The start time in clock ticks. It distinguishes the process from a later one with the same id.
     pub(crate) started: u64,
     pub(super) name: String,
     pub(super) parent: Option<Pid>,
@@ -55,7 +55,7 @@ impl Process {
         }
         match handle {
             Ok(handle) => pidfd_send_signal(handle, signal),
-            // Linux before 5.3 has no handles, and a sandbox may refuse them.
+            // Linux before 5.3 has no pidfds, and a sandbox may refuse them.
             Err(_) => kill_process(self.id, signal),
         }
     }
@@ -87,7 +87,7 @@ pub(super) fn split(
     while let Some((parent, started)) = parents.pop() {
         for child in children.remove(&Some(parent)).unwrap_or_default() {
             let is_it = |it: &Process| (it.id, it.started) == (child.id, child.started);
-            // A child that is older than its parent had an earlier one with the same id.
+            // If a child seems older than its parent, its real parent was an earlier process with the same id.
             if child.started < started || spared.iter().any(is_it) {
                 rest.push(child);
             } else {

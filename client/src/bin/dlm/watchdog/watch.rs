@@ -101,7 +101,7 @@ pub(crate) enum Input {
 pub(crate) enum Action {
     Signal(Reach, Signal),
     Kill(Reach),
-    /// Tell the user of the processes that KILL has not ended, if any.
+    /// List the processes that KILL has not ended for the user, if there are any.
     NameSurvivors,
     /// Report to `dlm lock` that its heartbeats timed out.
     ReportSilence,
@@ -144,7 +144,7 @@ impl Watch {
         self.reach
     }
 
-    /// Returns whether the command has ended, and the other processes have ended or been named.
+    /// Returns whether the command has ended, and the other processes have ended or were listed for the user.
     pub(crate) fn is_over(&self) -> bool {
         self.command_ended && self.phase == Escalation::Settled
     }
@@ -232,7 +232,8 @@ impl Watch {
     }
 }
 
-/// Returns whether a signal has ended the command. One that handles Ctrl-C says so only by its status, as shells do.
+/// Returns whether a signal has ended the command. A command that handles Ctrl-C shows that only by its exit status, as
+/// shells do.
 fn is_by_signal(ending: Ending) -> bool {
     match ending {
         Ending::Killed(_) => true,
