@@ -121,7 +121,8 @@ impl Reading {
 struct Meter {
     last: Reading,
     rates: [f64; INTERVALS],
-    /// Whether the counter has ever gone back. Then it may differ between processors, and a step forward proves nothing.
+    /// Whether the counter has ever gone back. If so, it may differ between processors, and a step forward proves
+    /// nothing.
     is_erratic: bool,
 }
 
