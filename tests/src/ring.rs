@@ -75,7 +75,7 @@ impl Ring {
     /// Waits for all tasks to finish.
     ///
     /// # Panics
-    /// If one of them found wrong data.
+    /// If a task found wrong data.
     #[must_use]
     pub fn join(self) -> Vec<Tally> {
         self.tasks
@@ -90,6 +90,7 @@ impl Ring {
     }
 }
 
+/// One task of a ring.
 struct Link {
     task: fs_node::Task,
     mapping: fs_node::Mapping,

@@ -21,7 +21,7 @@ async fn run_group(servers: &Servers, group: &str, seconds: &str) -> Output {
     finished(servers, &[&what[..], &["--no-save", "--json"]].concat()).await
 }
 
-async fn end(nodes: &mut Nodes) {
+async fn stop_and_fsck(nodes: &mut Nodes) {
     for number in 1..=NODES {
         let process = nodes.process(number);
         assert!(
@@ -52,7 +52,7 @@ async fn namespace_workloads_lose_duplicate_and_leak_nothing() {
                 run["total"]
             );
         }
-        end(&mut nodes).await;
+        stop_and_fsck(&mut nodes).await;
     })
     .await;
 }
@@ -84,7 +84,7 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
         assert_eq!(errors["count"], 0, "{errors}");
         let lives = run["nodes"][1]["lives"].as_array().map(Vec::len);
         assert_eq!(lives, Some(2), "{}", run["verdict"]);
-        end(&mut nodes).await;
+        stop_and_fsck(&mut nodes).await;
     })
     .await;
 }

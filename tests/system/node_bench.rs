@@ -30,7 +30,7 @@ async fn output(temporary: &TempDir, arguments: &[&str]) -> Output {
     ran.await.expect("fs-node runs")
 }
 
-fn left(temporary: &TempDir) -> Vec<String> {
+fn leftovers(temporary: &TempDir) -> Vec<String> {
     let entries = std::fs::read_dir(temporary.path()).expect("a directory");
     let names = entries.map(|entry| entry.expect("an entry").file_name());
     names.map(|name| name.to_string_lossy().into()).collect()
@@ -79,7 +79,7 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
         let is_cross = row["scenario"] == "cross";
         assert_eq!(row["fallbacks_percent"].is_number(), is_cross, "{row}");
     }
-    assert_eq!(left(&temporary), Vec::<String>::new());
+    assert_eq!(leftovers(&temporary), Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -116,11 +116,11 @@ async fn wrong_arguments_are_reported_and_nothing_is_started() {
         );
         assert!(ran.stdout.is_empty());
     }
-    assert_eq!(left(&temporary), Vec::<String>::new());
+    assert_eq!(leftovers(&temporary), Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn a_signal_ends_everything() {
+async fn a_signal_stops_the_server_and_removes_the_volume() {
     if !has_userfaultfd() {
         return;
     }
@@ -128,13 +128,17 @@ async fn a_signal_ends_everything() {
         let temporary = TempDir::new().expect("a directory");
         let arguments = ["cross", "--rounds=1000", "--turn-ms=50"];
         let mut command = bench(&temporary, &arguments);
-        let mut running = command.stderr(Stdio::piped()).spawn().expect("it runs");
-        let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
+        let mut running = command
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("fs-node starts");
+        let mut said =
+            BufReader::new(running.stderr.take().expect("standard error is piped")).lines();
         read_until(&mut said, "turn").await;
-        assert_eq!(left(&temporary).len(), 1, "the volume's directory");
-        // Its one child is the lock server.
+        assert_eq!(leftovers(&temporary).len(), 1, "the volume's directory");
+        // The benchmark's only child is the lock server.
         assert_eq!(end_with_children(&mut running, 1, signal).await, Some(130));
-        assert_eq!(left(&temporary), Vec::<String>::new());
+        assert_eq!(leftovers(&temporary), Vec::<String>::new());
         let mut words = Vec::new();
         while let Some(line) = said.next_line().await.expect("a line") {
             words.push(line);

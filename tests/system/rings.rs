@@ -1,5 +1,5 @@
-//! Runs rings of direct I/O across several nodes under every policy. Checks which complete, which deadlock, and that
-//! reported cycles are real.
+//! Runs rings of direct I/O ([`tests::ring`]) across several nodes under every policy. Checks which complete, which
+//! deadlock, and that reported cycles are real.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,11 +11,11 @@ use fs_node::Policy;
 use tests::cluster::{Cluster, Watchdog, has_userfaultfd, stop};
 use tests::ring::{FILE_BYTES, Ring};
 
-/// Nodes and files: AB-BA on two nodes, then rings of 3 to 5 over two and more.
+/// The numbers of nodes and of files: AB-BA on two nodes, then rings of 3 to 5 files on two or more nodes.
 const SHAPES: [(usize, usize); 5] = [(2, 2), (3, 3), (2, 4), (4, 4), (3, 5)];
 const LIMIT: Duration = Duration::from_secs(120);
 
-fn ends(policy: Policy) {
+fn check_rings_complete(policy: Policy) {
     if !has_userfaultfd() {
         return;
     }
@@ -32,7 +32,7 @@ fn ends(policy: Policy) {
                     assert!(!tally.sum.bounced && !tally.sum.fallback, "{tally:?}");
                     assert!(
                         tally.lock_cycles_max <= 1,
-                        "one mapping, one cycle: {tally:?}"
+                        "one mapping needs at most one lock cycle: {tally:?}"
                     );
                 }
                 cycles += tally.sum.lock_cycles;
@@ -41,23 +41,23 @@ fn ends(policy: Policy) {
         }
     }
     if matches!(policy, Policy::Ordered | Policy::TryCycle) {
-        assert!(cycles > 0, "the rings exercise the cycle");
+        assert!(cycles > 0, "no ring needed a lock cycle");
     }
 }
 
 #[test]
 fn ordered_ends_every_ring_without_a_fallback() {
-    ends(Policy::Ordered);
+    check_rings_complete(Policy::Ordered);
 }
 
 #[test]
 fn try_cycle_ends_every_ring() {
-    ends(Policy::TryCycle);
+    check_rings_complete(Policy::TryCycle);
 }
 
 #[test]
 fn nofault_ends_every_ring() {
-    ends(Policy::Nofault);
+    check_rings_complete(Policy::Nofault);
 }
 
 #[test]
@@ -78,9 +78,12 @@ fn block_deadlocks_and_the_graph_shows_a_true_cycle() {
         members.iter().for_each(|node| node.interrupt(true));
         let tallies = ring.join();
         let interrupted: usize = tallies.iter().map(|tally| tally.interrupted).sum();
-        assert!(interrupted >= 1, "somebody was waiting: {tallies:?}");
+        assert!(interrupted >= 1, "no task was waiting: {tallies:?}");
         members.iter().for_each(|node| node.interrupt(false));
-        assert!(cluster.graph().cycles.is_empty(), "broken up");
+        assert!(
+            cluster.graph().cycles.is_empty(),
+            "a cycle survived the interrupt"
+        );
         stop(members);
     }
 }
@@ -106,16 +109,16 @@ fn check_cycles(graph: &GraphSnapshot, files: usize) {
     for number in 0..graph.cycles.len() {
         let edges: Vec<&Edge> = graph.cycle(number).collect();
         for (edge, next) in edges.iter().zip(edges.iter().cycle().skip(1)) {
-            assert_eq!(edge.holder, next.waiter, "a cycle closes");
+            assert_eq!(edge.holder, next.waiter, "the cycle has a gap");
             check_edge(graph, edge);
         }
         let objects: BTreeSet<_> = edges.iter().map(|edge| &edge.object).collect();
         assert!(
             objects.len() >= 2 && objects.len() <= files,
-            "over two glocks at least"
+            "a cycle spans at least two glocks, and at most one per file"
         );
         let sessions: BTreeSet<_> = edges.iter().map(|edge| edge.waiter.session).collect();
-        assert!(sessions.len() >= 2, "over two nodes at least");
+        assert!(sessions.len() >= 2, "a cycle spans at least two nodes");
     }
 }
 
@@ -126,7 +129,7 @@ fn check_edge(graph: &GraphSnapshot, edge: &Edge) {
         .iter()
         .find(|resource| resource.object == edge.object);
     let locks = &resource.expect("an edge's resource is in the graph").locks;
-    let stands = |task: &Task, is: &dyn Fn(&Lock, &Holder) -> bool| {
+    let has_holder = |task: &Task, is: &dyn Fn(&Lock, &Holder) -> bool| {
         locks
             .iter()
             .filter(|lock| lock.session == task.session)
@@ -138,10 +141,10 @@ fn check_edge(graph: &GraphSnapshot, edge: &Edge) {
                 named.into_iter().any(|holder| is(lock, holder))
             })
     };
-    let waits = stands(&edge.waiter, &|_, holder| {
+    let waits = has_holder(&edge.waiter, &|_, holder| {
         !holder.granted && holder.mode == edge.wants
     });
-    assert!(waits, "{edge:?} waits");
+    assert!(waits, "{edge:?}: the waiter does not wait");
     match edge.reason {
         Reason::Holds => {
             // The conflict is with the holder's own mode, or with its node's lock, which the holder keeps in use.
@@ -149,12 +152,18 @@ fn check_edge(graph: &GraphSnapshot, edge: &Edge) {
                 let lock_holds = lock.granted == Some(edge.holds);
                 holder.granted && (holder.mode == edge.holds || lock_holds)
             };
-            assert!(stands(&edge.holder, &holds), "{edge:?} is in the way");
+            assert!(
+                has_holder(&edge.holder, &holds),
+                "{edge:?}: the holder lacks that mode"
+            );
             assert!(
                 !edge.holds.compatible(edge.wants),
-                "{edge:?}: the modes exclude"
+                "{edge:?}: the modes are compatible"
             );
         }
-        Reason::Queued => assert!(stands(&edge.holder, &|_, _| true), "{edge:?} is there"),
+        Reason::Queued => assert!(
+            has_holder(&edge.holder, &|_, _| true),
+            "{edge:?}: the holder is not queued"
+        ),
     }
 }

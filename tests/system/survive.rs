@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Process, Servers, within};
 use tests::sim::Random;
-use tests::spool::{Board, Ledger, NODES, Said};
+use tests::spool::{Board, Ledger, NODES, Report};
 use tests::volume;
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(50);
 /// A node's process, and its state according to the output read so far.
 struct Child {
     process: Process,
-    heard: usize,
+    bytes_read: usize,
     replays: u64,
     is_ready: bool,
     is_lost: bool,
@@ -43,8 +43,9 @@ struct Stage {
     ledger: Ledger,
     children: Vec<Child>,
     random: Random,
+    /// The number of processes started so far.
     life: u64,
-    /// Whether each node is told to leave as soon as it is ready.
+    /// Whether the test stops each node as soon as it is ready.
     leaving: bool,
 }
 
@@ -87,7 +88,7 @@ impl Stage {
         let process = Process::start(&format!("node{node}"), &mut run, &log);
         Child {
             process: process.expect("a node starts"),
-            heard: 0,
+            bytes_read: 0,
             replays: 0,
             is_ready: false,
             is_lost: false,
@@ -97,46 +98,46 @@ impl Stage {
     }
 
     /// Processes the new output of all nodes.
-    fn hear(&mut self) {
+    fn read_reports(&mut self) {
         for child in &mut self.children {
             let text = child.process.said();
-            let new = &text[child.heard..];
+            let new = &text[child.bytes_read..];
             // The last line may be half written.
             let whole = new.rfind('\n').map_or(0, |end| end + 1);
-            child.heard += whole;
-            for said in new[..whole].lines().filter_map(|line| line.parse().ok()) {
-                if let Err(wrong) = self.ledger.hear(&said) {
+            child.bytes_read += whole;
+            for report in new[..whole].lines().filter_map(|line| line.parse().ok()) {
+                if let Err(wrong) = self.ledger.record(&report) {
                     panic!("{wrong}\n{}", child.process.last_words());
                 }
-                match said {
-                    Said::Mounted { dirty } => assert_eq!(
+                match report {
+                    Report::Mounted { dirty } => assert_eq!(
                         dirty,
                         0,
-                        "nobody had replayed the journal of {}'s predecessor",
+                        "no node had replayed the journal of {}'s predecessor",
                         child.process.name()
                     ),
-                    Said::Replays(count) => child.replays = count,
-                    Said::Ready => child.is_ready = true,
-                    Said::Ended => child.has_ended = true,
-                    Said::Lost(why) => {
-                        println!("{} is dead by itself: {why}", child.process.name());
+                    Report::Replays(count) => child.replays = count,
+                    Report::Ready => child.is_ready = true,
+                    Report::Ended => child.has_ended = true,
+                    Report::Lost(why) => {
+                        println!("{} lost its session: {why}", child.process.name());
                         child.is_lost = true;
                     }
-                    Said::Wrong(what) => panic!("{what}\n{}", child.process.last_words()),
+                    Report::Failed(what) => panic!("{what}\n{}", child.process.last_words()),
                     _ => {}
                 }
             }
         }
     }
 
-    async fn until(&mut self, what: &str, is_so: impl Fn(&[Child]) -> bool) {
+    async fn until(&mut self, what: &str, condition: impl Fn(&[Child]) -> bool) {
         let since = Instant::now();
         loop {
-            self.hear();
-            if is_so(&self.children) {
+            self.read_reports();
+            if condition(&self.children) {
                 return;
             }
-            self.tend();
+            self.supervise();
             if since.elapsed() > PATIENCE {
                 for child in &self.children {
                     eprintln!("{}", child.process.last_words());
@@ -149,7 +150,7 @@ impl Stage {
 
     /// Restarts nodes that have lost their lease, which can happen on a busy machine and counts as a death. While
     /// `leaving`, tells each ready node to leave.
-    fn tend(&mut self) {
+    fn supervise(&mut self) {
         for node in 0..self.children.len() {
             if self.children[node].is_lost {
                 self.children[node] = self.spawn(node, &[]);
@@ -173,9 +174,9 @@ impl Stage {
     }
 
     async fn restart(&mut self, victim: usize) {
-        self.board.turn(victim, false);
+        self.board.set_alive(victim, false);
         self.children[victim].process.kill().await;
-        self.hear();
+        self.read_reports();
         self.children[victim] = self.spawn(victim, &[]);
     }
 
@@ -183,20 +184,20 @@ impl Stage {
     async fn kill_one(&mut self) {
         sleep(Duration::from_millis(self.random.between(100, 1000))).await;
         let victim = self.random.below(NODES as u64) as usize;
-        self.hear();
-        let before = replays_but(&self.children, victim);
+        self.read_reports();
+        let before = replays_except(&self.children, victim);
         self.restart(victim).await;
         if self.random.below(4) == 0 {
             // Kill it again while it waits for its predecessor's journal, or has just taken it.
             sleep(Duration::from_millis(self.random.between(0, 5000))).await;
-            self.hear();
+            self.read_reports();
             self.restart(victim).await;
         }
         self.until("the node comes back", |all| all[victim].is_ready)
             .await;
         // The survivor reports the replay before the locks are released, but the test may read that a moment later.
         self.until("a survivor has replayed its journal", |all| {
-            replays_but(all, victim) > before
+            replays_except(all, victim) > before
         })
         .await;
         println!(
@@ -209,10 +210,10 @@ impl Stage {
     async fn kill_all(&mut self) {
         sleep(Duration::from_millis(self.random.between(500, 3000))).await;
         for node in 0..NODES {
-            self.board.turn(node, false);
+            self.board.set_alive(node, false);
             self.children[node].process.kill().await;
         }
-        self.hear();
+        self.read_reports();
         self.children.clear();
         self.mount().await;
     }
@@ -234,13 +235,13 @@ impl Stage {
         // Mount once more without a workload, to verify the files that the survivors reported as durable too.
         let child = self.spawn(0, &["--look"]);
         self.children.push(child);
-        self.until("all files are looked at", |all| all[0].has_ended)
+        self.until("a node examines all files", |all| all[0].has_ended)
             .await;
         self.children.clear();
     }
 }
 
-fn replays_but(children: &[Child], victim: usize) -> u64 {
+fn replays_except(children: &[Child], victim: usize) -> u64 {
     let others = children.iter().enumerate();
     let others = others.filter(|&(number, _)| number != victim);
     others.map(|(_, child)| child.replays).sum()

@@ -1,4 +1,5 @@
-//! The content of a file's cell: words that each encode their own location and their generation.
+//! The content of a cell, which is one page of a file. Each word encodes its own location and its *generation*, a
+//! number that grows with every write.
 
 use super::Slot;
 
@@ -69,9 +70,9 @@ pub fn judge_read(slot: Slot, cell: usize, bytes: &[u8], at_once: bool) -> Resul
         let generation = found >> TAG_BITS;
         if ended || found != word(slot, cell, at, generation) {
             return Err(format!(
-                "cell {cell} of {} has {found:#018x} as word {at}, which is not its own{}",
+                "cell {cell} of {} has {found:#018x} as word {at}, which does not belong there{}",
                 slot.name(),
-                if ended { ", behind zeros" } else { "" }
+                if ended { ", after zeros" } else { "" }
             ));
         }
         (oldest, newest) = (oldest.min(generation), newest.max(generation));
@@ -82,7 +83,7 @@ pub fn judge_read(slot: Slot, cell: usize, bytes: &[u8], at_once: bool) -> Resul
     }
     if at_once && oldest != newest && !is_stored(newest) {
         return Err(format!(
-            "cell {cell} of {} has words of generation {oldest} beside those of {newest}, which was written whole",
+            "cell {cell} of {} has words of generation {oldest} beside those of {newest}, which was written atomically",
             slot.name()
         ));
     }

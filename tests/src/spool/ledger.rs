@@ -7,17 +7,17 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{CELLS, File, NODES, Said, Slot};
+use super::{CELLS, File, NODES, Report, Slot};
 
 /// The state of a file that must survive a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Promise {
     /// No promise: the file is being created, truncated, punched or unlinked.
-    Open,
+    Unknown,
     /// The file does not exist.
     Gone,
     /// The file exists, in `file.directory` or in one of `or_in`.
-    There { file: Box<File>, or_in: Vec<usize> },
+    Exists { file: Box<File>, or_in: Vec<usize> },
 }
 
 /// The current promise for each file.
@@ -29,24 +29,24 @@ impl Ledger {
     ///
     /// # Errors
     /// If the node found a file in a state that breaks a promise.
-    pub fn hear(&mut self, said: &Said) -> Result<(), String> {
-        match said {
-            Said::Will(slot) => {
-                self.0.insert(*slot, Promise::Open);
+    pub fn record(&mut self, report: &Report) -> Result<(), String> {
+        match report {
+            Report::Changing(slot) => {
+                self.0.insert(*slot, Promise::Unknown);
             }
-            Said::Moves(slot, to) => {
-                if let Some(Promise::There { or_in, .. }) = self.0.get_mut(slot) {
+            Report::Moving(slot, to) => {
+                if let Some(Promise::Exists { or_in, .. }) = self.0.get_mut(slot) {
                     or_in.push(*to);
                 }
             }
-            Said::Is(slot, file) => {
-                let promise = file.clone().map_or(Promise::Gone, |file| Promise::There {
+            Report::Durable(slot, file) => {
+                let promise = file.clone().map_or(Promise::Gone, |file| Promise::Exists {
                     file: Box::new(file),
                     or_in: Vec::new(),
                 });
                 self.0.insert(*slot, promise);
             }
-            Said::Finds(slot, found) => self.check(*slot, found.as_ref())?,
+            Report::Found(slot, found) => self.check(*slot, found.as_ref())?,
             _ => {}
         }
         Ok(())
@@ -55,22 +55,22 @@ impl Ledger {
     /// Counts the files that must exist.
     #[must_use]
     pub fn files(&self) -> usize {
-        let there = |promise: &&Promise| matches!(promise, Promise::There { .. });
-        self.0.values().filter(there).count()
+        let exists = |promise: &&Promise| matches!(promise, Promise::Exists { .. });
+        self.0.values().filter(exists).count()
     }
 
     fn check(&self, slot: Slot, found: Option<&File>) -> Result<(), String> {
         let name = slot.name();
         // A file without a promise did not exist at the start of the run.
         match (self.0.get(&slot).unwrap_or(&Promise::Gone), found) {
-            (Promise::Open, _) | (Promise::Gone, None) => Ok(()),
-            (Promise::Gone, Some(found)) => {
-                Err(format!("{name} was durably gone, and there is {found:?}"))
+            (Promise::Unknown, _) | (Promise::Gone, None) => Ok(()),
+            (Promise::Gone, Some(found)) => Err(format!(
+                "{name} was durably unlinked, but exists as {found:?}"
+            )),
+            (Promise::Exists { file, .. }, None) => {
+                Err(format!("{name} was durable, but is gone: {file:?}"))
             }
-            (Promise::There { file, .. }, None) => {
-                Err(format!("{name} was durable and is gone: {file:?}"))
-            }
-            (Promise::There { file, or_in }, Some(found)) => {
+            (Promise::Exists { file, or_in }, Some(found)) => {
                 let place = found.directory == file.directory || or_in.contains(&found.directory);
                 let cells = file.cells.iter().zip(&found.cells);
                 let kept = cells.fold(true, |kept, (file, found)| {
@@ -81,7 +81,7 @@ impl Ledger {
                     return Ok(());
                 }
                 Err(format!(
-                    "{name} was durable as {file:?} (or in {or_in:?}), and is {found:?}"
+                    "{name} was durable as {file:?} (or in {or_in:?}), but is now {found:?}"
                 ))
             }
         }
@@ -95,11 +95,11 @@ pub struct Board(fs::File);
 
 /// The board's entry for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct Entry {
     /// Odd if the file's node is dead or about to be killed.
     pub life: u64,
     /// Grows with each operation that removes data or changes the file's name, and is odd during one.
-    pub losses: u64,
+    pub destructions: u64,
     /// The minimum generation of each cell, or 0 if there is none.
     pub cells: [u64; CELLS],
 }
@@ -135,17 +135,17 @@ impl Board {
 
     /// Reads a file's current entry.
     #[must_use]
-    pub fn look(&self, slot: Slot) -> Notice {
+    pub fn entry(&self, slot: Slot) -> Entry {
         let at = Self::place(slot);
-        Notice {
+        Entry {
             life: self.get(slot.node),
-            losses: self.get(at),
+            destructions: self.get(at),
             cells: std::array::from_fn(|cell| self.get(at + 1 + cell)),
         }
     }
 
     /// Marks a node as alive, or as about to die.
-    pub fn turn(&self, node: usize, lives: bool) {
+    pub fn set_alive(&self, node: usize, lives: bool) {
         let life = self.get(node);
         if life.is_multiple_of(2) != lives || life == 0 {
             self.set(node, if lives { (life + 2) & !1 } else { life | 1 });
@@ -153,7 +153,7 @@ impl Board {
     }
 
     /// Marks the start of an operation that removes data or changes the file's name. Clears the cells' generations.
-    pub fn loses(&self, slot: Slot) {
+    pub fn begin_destructive(&self, slot: Slot) {
         let at = Self::place(slot);
         self.set(at, self.get(at) | 1);
         for cell in 0..CELLS {
@@ -162,13 +162,13 @@ impl Board {
     }
 
     /// Marks the end of that operation. If its process died, the successor calls this.
-    pub fn lost(&self, slot: Slot) {
+    pub fn end_destructive(&self, slot: Slot) {
         let at = Self::place(slot);
         self.set(at, (self.get(at) + 1) & !1);
     }
 
     /// Publishes a cell's minimum generation.
-    pub fn has(&self, slot: Slot, cell: usize, generation: u64) {
+    pub fn publish(&self, slot: Slot, cell: usize, generation: u64) {
         self.set(Self::place(slot) + 1 + cell, generation);
     }
 }
@@ -191,20 +191,20 @@ mod tests {
     fn a_broken_promise_is_detected() {
         let mut ledger = Ledger::default();
         let slot = Slot::nth(1);
-        let finds = |found: Option<File>| Said::Finds(slot, found);
-        let mut hear = |said: Said| ledger.hear(&said).is_ok();
-        assert!(hear(finds(None)) && !hear(finds(Some(file(1, 1)))));
-        assert!(hear(Said::Is(slot, Some(file(9, 5)))));
-        assert!(hear(finds(Some(file(9, 5)))) && hear(finds(Some(file(10, 6)))));
-        assert!(!hear(finds(None)), "it is gone");
-        assert!(!hear(finds(Some(file(8, 5)))), "it is shorter");
-        assert!(!hear(finds(Some(file(9, 4)))), "it is older");
+        let finds = |found: Option<File>| Report::Found(slot, found);
+        let mut accepts = |report: Report| ledger.record(&report).is_ok();
+        assert!(accepts(finds(None)) && !accepts(finds(Some(file(1, 1)))));
+        assert!(accepts(Report::Durable(slot, Some(file(9, 5)))));
+        assert!(accepts(finds(Some(file(9, 5)))) && accepts(finds(Some(file(10, 6)))));
+        assert!(!accepts(finds(None)), "the file is gone");
+        assert!(!accepts(finds(Some(file(8, 5)))), "the file is shorter");
+        assert!(!accepts(finds(Some(file(9, 4)))), "the data is older");
         let elsewhere = File {
             directory: 1,
             ..file(9, 5)
         };
-        assert!(!hear(finds(Some(elsewhere.clone()))));
-        assert!(hear(Said::Moves(slot, 1)) && hear(finds(Some(elsewhere))));
-        assert!(hear(Said::Will(slot)) && hear(finds(None)));
+        assert!(!accepts(finds(Some(elsewhere.clone()))));
+        assert!(accepts(Report::Moving(slot, 1)) && accepts(finds(Some(elsewhere))));
+        assert!(accepts(Report::Changing(slot)) && accepts(finds(None)));
     }
 }

@@ -1,24 +1,27 @@
 //! A workload that resembles a mail spool and a build, in which every block identifies its owner and age.
 //!
-//! Each clerk on each node is the only writer of a few files, and all clerks read them. Every word of a file identifies
+//! A *clerk* is a thread that is the only writer of a few files, which all nodes read. Every word of a file identifies
 //! its origin ([`content`]). A clerk posts on the [`Board`] the state that others must see from now on, and prints on
-//! standard output the state that must survive a crash ([`Said`]). The parent process records that in a [`Ledger`].
+//! standard output the state that must survive a crash ([`Report`]). The parent process records that in a [`Ledger`].
+//!
+//! Both records outlive a killed node. The workloads of `dlm workload` keep theirs in the node's memory, so they cannot
+//! tell whether the data that a killed node had synced has survived.
 
 pub mod content;
 mod ledger;
-mod said;
+mod report;
 
 pub use content::offset;
 pub use ledger::{Board, Ledger};
-pub use said::{Cells, File, Said};
+pub use report::{Cells, File, Report};
 
-/// Nodes that take part.
+/// The number of nodes.
 pub const NODES: usize = 3;
-/// Clerks of a node.
+/// The number of clerks on each node.
 pub const CLERKS: usize = 3;
-/// Files of a clerk.
+/// The number of files of each clerk.
 pub const FILES: usize = 5;
-/// Parts of a file that are written. Between them are holes.
+/// The number of *cells* in a file: the pages that a clerk writes. The rest of the file is a hole.
 pub const CELLS: usize = 12;
 
 /// The directories that hold the files, shared by all clerks.

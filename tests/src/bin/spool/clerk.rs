@@ -9,41 +9,41 @@ use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{AlignedBuf, Mapping, Protection, Share, Task, UserBuf};
 use tests::sim::Random;
 use tests::spool::content::{CELL_BYTES, CELL_WORDS, Found, fill, judge, word};
-use tests::spool::{CELLS, DIRECTORIES, FILES, File, Said, Slot, offset};
+use tests::spool::{CELLS, DIRECTORIES, FILES, File, Report, Slot, offset};
 
-use crate::desk::{self, ATTRIBUTE, Desk, say};
+use crate::context::{self, ATTRIBUTE, Context, emit};
 
 /// Cells come in contiguous groups of this many. A write stays within one group.
 const TOGETHER: usize = 4;
 
 /// A clerk of this node.
 pub(crate) struct Clerk<'a> {
-    desk: &'a Desk<'a>,
+    context: &'a Context<'a>,
     number: usize,
     random: Random,
-    files: [Option<desk::Found>; FILES],
+    files: [Option<context::Found>; FILES],
 }
 
 impl<'a> Clerk<'a> {
     /// Creates a clerk and examines its files, which an earlier process may have left.
-    pub(crate) fn new(desk: &'a Desk<'a>, number: usize, seed: u64) -> Self {
-        let task = desk.node.task("looks");
+    pub(crate) fn new(context: &'a Context<'a>, number: usize, seed: u64) -> Self {
+        let task = context.node.task("looks");
         let files = std::array::from_fn(|file| {
             let slot = Slot {
-                node: desk.number,
+                node: context.number,
                 clerk: number,
                 file,
             };
-            let found = desk.find(&task, slot);
-            desk.board.lost(slot);
+            let found = context.find(&task, slot);
+            context.board.end_destructive(slot);
             let cells = found
                 .iter()
                 .flat_map(|(_, file)| file.cells.iter().enumerate());
-            cells.for_each(|(cell, found)| desk.board.has(slot, cell, found.oldest));
+            cells.for_each(|(cell, found)| context.board.publish(slot, cell, found.oldest));
             found
         });
         Self {
-            desk,
+            context,
             number,
             random: Random::new(seed),
             files,
@@ -51,39 +51,39 @@ impl<'a> Clerk<'a> {
     }
 
     pub(crate) fn work(mut self, stop: &AtomicBool) {
-        let task = self.desk.node.task(&format!("clerk{}", self.number));
+        let task = self.context.node.task(&format!("clerk{}", self.number));
         while !stop.load(Ordering::Relaxed) {
             let file = self.random.below(FILES as u64) as usize;
             let slot = Slot {
-                node: self.desk.number,
+                node: self.context.number,
                 clerk: self.number,
                 file,
             };
-            let mut at_hand = AtHand {
-                desk: self.desk,
+            let mut current = CurrentFile {
+                context: self.context,
                 task: &task,
                 random: &mut self.random,
                 slot,
             };
             self.files[file] = match self.files[file].take() {
-                None => Some(at_hand.create()),
-                Some((inode, file)) => at_hand.change(inode, file).map(|file| (inode, file)),
+                None => Some(current.create()),
+                Some((inode, file)) => current.change(inode, file).map(|file| (inode, file)),
             };
         }
     }
 }
 
 /// The file that a clerk is working on.
-struct AtHand<'a> {
-    desk: &'a Desk<'a>,
+struct CurrentFile<'a> {
+    context: &'a Context<'a>,
     task: &'a Task,
     random: &'a mut Random,
     slot: Slot,
 }
 
-impl AtHand<'_> {
+impl CurrentFile<'_> {
     fn must<T, E: std::fmt::Display>(&self, done: Result<T, E>, what: &str) -> T {
-        self.desk
+        self.context
             .must(done, &format!("{what} {}", self.slot.name()))
     }
 
@@ -93,29 +93,29 @@ impl AtHand<'_> {
 
     /// Syncs the file and reports its state as durable.
     fn sync(&self, inode: u64, file: &File) {
-        self.must(self.task.sync(inode), "making durable");
-        say(&Said::Is(self.slot, Some(file.clone())));
+        self.must(self.task.sync(inode), "syncing");
+        emit(&Report::Durable(self.slot, Some(file.clone())));
     }
 
     /// Runs an operation that removes data or changes the file's name. The board promises nothing meanwhile.
-    fn taking<T>(&self, operation: impl FnOnce() -> T) -> T {
-        self.desk.board.loses(self.slot);
+    fn destructive<T>(&self, operation: impl FnOnce() -> T) -> T {
+        self.context.board.begin_destructive(self.slot);
         let done = operation();
-        self.desk.board.lost(self.slot);
+        self.context.board.end_destructive(self.slot);
         done
     }
 
     fn announce(&self, file: &File) {
         for (cell, found) in file.cells.iter().enumerate() {
-            self.desk.board.has(self.slot, cell, found.oldest);
+            self.context.board.publish(self.slot, cell, found.oldest);
         }
     }
 
-    fn create(&mut self) -> desk::Found {
+    fn create(&mut self) -> context::Found {
         let directory = self.below(DIRECTORIES.len());
-        say(&Said::Will(self.slot));
-        let place = self.desk.directories[directory];
-        let made = self.taking(|| self.task.create_file(place, self.slot.name()));
+        emit(&Report::Changing(self.slot));
+        let place = self.context.directories[directory];
+        let made = self.destructive(|| self.task.create_file(place, self.slot.name()));
         let inode = self.must(made, "creating");
         let mut file = File {
             directory,
@@ -163,7 +163,7 @@ impl AtHand<'_> {
     fn filled(&mut self, first: usize, most: usize) -> (usize, u64, Vec<u8>) {
         let together = TOGETHER - first % TOGETHER;
         let count = 1 + self.below(together.min(most));
-        let generation = self.desk.next();
+        let generation = self.context.next();
         let mut bytes = vec![0; count * CELL_BYTES];
         for (nth, bytes) in bytes.chunks_exact_mut(CELL_BYTES).enumerate() {
             fill(self.slot, first + nth, generation, bytes);
@@ -179,7 +179,9 @@ impl AtHand<'_> {
                 oldest: generation,
                 words,
             };
-            self.desk.board.has(self.slot, first + nth, generation);
+            self.context
+                .board
+                .publish(self.slot, first + nth, generation);
         }
         file.size = file.size.max(offset(first) + bytes as u64);
     }
@@ -197,15 +199,15 @@ impl AtHand<'_> {
             .task
             .write(inode, offset(first), &[UserBuf::of(&mut bytes)]);
         let written = self.must(written, "writing");
-        self.whole(written.bytes, bytes.len());
+        self.check_complete(written.bytes, bytes.len());
         self.wrote(file, first, generation, bytes.len());
     }
 
-    fn whole(&self, moved: usize, of: usize) {
-        if moved != of {
+    fn check_complete(&self, written: usize, of: usize) {
+        if written != of {
             let name = self.slot.name();
-            self.desk
-                .wrong(&format!("{moved} of {of} bytes of {name} were moved"));
+            self.context
+                .fail(&format!("{written} of {of} bytes of {name} were written"));
         }
     }
 
@@ -216,7 +218,7 @@ impl AtHand<'_> {
         let (_, generation, mut bytes) = self.filled(first, 1);
         let written = self.task.append(inode, &[UserBuf::of(&mut bytes)]);
         let written = self.must(written, "appending to");
-        self.whole(written.bytes, bytes.len());
+        self.check_complete(written.bytes, bytes.len());
         self.wrote(file, first, generation, bytes.len());
     }
 
@@ -229,12 +231,12 @@ impl AtHand<'_> {
             .task
             .direct_write(inode, offset(first), &[UserBuf::of(&mut buf)]);
         let written = self.must(written, "writing directly to");
-        self.whole(written.bytes, bytes.len());
+        self.check_complete(written.bytes, bytes.len());
         self.wrote(file, first, generation, bytes.len());
     }
 
     fn map(&self, inode: u64, at: u64) -> Mapping {
-        let node = self.desk.node;
+        let node = self.context.node;
         let mapping = node.map(inode, at, CELL_BYTES, Share::Shared, Protection::ReadWrite);
         self.must(mapping, "mapping")
     }
@@ -246,7 +248,7 @@ impl AtHand<'_> {
         if file.size < at + page {
             return;
         }
-        let generation = self.desk.next() + 1;
+        let generation = self.context.next() + 1;
         let mapping = self.map(inode, at);
         for at in 0..CELL_WORDS {
             let word = word(self.slot, cell, at, generation);
@@ -260,8 +262,8 @@ impl AtHand<'_> {
         let cell = self.below(CELLS);
         let words = self.below(2) * self.below(CELL_WORDS);
         let size = offset(cell) + words as u64 * 8;
-        say(&Said::Will(self.slot));
-        let cut = self.taking(|| self.task.truncate(inode, size));
+        emit(&Report::Changing(self.slot));
+        let cut = self.destructive(|| self.task.truncate(inode, size));
         self.must(cut, "truncating");
         file.size = size;
         for (at, found) in file.cells.iter_mut().enumerate() {
@@ -282,8 +284,8 @@ impl AtHand<'_> {
         if file.size <= range.start {
             return;
         }
-        say(&Said::Will(self.slot));
-        let punched = self.taking(|| self.task.punch_hole(inode, range));
+        emit(&Report::Changing(self.slot));
+        let punched = self.destructive(|| self.task.punch_hole(inode, range));
         self.must(punched, "punching");
         file.cells[cell] = Found::default();
         self.announce(file);
@@ -292,9 +294,9 @@ impl AtHand<'_> {
     fn rename(&mut self, file: &mut File) {
         let (from, to) = (file.directory, self.below(DIRECTORIES.len()));
         let name = self.slot.name();
-        say(&Said::Moves(self.slot, to));
-        let place = |directory: usize| (self.desk.directories[directory], &name);
-        let renamed = self.taking(|| {
+        emit(&Report::Moving(self.slot, to));
+        let place = |directory: usize| (self.context.directories[directory], &name);
+        let renamed = self.destructive(|| {
             self.task
                 .rename(place(from), place(to), RenameMode::Replace)
         });
@@ -309,9 +311,9 @@ impl AtHand<'_> {
             return;
         }
         let name = self.slot.name();
-        say(&Said::Moves(self.slot, to));
-        self.taking(|| {
-            let (old, new) = (self.desk.directories[from], self.desk.directories[to]);
+        emit(&Report::Moving(self.slot, to));
+        self.destructive(|| {
+            let (old, new) = (self.context.directories[from], self.context.directories[to]);
             self.must(self.task.link(inode, new, &name), "linking");
             self.must(self.task.unlink(old, &name), "unlinking");
         });
@@ -319,44 +321,47 @@ impl AtHand<'_> {
     }
 
     fn moved(&self, file: &mut File, to: usize) {
-        let directory = self.task.sync(self.desk.directories[to]);
-        self.must(directory, "making durable the directory of");
+        let directory = self.task.sync(self.context.directories[to]);
+        self.must(directory, "syncing the directory of");
         file.directory = to;
         self.announce(file);
     }
 
     fn set_attribute(&mut self, inode: u64, file: &mut File) {
-        file.attribute = self.desk.next();
+        file.attribute = self.context.next();
         // The value goes into the inode's first attribute block, or needs blocks of its own.
         let words = 1 + self.below(2) * self.below(1000);
         let value = file.attribute.to_le_bytes().repeat(words);
         let set = self
             .task
             .set_attribute(inode, ATTRIBUTE, &value, SetMode::Any);
-        self.must(set, "the attribute of");
+        self.must(set, "setting the attribute of");
     }
 
     /// Unlinks the file. Sometimes maps it first, and checks that the mapping stays readable.
     fn unlink(&mut self, inode: u64, file: &File) {
         let is_mapped = file.size >= CELL_BYTES as u64 && self.below(2) == 0;
         let mapping = is_mapped.then(|| self.map(inode, 0));
-        say(&Said::Will(self.slot));
-        let directory = self.desk.directories[file.directory];
-        let gone = self.taking(|| self.task.unlink(directory, self.slot.name()));
+        emit(&Report::Changing(self.slot));
+        let directory = self.context.directories[file.directory];
+        let gone = self.destructive(|| self.task.unlink(directory, self.slot.name()));
         self.must(gone, "unlinking");
         if let Some(mapping) = mapping {
             let words = (0..CELL_WORDS).map(|at| mapping.try_load_u64(8 * at));
             let words: Result<Vec<u64>, _> = words.collect();
-            let words = self.must(words, "reading, without a name,");
+            let words = self.must(words, "reading the unlinked");
             let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
-            let found = self.must(judge(self.slot, 0, &bytes), "without a name:");
+            let found = self.must(judge(self.slot, 0, &bytes), "checking the unlinked");
             if found.oldest < file.cells[0].oldest {
-                self.must(Err::<(), _>(format!("{found:?}")), "older without a name:");
+                self.must(
+                    Err::<(), _>(format!("{found:?}")),
+                    "stale data in the unlinked",
+                );
             }
         }
         if self.below(2) == 0 {
-            self.must(self.task.sync(directory), "making durable the end of");
-            say(&Said::Is(self.slot, None));
+            self.must(self.task.sync(directory), "syncing the removal of");
+            emit(&Report::Durable(self.slot, None));
         }
     }
 }
@@ -365,42 +370,42 @@ impl AtHand<'_> {
 const FILES_MAX: u64 = 150;
 
 /// Fills a directory with files, renames it and removes it, again and again.
-pub(crate) fn build(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
-    let task = desk.node.task("build");
+pub(crate) fn build(context: &Context<'_>, seed: u64, stop: &AtomicBool) {
+    let task = context.node.task("build");
     let mut random = Random::new(seed);
-    let own = format!("tree{}", desk.number);
-    let tree = desk.directory(&task, task.root(), &own);
+    let own = format!("tree{}", context.number);
+    let tree = context.directory(&task, task.root(), &own);
     // Remove an earlier process's leftovers.
-    clear(desk, &task, tree);
+    clear(context, &task, tree);
     while !stop.load(Ordering::Relaxed) {
         // Prefer small directories.
         let most = 1 + random.below(FILES_MAX);
         let count = 1 + random.below(most);
-        let work = desk.directory(&task, tree, "work");
+        let work = context.directory(&task, tree, "work");
         for number in 0..count {
             let name = format!("object-with-a-long-name-{number}");
-            let file = desk.must(task.create_file(work, name), "an object");
+            let file = context.must(task.create_file(work, name), "creating an object");
             let mut bytes = vec![7; random.below(6000) as usize];
             let written = task.write(file, 0, &[UserBuf::of(&mut bytes)]);
-            desk.must(written, "writing an object");
+            context.must(written, "writing an object");
         }
         let renamed = task.rename((tree, "work"), (tree, "done"), RenameMode::Replace);
-        desk.must(renamed, "renaming a directory");
-        let found = names(desk, &task, work).len();
+        context.must(renamed, "renaming a directory");
+        let found = names(context, &task, work).len();
         if found as u64 != count {
-            desk.wrong(&format!("{found} of {count} files are in a directory"));
+            context.fail(&format!("{found} of {count} files are in a directory"));
         }
         if random.below(4) == 0 {
-            desk.must(task.sync(tree), "making a tree durable");
+            context.must(task.sync(tree), "syncing a tree");
         }
-        clear(desk, &task, tree);
+        clear(context, &task, tree);
     }
 }
 
-fn names(desk: &Desk<'_>, task: &Task, directory: u64) -> Vec<(Vec<u8>, u64)> {
+fn names(context: &Context<'_>, task: &Task, directory: u64) -> Vec<(Vec<u8>, u64)> {
     let (mut names, mut cookie) = (Vec::new(), 0);
     loop {
-        let batch = desk.must(task.list(directory, cookie, 100), "listing");
+        let batch = context.must(task.list(directory, cookie, 100), "listing");
         let found = batch.names.into_iter();
         names.extend(found.map(|listed| (listed.name, listed.found.inum.address)));
         match batch.next {
@@ -413,16 +418,16 @@ fn names(desk: &Desk<'_>, task: &Task, directory: u64) -> Vec<(Vec<u8>, u64)> {
 }
 
 /// Removes everything from a directory.
-fn clear(desk: &Desk<'_>, task: &Task, directory: u64) {
-    for (name, inode) in names(desk, task, directory) {
-        let found = desk.must(task.attributes(inode), "what is in a directory");
+fn clear(context: &Context<'_>, task: &Task, directory: u64) {
+    for (name, inode) in names(context, task, directory) {
+        let found = context.must(task.attributes(inode), "reading an entry's inode");
         let gone = match found.file_type() {
             Some(FileType::Directory) => {
-                clear(desk, task, inode);
+                clear(context, task, inode);
                 task.remove_directory(directory, &name)
             }
             _ => task.unlink(directory, &name),
         };
-        desk.must(gone, "removing");
+        context.must(gone, "removing");
     }
 }

@@ -1,8 +1,8 @@
-//! A node whose clerks act like a mail spool and a build, and whose reader checks the files of all nodes. Tests kill
-//! it, and then check that the volume matches its standard output.
+//! One node of the workload [`tests::spool`]. Its clerks write like a mail spool and a build, and its reader checks the
+//! files of all nodes. Tests kill it, and then check that the volume matches its standard output.
 
 mod clerk;
-mod desk;
+mod context;
 mod reader;
 
 use std::io::{IsTerminal, stderr};
@@ -15,15 +15,15 @@ use std::time::Duration;
 use clap::Parser;
 use dlm_client::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
-use tests::spool::{CLERKS, Said, Slot};
+use tests::spool::{CLERKS, Report, Slot};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-use desk::{Desk, say};
+use context::{Context, emit};
 
 /// How often the node checks its replay count and its lease.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// A node with clerks and readers, which ends on SIGTERM.
 #[derive(Debug, Parser)]
@@ -76,38 +76,38 @@ fn main() -> ExitCode {
         cache_pages_max: CACHE_PAGES_DEFAULT,
         quotas: QuotaMode::Account,
         allow_faults: false,
-        on_withdraw: OnWithdraw::new(desk::withdrawn),
+        on_withdraw: OnWithdraw::new(context::withdrawn),
     };
     let node = match Node::start(config) {
         Ok(node) => node,
         Err(error) => {
-            say(&Said::Wrong(format!("it does not start: {error}")));
+            emit(&Report::Failed(format!("the node cannot start: {error}")));
             return ExitCode::FAILURE;
         }
     };
     let dirty = node.counters().journals_found_dirty;
-    say(&Said::Mounted { dirty });
-    let desk = Desk::new(&node, &cli.board, cli.node, cli.life);
+    emit(&Report::Mounted { dirty });
+    let context = Context::new(&node, &cli.board, cli.node, cli.life);
     match cli.look {
         true => {
             let task = node.task("looks");
             for slot in Slot::all() {
-                desk.find(&task, slot);
+                context.find(&task, slot);
             }
         }
-        false => work(&desk, &cli),
+        false => work(&context, &cli),
     }
-    drop(desk);
+    drop(context);
     if let Err(error) = node.stop() {
-        say(&Said::Wrong(format!("it does not stop: {error}")));
+        emit(&Report::Failed(format!("the node cannot stop: {error}")));
         return ExitCode::FAILURE;
     }
-    say(&Said::Ended);
+    emit(&Report::Ended);
     ExitCode::SUCCESS
 }
 
 /// Runs the clerks, the reader and the build until SIGTERM.
-fn work(desk: &Desk<'_>, cli: &Cli) {
+fn work(context: &Context<'_>, cli: &Cli) {
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");
     let mut ended = {
@@ -117,26 +117,29 @@ fn work(desk: &Desk<'_>, cli: &Cli) {
     let stop = AtomicBool::new(false);
     let seed = |part: usize| cli.seed.wrapping_add(part as u64 * 0x1_0001);
     let clerks: Vec<_> = (0..CLERKS)
-        .map(|number| clerk::Clerk::new(desk, number, seed(number)))
+        .map(|number| clerk::Clerk::new(context, number, seed(number)))
         .collect();
-    desk.board.turn(cli.node, true);
-    say(&Said::Ready);
+    context.board.set_alive(cli.node, true);
+    emit(&Report::Ready);
     thread::scope(|scope| {
         for clerk in clerks {
             scope.spawn(|| clerk.work(&stop));
         }
-        scope.spawn(|| reader::read(desk, seed(CLERKS), &stop));
-        scope.spawn(|| clerk::build(desk, seed(CLERKS + 1), &stop));
+        scope.spawn(|| reader::read(context, seed(CLERKS), &stop));
+        scope.spawn(|| clerk::build(context, seed(CLERKS + 1), &stop));
         runtime.block_on(async {
             let mut replays = 0;
-            while tokio::time::timeout(LOOK, ended.recv()).await.is_err() {
-                let now = desk.node.counters().replays;
+            while tokio::time::timeout(POLL_EVERY, ended.recv())
+                .await
+                .is_err()
+            {
+                let now = context.node.counters().replays;
                 if now != replays {
                     replays = now;
-                    say(&Said::Replays(now));
+                    emit(&Report::Replays(now));
                 }
-                if let Err(lost) = desk.node.lease() {
-                    desk.lost(&lost.to_string());
+                if let Err(lost) = context.node.lease() {
+                    context.lost(&lost.to_string());
                 }
             }
         });

@@ -9,33 +9,33 @@ use tests::sim::Random;
 use tests::spool::content::{CELL_BYTES, CELL_WORDS, judge_read};
 use tests::spool::{CELLS, Slot, offset};
 
-use crate::desk::{self, Desk};
+use crate::context::{self, Context};
 
 const BY_MAPPING: u64 = 1;
 
-/// For each cell, the file's `losses` count at the last read, and the newest generation seen under that count.
+/// For each cell, the file's `destructions` count at the last read, and the newest generation seen under that count.
 type Seen = BTreeMap<(Slot, usize), (u64, u64)>;
 
-pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
-    let task = desk.node.task("reader");
+pub(crate) fn read(context: &Context<'_>, seed: u64, stop: &AtomicBool) {
+    let task = context.node.task("reader");
     let mut random = Random::new(seed);
     let mut seen = Seen::new();
     while !stop.load(Ordering::Relaxed) {
         let slot = Slot::nth(random.below(Slot::all().count() as u64) as usize);
-        let before = desk.board.look(slot);
+        let before = context.board.entry(slot);
         for _ in 0..4 {
             let cell = random.below(CELLS as u64) as usize;
             let way = random.below(4);
-            let found = look(desk, &task, slot, cell, way);
-            let after = desk.board.look(slot);
-            if after.losses != before.losses || !before.losses.is_multiple_of(2) {
+            let found = read_cell(context, &task, slot, cell, way);
+            let after = context.board.entry(slot);
+            if after.destructions != before.destructions || !before.destructions.is_multiple_of(2) {
                 break;
             }
             let lives = after.life == before.life && after.life.is_multiple_of(2);
             let known = seen.get(&(slot, cell));
             // Another node wrote back any data that this node has read, so that data survives the writer's death.
-            let known = known.filter(|_| slot.node != desk.number);
-            let known = known.filter(|(losses, _)| *losses == before.losses);
+            let known = known.filter(|_| slot.node != context.number);
+            let known = known.filter(|(destructions, _)| *destructions == before.destructions);
             let known = known.map_or(0, |(_, generation)| *generation);
             let expected = known.max(if lives { before.cells[cell] } else { 0 });
             let judged = found
@@ -48,30 +48,30 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
                 Err(error) => (0, Some(error)),
             };
             if oldest < expected || (wrong.is_some() && lives && expected > 0) {
-                desk.wrong(&format!(
-                    "cell {cell} of {} is of generation {oldest}, and {expected} was there before (seen here: {known}): \
-                     {wrong:?}, {before:?}, way {way}",
+                context.fail(&format!(
+                    "cell {cell} of {} has generation {oldest}, expected at least {expected} \
+                     (this reader has seen {known}): {wrong:?}, {before:?}, way {way}",
                     slot.name()
                 ));
             }
-            seen.insert((slot, cell), (before.losses, oldest.max(known)));
+            seen.insert((slot, cell), (before.destructions, oldest.max(known)));
         }
     }
 }
 
 /// Reads a cell through the page cache, by direct I/O, or through a mapping.
-fn look(
-    desk: &Desk<'_>,
+fn read_cell(
+    context: &Context<'_>,
     task: &Task,
     slot: Slot,
     cell: usize,
     way: u64,
 ) -> Result<Vec<u8>, IoError> {
     let name = slot.name();
-    let places = desk.directories.iter();
+    let places = context.directories.iter();
     let inode = places.map(|&directory| task.look_up(directory, &name));
     let inode = inode.reduce(|found, next| found.or(next));
-    let inode = inode.expect("there are directories")?;
+    let inode = inode.expect("DIRECTORIES is not empty")?;
     match way {
         0 => {
             let mut buf = AlignedBuf::new(CELL_BYTES);
@@ -79,7 +79,7 @@ fn look(
             Ok(buf[..read.bytes].to_vec())
         }
         BY_MAPPING if task.attributes(inode)?.size > offset(cell) => {
-            let mapping = desk.node.map(
+            let mapping = context.node.map(
                 inode,
                 offset(cell),
                 CELL_BYTES,
@@ -91,6 +91,6 @@ fn look(
             let words: Result<Vec<u64>, _> = words.collect();
             Ok(words?.into_iter().flat_map(u64::to_le_bytes).collect())
         }
-        _ => desk::read(task, inode, cell),
+        _ => context::read(task, inode, cell),
     }
 }

@@ -24,7 +24,7 @@ pub struct File {
 
 /// One line of a node's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum Report {
     /// The node has mounted the volume.
     Mounted {
         /// The number of dirty journals that belonged to no node.
@@ -33,37 +33,39 @@ pub enum Said {
     /// The number of dead nodes' journals that the node has replayed so far.
     Replays(u64),
     /// The file may now be in any state, but must never contain another file's bytes.
-    Will(Slot),
+    Changing(Slot),
     /// The file may now also be in this directory.
-    Moves(Slot, usize),
+    Moving(Slot, usize),
     /// This state is durable. `None` means that the file does not exist.
-    Is(Slot, Option<File>),
-    /// The node found the file in this state when it started.
-    Finds(Slot, Option<File>),
+    Durable(Slot, Option<File>),
+    /// The node found the file in this state when it started. `None` means that the file does not exist.
+    Found(Slot, Option<File>),
     /// The node has examined all its files.
     Ready,
     /// The session is lost: the cluster considers the node dead.
     Lost(String),
     /// A check or an operation failed.
-    Wrong(String),
+    Failed(String),
     /// The node has left the volume.
     Ended,
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mounted { dirty } => write!(f, "mounted {dirty}"),
             Self::Replays(count) => write!(f, "replays {count}"),
-            Self::Will(slot) => write!(f, "will {}", slot.number()),
-            Self::Moves(slot, directory) => write!(f, "moves {} {directory}", slot.number()),
-            Self::Is(slot, file) => write!(f, "is {} {}", slot.number(), Words(file.as_ref())),
-            Self::Finds(slot, file) => {
-                write!(f, "finds {} {}", slot.number(), Words(file.as_ref()))
+            Self::Changing(slot) => write!(f, "changing {}", slot.number()),
+            Self::Moving(slot, directory) => write!(f, "moving {} {directory}", slot.number()),
+            Self::Durable(slot, file) => {
+                write!(f, "durable {} {}", slot.number(), Words(file.as_ref()))
+            }
+            Self::Found(slot, file) => {
+                write!(f, "found {} {}", slot.number(), Words(file.as_ref()))
             }
             Self::Ready => f.write_str("ready"),
             Self::Lost(why) => write!(f, "lost {}", why.replace('\n', " ")),
-            Self::Wrong(what) => write!(f, "wrong {}", what.replace('\n', " ")),
+            Self::Failed(what) => write!(f, "failed {}", what.replace('\n', " ")),
             Self::Ended => f.write_str("ended"),
         }
     }
@@ -87,7 +89,7 @@ impl fmt::Display for Words<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Other;
 
-impl FromStr for Said {
+impl FromStr for Report {
     type Err = Other;
 
     fn from_str(line: &str) -> Result<Self, Other> {
@@ -114,16 +116,16 @@ impl FromStr for Said {
                 dirty: first().ok_or(Other)?,
             },
             "replays" => Self::Replays(first().ok_or(Other)?),
-            "will" => Self::Will(slot()?),
-            "moves" => {
+            "changing" => Self::Changing(slot()?),
+            "moving" => {
                 let to = numbers.as_ref().ok().and_then(|all| all.get(1));
-                Self::Moves(slot()?, *to.ok_or(Other)? as usize)
+                Self::Moving(slot()?, *to.ok_or(Other)? as usize)
             }
-            "is" => Self::Is(slot()?, file()?),
-            "finds" => Self::Finds(slot()?, file()?),
+            "durable" => Self::Durable(slot()?, file()?),
+            "found" => Self::Found(slot()?, file()?),
             "ready" => Self::Ready,
             "lost" => Self::Lost(text()),
-            "wrong" => Self::Wrong(text()),
+            "failed" => Self::Failed(text()),
             "ended" => Self::Ended,
             _ => return Err(Other),
         })
@@ -164,21 +166,21 @@ mod tests {
             }),
         };
         let slot = Slot::nth(7);
-        for said in [
-            Said::Mounted { dirty: 1 },
-            Said::Replays(3),
-            Said::Will(slot),
-            Said::Moves(slot, 1),
-            Said::Is(slot, Some(file.clone())),
-            Said::Is(slot, None),
-            Said::Finds(slot, Some(file)),
-            Said::Ready,
-            Said::Lost("a lease".into()),
-            Said::Wrong("a word".into()),
-            Said::Ended,
+        for report in [
+            Report::Mounted { dirty: 1 },
+            Report::Replays(3),
+            Report::Changing(slot),
+            Report::Moving(slot, 1),
+            Report::Durable(slot, Some(file.clone())),
+            Report::Durable(slot, None),
+            Report::Found(slot, Some(file)),
+            Report::Ready,
+            Report::Lost("a lease".into()),
+            Report::Failed("a word".into()),
+            Report::Ended,
         ] {
-            assert_eq!(said.to_string().parse(), Ok(said));
+            assert_eq!(report.to_string().parse(), Ok(report));
         }
-        assert_eq!("2026-01-01 INFO".parse::<Said>(), Err(Other));
+        assert_eq!("2026-01-01 INFO".parse::<Report>(), Err(Other));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Node, Task, UserBuf};
 use tests::spool::content::{CELL_BYTES, judge};
-use tests::spool::{Board, Cells, DIRECTORIES, File, Said, Slot, offset};
+use tests::spool::{Board, Cells, DIRECTORIES, File, Report, Slot, offset};
 
 /// The extended attribute that holds a generation.
 pub(crate) const ATTRIBUTE: &str = "user.generation";
@@ -19,8 +19,8 @@ pub(crate) const ATTRIBUTE: &str = "user.generation";
 const LOST: Duration = Duration::from_millis(300);
 
 /// Prints a line with a single write.
-pub(crate) fn say(said: &Said) {
-    let mut line = said.to_string();
+pub(crate) fn emit(report: &Report) {
+    let mut line = report.to_string();
     line.push('\n');
     let mut stdout = stdout().lock();
     // If standard output is closed, there is nowhere to report the error.
@@ -30,14 +30,14 @@ pub(crate) fn say(said: &Said) {
 
 /// Reports that the node withdrew from the volume, and exits.
 pub(crate) fn withdrawn(why: &str) {
-    say(&Said::Wrong(format!("the node withdraws: {why}")));
+    emit(&Report::Failed(format!("the node withdraws: {why}")));
     exit(1);
 }
 
 /// An existing file's inode number and state.
 pub(crate) type Found = (u64, File);
 
-pub(crate) struct Desk<'a> {
+pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
     pub(crate) board: Board,
     pub(crate) number: usize,
@@ -45,25 +45,25 @@ pub(crate) struct Desk<'a> {
     generation: AtomicU64,
 }
 
-impl<'a> Desk<'a> {
+impl<'a> Context<'a> {
     pub(crate) fn new(node: &'a Node, board: &Path, number: usize, life: u64) -> Self {
         let task = node.task("begins");
-        let mut desk = Self {
+        let mut context = Self {
             node,
             board: Board::open(board).expect("a board"),
             number,
             directories: [0; DIRECTORIES.len()],
             generation: AtomicU64::new(life << 26),
         };
-        desk.directories = DIRECTORIES.map(|name| desk.directory(&task, task.root(), name));
-        desk
+        context.directories = DIRECTORIES.map(|name| context.directory(&task, task.root(), name));
+        context
     }
 
     /// Returns a directory's inode number, and creates the directory if necessary.
     pub(crate) fn directory(&self, task: &Task, parent: u64, name: &str) -> u64 {
         match task.make_directory(parent, name) {
             Err(IoError::Filesystem(Error::Exists)) => {
-                self.must(task.look_up(parent, name), "looking for a directory")
+                self.must(task.look_up(parent, name), "looking up a directory")
             }
             made => self.must(made, "making a directory"),
         }
@@ -74,28 +74,28 @@ impl<'a> Desk<'a> {
         self.generation.fetch_add(2, Ordering::Relaxed) + 2
     }
 
-    /// Unwraps the result of an operation that must succeed. A failure ends the process through `wrong`.
+    /// Unwraps the result of an operation that must succeed. A failure ends the process through `fail`.
     pub(crate) fn must<T, E: std::fmt::Display>(&self, done: Result<T, E>, what: &str) -> T {
         match done {
             Ok(done) => done,
-            Err(error) => self.wrong(&format!("{what}: {error}")),
+            Err(error) => self.fail(&format!("{what}: {error}")),
         }
     }
 
     /// Reports a failure and exits. If the session is lost, reports that instead.
-    pub(crate) fn wrong(&self, what: &str) -> ! {
+    pub(crate) fn fail(&self, what: &str) -> ! {
         sleep(LOST);
         if let Err(lost) = self.node.lease() {
             self.lost(&lost.to_string());
         }
-        say(&Said::Wrong(what.to_owned()));
+        emit(&Report::Failed(what.to_owned()));
         exit(1);
     }
 
     /// Exits because the cluster considers this node dead.
     pub(crate) fn lost(&self, why: &str) -> ! {
-        self.board.turn(self.number, false);
-        say(&Said::Lost(why.to_owned()));
+        self.board.set_alive(self.number, false);
+        emit(&Report::Lost(why.to_owned()));
         exit(3);
     }
 
@@ -107,21 +107,21 @@ impl<'a> Desk<'a> {
             match task.look_up(directory, slot.name()) {
                 Ok(inode) => places.push((at, inode)),
                 Err(IoError::Filesystem(Error::NotFound)) => {}
-                Err(error) => self.wrong(&format!("looking for {}: {error}", slot.name())),
+                Err(error) => self.fail(&format!("looking up {}: {error}", slot.name())),
             }
         }
         let &(first, inode) = places.first()?;
-        let links = self.must(task.attributes(inode), "the inode").links;
+        let links = self.must(task.attributes(inode), "reading the inode").links;
         let same = places.iter().all(|place| place.1 == inode);
         if !same || links as usize != places.len() {
-            self.wrong(&format!(
+            self.fail(&format!(
                 "{} has {links} links and is at {places:?}",
                 slot.name()
             ));
         }
         for &(other, _) in &places[1..] {
             let gone = task.unlink(self.directories[other], slot.name());
-            self.must(gone, "a second name");
+            self.must(gone, "unlinking a second name");
         }
         Some((first, inode))
     }
@@ -129,10 +129,10 @@ impl<'a> Desk<'a> {
     /// Reads and reports a file's state. The file must not change meanwhile.
     pub(crate) fn find(&self, task: &Task, slot: Slot) -> Option<Found> {
         let found = self.places(task, slot).map(|(directory, inode)| {
-            let size = self.must(task.attributes(inode), "the inode").size;
+            let size = self.must(task.attributes(inode), "reading the inode").size;
             let cells = std::array::from_fn(|cell| {
                 let bytes = self.must(read(task, inode, cell), "reading");
-                judge(slot, cell, &bytes).unwrap_or_else(|wrong| self.wrong(&wrong))
+                judge(slot, cell, &bytes).unwrap_or_else(|wrong| self.fail(&wrong))
             });
             let cells: Cells = cells;
             let attribute = self.attribute(task, slot, inode);
@@ -145,7 +145,7 @@ impl<'a> Desk<'a> {
             (inode, file)
         });
         let file = found.as_ref().map(|(_, file)| file.clone());
-        say(&Said::Finds(slot, file));
+        emit(&Report::Found(slot, file));
         found
     }
 
@@ -153,14 +153,14 @@ impl<'a> Desk<'a> {
         let value = match task.attribute(inode, ATTRIBUTE) {
             Ok(value) => value,
             Err(IoError::Filesystem(Error::NoAttribute)) => return 0,
-            Err(error) => self.wrong(&format!("the attribute of {}: {error}", slot.name())),
+            Err(error) => self.fail(&format!("the attribute of {}: {error}", slot.name())),
         };
         let (words, rest) = value.as_chunks::<8>();
         match words.first() {
             Some(first) if rest.is_empty() && words.iter().all(|word| word == first) => {
                 u64::from_le_bytes(*first)
             }
-            _ => self.wrong(&format!("half an attribute of {}", slot.name())),
+            _ => self.fail(&format!("the attribute of {} is torn", slot.name())),
         }
     }
 }
