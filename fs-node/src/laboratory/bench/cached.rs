@@ -16,7 +16,7 @@ const FILE_BYTES: usize = 1 << 20;
 /// The sizes of one operation, in bytes.
 const SIZES: [usize; 2] = [4 << 10, 64 << 10];
 /// The number of operations in a batch. The kernel and the node run batches alternately.
-const PIECE: usize = 32;
+const BATCH: usize = 32;
 /// Linux's directory for in-memory files.
 const IN_MEMORY: &str = "/dev/shm";
 
@@ -48,7 +48,7 @@ fn turn(
     let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
     let mut buffer = vec![0; bytes];
     let kernel = |tally: &mut Tally| {
-        tally.time(PIECE, |number| {
+        tally.time(BATCH, |number| {
             let done = match writes {
                 true => file.write_all_at(&buffer, at(number)),
                 false => file.read_exact_at(&mut buffer, at(number)),
@@ -58,12 +58,12 @@ fn turn(
     };
     let node = |tally: &mut Tally| {
         let own = [UserBuf::of(own)];
-        tally.time(PIECE, |number| {
+        tally.time(BATCH, |number| {
             let done = match writes {
                 true => task.write(inode, at(number), &own)?,
                 false => task.read(inode, at(number), &own)?,
             };
-            assert_eq!(done.bytes, bytes, "there is no end in between");
+            assert_eq!(done.bytes, bytes, "a short read or write");
             Ok(())
         })
     };

@@ -50,7 +50,7 @@ fn turn(
             let offset = done * WRITE_BYTES % FILE_BYTES;
             let from = [buffer.buf(offset, WRITE_BYTES)];
             let done = task.direct_write(own, offset as u64, &from)?;
-            assert_eq!(done.bytes, WRITE_BYTES, "a write is whole");
+            assert_eq!(done.bytes, WRITE_BYTES, "a short write");
             fallbacks.fetch_add(u64::from(done.fallback), Ordering::Relaxed);
             Ok(())
         })

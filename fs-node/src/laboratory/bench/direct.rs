@@ -14,9 +14,9 @@ const FILE_BYTES: usize = 8 << 20;
 /// The sizes of one operation, in bytes.
 const SIZES: [usize; 2] = [4 << 10, 1 << 20];
 /// The most bytes in a batch. Batches alternate between the file next to the volume and the node.
-const PIECE_BYTES: usize = 2 << 20;
+const BATCH_BYTES: usize = 2 << 20;
 /// The most operations in a batch.
-const PIECE_MAX: usize = 16;
+const BATCH_MAX: usize = 16;
 
 pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
     let inode = stage.file("direct", FILE_BYTES)?;
@@ -49,28 +49,28 @@ fn turn(
     buffer: &AlignedBuf,
 ) -> Result<Turn, BenchError> {
     let (addr, bytes) = (buffer.addr(), buffer.len());
-    let piece = (PIECE_BYTES / bytes).min(PIECE_MAX);
+    let batch = (BATCH_BYTES / bytes).min(BATCH_MAX);
     let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
     let device = |tally: &mut Tally| {
-        tally.time(piece, |number| {
+        tally.time(batch, |number| {
             let raw = [RawBuf { addr, len: bytes }];
             let done = match writes {
                 true => beside.write(at(number), &raw),
                 false => beside.read(at(number), &raw),
             };
             let done = done.map_err(BenchError::system("a file next to the volume"))?;
-            assert_eq!(done, bytes, "there is no end in between");
+            assert_eq!(done, bytes, "a short read or write");
             Ok(())
         })
     };
     let node = |tally: &mut Tally| {
-        tally.time(piece, |number| {
+        tally.time(batch, |number| {
             let own = [UserBuf { addr, len: bytes }];
             let done = match writes {
                 true => task.direct_write(inode, at(number), &own)?,
                 false => task.direct_read(inode, at(number), &own)?,
             };
-            assert_eq!(done.bytes, bytes, "there is no end in between");
+            assert_eq!(done.bytes, bytes, "a short read or write");
             Ok(())
         })
     };

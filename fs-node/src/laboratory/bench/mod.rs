@@ -77,7 +77,7 @@ pub(super) enum Scenario {
 
 impl Scenario {
     fn name(self) -> String {
-        let value = self.to_possible_value().expect("none is skipped");
+        let value = self.to_possible_value().expect("clap skips no scenario");
         value.get_name().to_owned()
     }
 
@@ -93,7 +93,7 @@ impl Scenario {
 
 pub(crate) enum BenchOutcome {
     Finished,
-    /// A signal ended it.
+    /// A signal ended the benchmark.
     Interrupted,
 }
 
@@ -165,7 +165,7 @@ impl Job {
         let stage = Stage::start(self.volume, &self.endpoint, self.nodes)?;
         let mut cases = Vec::new();
         for &scenario in &self.scenarios {
-            let of_it = match scenario {
+            let own_cases = match scenario {
                 Scenario::Fault => page_fault::cases(&stage),
                 Scenario::Read => cached::cases(&stage, false),
                 Scenario::Write => cached::cases(&stage, true),
@@ -173,7 +173,7 @@ impl Job {
                 Scenario::Cross => cross::cases(&stage),
                 Scenario::Scaling => scaling::cases(&stage),
             };
-            cases.extend(of_it?.into_iter().map(|case| (scenario, case)));
+            cases.extend(own_cases?.into_iter().map(|case| (scenario, case)));
         }
         let rows = cases
             .iter()

@@ -105,7 +105,7 @@ impl Row {
             p50_us: us(0.5),
             p99_us: us(0.99),
             longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
-            floor_us: median_of(floors.clone().map(Tally::usual_us)),
+            floor_us: median_of(floors.clone().map(Tally::median_us)),
             floor_per_second: median_of(floors.map(Tally::rate)),
             times_floor: spread(turns().filter_map(Turn::times_floor)),
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),

@@ -46,7 +46,7 @@ fn turn(lasts: Duration, writes: bool, nodes: &[Node], files: &[u64]) -> Result<
                 true => task.write(file, offset, &own)?,
                 false => task.read(file, offset, &own)?,
             };
-            assert_eq!(done.bytes, BYTES, "there is no end in between");
+            assert_eq!(done.bytes, BYTES, "a short read or write");
             Ok(())
         })
     };

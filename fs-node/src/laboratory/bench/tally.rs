@@ -61,7 +61,7 @@ impl Tally {
     }
 
     /// Returns the median latency in microseconds.
-    pub(super) fn usual_us(&self) -> f64 {
+    pub(super) fn median_us(&self) -> f64 {
         let mut latencies = self.latencies.clone();
         let middle = latencies.len() / 2;
         match latencies.is_empty() {
@@ -89,10 +89,10 @@ impl Turn {
         mut floor: impl FnMut(&mut Tally) -> Result<(), BenchError>,
         mut node: impl FnMut(&mut Tally) -> Result<(), BenchError>,
     ) -> Result<Self, BenchError> {
-        let (mut beneath, mut own) = (Tally::default(), Tally::default());
+        let (mut baseline, mut own) = (Tally::default(), Tally::default());
         let began = Instant::now();
         loop {
-            floor(&mut beneath)?;
+            floor(&mut baseline)?;
             node(&mut own)?;
             if began.elapsed() >= lasts {
                 break;
@@ -100,7 +100,7 @@ impl Turn {
         }
         Ok(Self {
             nodes: vec![own],
-            floor: Some(beneath),
+            floor: Some(baseline),
             fallbacks: None,
         })
     }
@@ -115,7 +115,7 @@ impl Turn {
         let floor = self.floor.as_ref()?;
         Some(match &self.nodes[..] {
             // Compare medians: other load on the machine makes a few operations take a hundred times as long.
-            [one] => one.usual_us() / floor.usual_us().max(f64::EPSILON),
+            [one] => one.median_us() / floor.median_us().max(f64::EPSILON),
             _ => floor.rate() / self.rate().max(f64::EPSILON),
         })
     }

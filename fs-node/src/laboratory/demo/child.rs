@@ -118,11 +118,13 @@ impl Running {
 
     fn join(self) -> Vec<ExpectedContents> {
         if let Some(breaker) = self.breaker {
-            breaker.join().expect("it only sleeps and tells");
+            breaker
+                .join()
+                .expect("the interrupting thread does not panic");
         }
         self.tasks
             .join()
-            .expect("the thread ends the process where it fails")
+            .expect("a failure of this thread ends the process")
     }
 }
 

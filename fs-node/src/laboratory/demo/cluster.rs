@@ -174,6 +174,6 @@ impl Cluster {
 async fn died(process: &mut Process) -> DemoError {
     DemoError::Died {
         name: process.name.clone(),
-        how: process.epitaph().await,
+        how: process.describe_exit().await,
     }
 }

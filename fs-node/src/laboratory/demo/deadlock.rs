@@ -1,4 +1,4 @@
-//! Deadlocks as the lock graph shows them.
+//! Finds deadlocks in the lock server's graph, and describes them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

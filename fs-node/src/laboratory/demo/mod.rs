@@ -1,9 +1,8 @@
-//! The demo: a cluster that deadlocks, and the same cluster that does not.
+//! `fs-node demo`: shows that direct I/O deadlocks a cluster under the policy `block`, and not under the others.
 //!
-//! It starts a lock server and nodes, each a process of its own (this same program, [`child`]), and a
-//! volume that they share. For each policy it runs both groups of operations ([`phase`]), watches the
-//! lock graph ([`deadlock`]), stops the nodes, and compares the volume with what was written
-//! ([`audit`]). Whatever happens, no process and no temporary file is left.
+//! The demo starts a lock server and nodes on a shared volume, each as a process of this program ([`child`]). For each
+//! policy it runs the workload groups `cross` and `same-file` ([`phase`]), watches the lock graph ([`deadlock`]), stops
+//! the nodes, and compares the volume with the written data ([`audit`]). It leaves no process or temporary file behind.
 
 mod audit;
 pub(crate) mod child;
@@ -46,7 +45,7 @@ pub(crate) enum DemoOutcome {
     Passed,
     /// Data errors, I/O errors, or a deadlock under a policy that promises none.
     Failed,
-    /// A signal ended it.
+    /// A signal ended the demo.
     Interrupted,
 }
 

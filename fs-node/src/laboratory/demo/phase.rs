@@ -1,4 +1,4 @@
-//! Prepares, starts, monitors and stops one group of operations under one policy.
+//! Prepares, starts, monitors and stops a *phase*: the run of one workload group under one policy.
 
 use std::time::{Duration, Instant};
 

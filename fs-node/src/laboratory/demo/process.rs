@@ -100,7 +100,7 @@ impl Process {
     }
 
     /// Describes the exit status and the last error output in one line.
-    pub(crate) async fn epitaph(&mut self) -> String {
+    pub(crate) async fn describe_exit(&mut self) -> String {
         let how = match timeout(GRACE, self.child.wait()).await {
             Ok(Ok(status)) => status.to_string(),
             Ok(Err(error)) => error.to_string(),
@@ -110,7 +110,7 @@ impl Process {
         let _ = timeout(Duration::from_millis(500), &mut self.listener).await;
         let words = self.last_words.lock();
         let mut words = words.unwrap_or_else(PoisonError::into_inner);
-        match telling(words.make_contiguous()) {
+        match explaining_lines(words.make_contiguous()) {
             [] => format!("{how}; it printed nothing"),
             words => format!("{how}; it printed: {}", words.join(" | ")),
         }
@@ -132,7 +132,7 @@ pub(crate) fn interruption() -> io::Result<impl Future<Output = ()>> {
 }
 
 /// Picks the lines that explain an exit: a panic's location and message without the backtrace, or else the last two.
-fn telling(words: &[String]) -> &[String] {
+fn explaining_lines(words: &[String]) -> &[String] {
     let panic = words.iter().position(|line| line.contains("panicked at"));
     let from = panic.unwrap_or_else(|| words.len().saturating_sub(2));
     &words[from..words.len().min(from + 2)]
@@ -172,10 +172,13 @@ mod tests {
         let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
         let panic = lines("warning\nthread 'x' panicked at y.rs:3:4:\nno\nstack backtrace:\n 0: z");
         assert_eq!(
-            telling(&panic),
+            explaining_lines(&panic),
             lines("thread 'x' panicked at y.rs:3:4:\nno")
         );
-        assert_eq!(telling(&lines("one\ntwo\nthree")), lines("two\nthree"));
-        assert!(telling(&[]).is_empty());
+        assert_eq!(
+            explaining_lines(&lines("one\ntwo\nthree")),
+            lines("two\nthree")
+        );
+        assert!(explaining_lines(&[]).is_empty());
     }
 }

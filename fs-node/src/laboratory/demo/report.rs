@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_the_agreed_keys_in_the_agreed_order() {
+    fn json_keys_and_their_order_are_stable() {
         let document = Document {
             seed: 7,
             nodes: 3,
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_parts_of_the_whole() {
+    fn shares_are_fractions_of_all_operations() {
         assert_eq!(shares(&[1, 2, 5]), [0.125, 0.625]);
         assert_eq!(shares(&[0, 0]), [0.0, 0.0]);
     }

@@ -72,8 +72,8 @@ impl Volume {
     }
 }
 
-/// Creates a volume, and writes the whole backing file. I/O on allocated space never takes the host inode's lock, with
-/// which a node that waits for a page would stall another node's write.
+/// Creates a volume, and writes the whole backing file, so that later I/O never takes the host inode's lock. A node
+/// that held that lock while it waited for a page would stall another node's write.
 fn make(path: &Path, nodes: usize, bytes: u64) -> Result<(), PrepareError> {
     let failed = |source| PrepareError::Write(path.into(), source);
     let geometry = Geometry::new(4096).expect("a block size");

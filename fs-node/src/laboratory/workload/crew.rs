@@ -1,4 +1,4 @@
-//! All tasks of one node: started together, stopped together, counted together.
+//! Starts and stops a *crew*, which is all workload tasks of one node, and adds up their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ enum Report {
     Finished(Box<(Tally, ExpectedContents)>),
 }
 
-/// The tasks of one node. Those that were never started end when it is dropped.
+/// The tasks of one node. Dropping the crew ends the tasks that still wait for the start.
 pub(crate) struct Crew {
     plan: Plan,
     node: Node,

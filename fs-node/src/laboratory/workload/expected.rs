@@ -1,4 +1,4 @@
-//! The sequence numbers that a writer expects in each page of its own regions.
+//! A writer's *ledger*: the sequence numbers that it expects in each page of its own regions.
 //!
 //! An I/O that was interrupted, or failed, may have moved some of its pages or none. From then on a page
 //! may carry any number from the last that was certain to the last that was attempted.
@@ -10,7 +10,7 @@ use super::layout::{Layout, Span};
 use super::names::account::Account;
 use super::stamp::{PageWords, Stamp, Writer};
 
-/// One writer's account of its regions in all files.
+/// One writer's ledger, for its regions in all files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpectedContents {
     writer: Writer,

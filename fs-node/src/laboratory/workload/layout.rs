@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn both_halves_carry_the_same_page_numbers() {
+    fn both_parts_carry_the_same_page_numbers() {
         let layout = Layout::of_two_parts(2, 1, 2, 4);
         assert_eq!(layout.stamp_page(1), 1);
         assert_eq!(layout.stamp_page(5), 1);

@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(
             pace.stall,
             found(240, 160),
-            "nothing happened up to the end"
+            "the stall lasts until the end of the run"
         );
     }
 }

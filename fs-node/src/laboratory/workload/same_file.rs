@@ -37,8 +37,8 @@ impl Worker {
     /// Reads by direct I/O into a mapping of the same file, at the same range or in the next part.
     fn read_into_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
-        let span = self.half_span();
-        let to = self.same_or_other_half(span, same_range);
+        let span = self.span_in_one_part();
+        let to = self.same_or_in_next_part(span, same_range);
         self.read_into(Call::DirectRead, (file, span), (file, to))?;
         self.check_mapped(file, span)
     }
@@ -46,8 +46,8 @@ impl Worker {
     /// Writes by direct I/O from a mapping of the same file, at the same range or in the next part.
     fn write_from_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.half_span(), self.fresh());
-        let from = self.same_or_other_half(span, same_range);
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
+        let from = self.same_or_in_next_part(span, same_range);
         self.store(file, from, sequence)?;
         let buf = self.mapped(file, from);
         self.write_from(Call::DirectWrite, (file, span), buf, sequence)?;
@@ -60,8 +60,8 @@ impl Worker {
     fn write_from_private(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let source = self.same_or_other(target);
-        let (span, sequence) = (self.half_span(), self.fresh());
-        let from = self.other_half(span);
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
+        let from = self.in_next_part(span);
         let written = self.rng.random_bool(0.5);
         if !written {
             self.write_plain(source, from, sequence)?;
@@ -80,8 +80,8 @@ impl Worker {
     fn read_into_private(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let behind = self.same_or_other(target);
-        let (span, sequence) = (self.half_span(), self.fresh());
-        let to = self.other_half(span);
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
+        let to = self.in_next_part(span);
         self.write_plain(target, span, sequence)?;
         let private = self.private(behind)?;
         let buf = region_buf(&private, to);
@@ -92,7 +92,7 @@ impl Worker {
 
     fn write_from_mixed_list(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.half_span(), self.fresh());
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
         let (pieces, private) = self.mixed_list(target, span)?;
         for piece in &pieces {
             match piece.place {
@@ -111,7 +111,7 @@ impl Worker {
 
     fn read_into_mixed_list(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.half_span(), self.fresh());
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
         let (pieces, private) = self.mixed_list(target, span)?;
         self.write_plain(target, span, sequence)?;
         self.plain.fill(0);
@@ -147,9 +147,9 @@ impl Worker {
     fn buffered_write(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let source = self.same_or_other(target);
-        let (span, sequence) = (self.half_span(), self.fresh());
+        let (span, sequence) = (self.span_in_one_part(), self.fresh());
         let same_range = self.rng.random_bool(0.5);
-        let from = self.same_or_other_half(span, same_range);
+        let from = self.same_or_in_next_part(span, same_range);
         self.store(source, from, sequence)?;
         let buf = self.mapped(source, from);
         self.write_from(Call::Write, (target, span), buf, sequence)?;
@@ -165,8 +165,8 @@ impl Worker {
     fn buffered_read(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let sink = self.same_or_other(target);
-        let (span, same_range) = (self.half_span(), self.rng.random_bool(0.5));
-        let to = self.same_or_other_half(span, same_range);
+        let (span, same_range) = (self.span_in_one_part(), self.rng.random_bool(0.5));
+        let to = self.same_or_in_next_part(span, same_range);
         self.read_into(Call::Read, (target, span), (sink, to))
     }
 
@@ -205,7 +205,7 @@ impl Worker {
     }
 
     /// Picks some pages within one part of the region.
-    fn half_span(&mut self) -> Span {
+    fn span_in_one_part(&mut self) -> Span {
         let half = self.plan.layout.io_pages;
         let pages = self.rng.random_range(1..=half);
         let page = self.rng.random_range(0..=half - pages);
@@ -215,12 +215,12 @@ impl Worker {
         }
     }
 
-    const fn same_or_other_half(&self, span: Span, same: bool) -> Span {
-        if same { span } else { self.other_half(span) }
+    const fn same_or_in_next_part(&self, span: Span, same: bool) -> Span {
+        if same { span } else { self.in_next_part(span) }
     }
 
     /// Returns the same pages of the next part.
-    const fn other_half(&self, span: Span) -> Span {
+    const fn in_next_part(&self, span: Span) -> Span {
         let half = self.plan.layout.io_pages;
         Span {
             page: (span.page + half) % self.plan.layout.region_pages(),

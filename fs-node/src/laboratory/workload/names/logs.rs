@@ -96,7 +96,7 @@ impl Log {
         worker.ledger.begin_number(account.record(number), record);
         let mut data = piece.to_bytes();
         let segment = self.put(&worker.io, &mut data)?;
-        self.chain.there();
+        self.chain.confirm();
         worker.ledger.commit_number(account.record(number));
         worker.ledger.set_number(account.segment(number), segment);
         Ok(())

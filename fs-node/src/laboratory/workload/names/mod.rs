@@ -9,7 +9,7 @@
 //! | [`piece`] | the common data format, which lets a reader check integrity and origin |
 //!
 //! Tasks number their writes and record the numbers in a ledger, which other nodes verify. After a node is lost, its
-//! tasks restart with numbers above all earlier ones. No other node has seen the writes that were lost.
+//! tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has seen them.
 
 pub(super) mod account;
 mod logs;

@@ -116,13 +116,13 @@ impl Model {
         let parents: BTreeSet<u64> = self.entries.values().map(|entry| entry.parent).collect();
         let number = self.any_entry(|number| !parents.contains(&number));
         let entry = self.entries.remove(&number);
-        (number, Step::Remove(entry.expect("it was chosen of them")))
+        (number, Step::Remove(entry.expect("an existing entry")))
     }
 
-    /// Picks a random entry that satisfies `will_do`. There must be one; a non-empty tree always has a leaf.
-    fn any_entry(&mut self, will_do: impl Fn(u64) -> bool) -> u64 {
+    /// Picks a random entry that satisfies `is_suitable`. There must be one; a non-empty tree always has a leaf.
+    fn any_entry(&mut self, is_suitable: impl Fn(u64) -> bool) -> u64 {
         let numbers = self.entries.keys().copied();
-        let numbers: Vec<u64> = numbers.filter(|&number| will_do(number)).collect();
+        let numbers: Vec<u64> = numbers.filter(|&number| is_suitable(number)).collect();
         numbers[self.rng.random_range(0..numbers.len())]
     }
 

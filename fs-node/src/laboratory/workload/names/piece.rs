@@ -1,5 +1,5 @@
-//! The format of records, messages and files. A header gives the writer, destination, number and predecessor. All other
-//! words derive from it, so a reader can check that a piece is intact.
+//! The format of a *piece*: a log record, a message or an unlinked file. A header gives the writer, destination, number
+//! and predecessor. All other words derive from it, so a reader can check that a piece is intact.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -35,15 +35,15 @@ impl Piece {
     }
 
     fn word(&self, index: usize) -> u64 {
-        let whose = u64::from(self.writer.node) << 8 | u64::from(self.writer.task);
-        let whose = whose | u64::from(self.place) << 16;
+        let origin = u64::from(self.writer.node) << 8 | u64::from(self.writer.task);
+        let origin = origin | u64::from(self.place) << 16;
         match index {
             0 => MAGIC | self.words as u64,
-            1 => whose,
+            1 => origin,
             2 => self.number,
             3 => self.previous,
             // The factor is odd, so different inputs give different words.
-            _ => (self.number.rotate_left(20) ^ self.previous.rotate_left(40) ^ whose)
+            _ => (self.number.rotate_left(20) ^ self.previous.rotate_left(40) ^ origin)
                 .wrapping_add((index | self.words << 16) as u64)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15),
         }
@@ -55,13 +55,13 @@ impl Piece {
             let bytes = data.get(index * 8..index * 8 + 8)?;
             Some(u64::from_ne_bytes(bytes.try_into().ok()?))
         };
-        let whose = word(1)?;
+        let origin = word(1)?;
         let piece = Self {
             writer: Writer {
-                node: (whose >> 8) as u8,
-                task: whose as u8,
+                node: (origin >> 8) as u8,
+                task: origin as u8,
             },
-            place: (whose >> 16) as u32,
+            place: (origin >> 16) as u32,
             number: word(2)?,
             previous: word(3)?,
             words: (word(0)? & 0xffff) as usize,
@@ -113,8 +113,8 @@ impl Default for Chain {
 }
 
 impl Chain {
-    /// Returns the next number and its predecessor. Unless [`Self::there`] confirms the write, its outcome is unknown,
-    /// and the following piece has no predecessor.
+    /// Returns the next number and its predecessor. Without a call of [`Self::confirm`], the write's outcome is
+    /// unknown, and the following piece has no predecessor.
     pub(super) const fn next(&mut self) -> (u64, u64) {
         let link = (self.next, self.previous);
         self.next += 1;
@@ -128,7 +128,7 @@ impl Chain {
     }
 
     /// Confirms that the last piece was written.
-    pub(super) const fn there(&mut self) {
+    pub(super) const fn confirm(&mut self) {
         self.previous = self.next - 1;
     }
 }
@@ -164,7 +164,7 @@ mod tests {
         let mut chain = Chain::default();
         let mut piece = || {
             let (number, previous) = chain.next();
-            chain.there();
+            chain.confirm();
             Piece {
                 number,
                 previous,
@@ -174,8 +174,8 @@ mod tests {
         let (first, second, third) = (piece(), piece(), piece());
         assert!(first.follows(None) && first.follows(Some(7)));
         assert!(second.follows(Some(first.number)) && second.follows(None));
-        assert!(!third.follows(Some(first.number)), "one is missing");
-        assert!(!first.follows(Some(first.number)), "it is there twice");
+        assert!(!third.follows(Some(first.number)), "a piece is missing");
+        assert!(!first.follows(Some(first.number)), "a duplicate");
         assert!(!second.follows(Some(second.number)));
     }
 }

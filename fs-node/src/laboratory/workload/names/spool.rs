@@ -136,7 +136,7 @@ impl Spool {
         let name = numbered(worker.me, number);
         let (from, to_name) = ((self.tmp, MESSAGE), (mailbox.new, name));
         task.rename(from, to_name, RenameMode::NoReplace)?;
-        self.sent[to].there();
+        self.sent[to].confirm();
         worker.ledger.commit_number(at);
         Ok(())
     }
@@ -152,14 +152,14 @@ impl Spool {
                     let first = next.entry(sender).or_insert(number);
                     *first = number.min(*first);
                 }
-                None => note_stranger(self.own, &name, &mut worker.tally.data_errors),
+                None => note_unknown_name(self.own, &name, &mut worker.tally.data_errors),
             }
         }
         if next.is_empty() {
             return Ok(());
         }
         let nth = worker.rng.random_range(0..next.len());
-        let (&sender, &number) = next.iter().nth(nth).expect("there are so many");
+        let (&sender, &number) = next.iter().nth(nth).expect("the index is in range");
         let name = numbered(sender, number);
         let (from, to) = ((mailbox.new, &name), (mailbox.cur, &name));
         task.rename(from, to, RenameMode::NoReplace)?;
@@ -177,7 +177,7 @@ impl Spool {
     }
 }
 
-fn note_stranger(mailbox: usize, name: &str, errors: &mut Errors) {
+fn note_unknown_name(mailbox: usize, name: &str, errors: &mut Errors) {
     errors.note(|| format!("mailbox {mailbox} has {name:?}, which no task sent"));
 }
 

@@ -72,15 +72,15 @@ impl Tree {
 
     /// Descends randomly into any task's tree, and checks for duplicate names.
     fn look_at_others(&self, worker: &mut Worker) -> Result<(), IoError> {
-        let whose = worker.any_writer();
+        let owner = worker.any_writer();
         let task = &worker.io;
-        let mut open = if_there(task.open(self.parent, volume::name_of(whose)))?;
+        let mut open = if_there(task.open(self.parent, volume::name_of(owner)))?;
         while let Some(directory) = open.take() {
             let names = list(task, directory.inode())?;
             let distinct: BTreeSet<&String> = names.iter().map(|(name, _)| name).collect();
             if distinct.len() < names.len() {
                 let errors = &mut worker.tally.data_errors;
-                errors.note(|| format!("{whose}'s tree: a name occurs twice in {names:?}"));
+                errors.note(|| format!("{owner}'s tree: a name occurs twice in {names:?}"));
             }
             let inside = names.iter().filter(|(name, _)| name.starts_with('d'));
             let inside: Vec<&String> = inside.map(|(name, _)| name).collect();
@@ -132,7 +132,7 @@ impl Own {
     /// Lists a random directory, and compares it with the model.
     fn look(&self, worker: &mut Worker) -> Result<(), IoError> {
         let nth = worker.rng.random_range(0..self.inodes.len());
-        let (&number, &inode) = self.inodes.iter().nth(nth).expect("there are so many");
+        let (&number, &inode) = self.inodes.iter().nth(nth).expect("the index is in range");
         let names = list(&worker.io, inode)?.into_iter().map(|(name, _)| name);
         let found: Vec<String> = names.collect();
         let wanted = self.model.names_in(number);

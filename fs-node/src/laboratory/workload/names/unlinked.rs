@@ -73,7 +73,7 @@ impl Unlinked {
     }
 
     fn make(&mut self, worker: &mut Worker) -> Result<(), IoError> {
-        self.take_name(worker)?;
+        self.unlink_newest(worker)?;
         if self.open.len() >= OPEN_MAX {
             // Closing frees the file's space. Otherwise the volume would soon fill up.
             self.open.pop_front();
@@ -100,7 +100,7 @@ impl Unlinked {
         Ok(())
     }
 
-    fn take_name(&mut self, worker: &mut Worker) -> Result<(), IoError> {
+    fn unlink_newest(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         if let Some(name) = self.named.take() {
             worker.io.unlink(self.directory, name)?;
             let at = Account::new(&worker.plan.layout).unlinked();
@@ -112,9 +112,9 @@ impl Unlinked {
     /// Replaces `other` with a file that a random task has not unlinked yet.
     fn open_another(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.other = None;
-        let whose = worker.any_writer();
+        let owner = worker.any_writer();
         let task = &worker.io;
-        let Some(directory) = if_there(task.look_up(self.parent, name_of(whose)))? else {
+        let Some(directory) = if_there(task.look_up(self.parent, name_of(owner)))? else {
             return Ok(());
         };
         let names = list(task, directory)?;
@@ -141,7 +141,7 @@ impl Unlinked {
     pub(super) fn end(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.other = None;
         self.open.clear();
-        self.take_name(worker)
+        self.unlink_newest(worker)
     }
 }
 
