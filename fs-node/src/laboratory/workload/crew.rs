@@ -1,8 +1,8 @@
 //! Starts and stops a *crew*, which is all workload tasks of one node, and adds up their results.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,6 @@ use fs_node::{Node, NodeError};
 use super::Plan;
 use super::expected::ExpectedContents;
 use super::files::Files;
-use super::gate::Gate;
 use super::progress::Progress;
 use super::stamp::Writer;
 use super::turns::Turns;
@@ -203,5 +202,47 @@ impl Crew {
         };
         thread::Builder::new().name(me.to_string()).spawn(body)?;
         Ok(())
+    }
+}
+
+/// The gate at which prepared tasks wait until the run starts or is cancelled. Only the first call that opens it or
+/// gives up counts.
+#[derive(Debug, Default)]
+struct Gate(OnceLock<bool>);
+
+impl Gate {
+    /// Lets all tasks start.
+    fn open(&self) {
+        let _ = self.0.set(true);
+    }
+
+    /// Cancels the start, unless the gate is already open.
+    fn give_up(&self) {
+        let _ = self.0.set(false);
+    }
+
+    /// Waits, and returns whether it was opened.
+    fn pass(&self) -> bool {
+        *self.0.wait()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_open_or_give_up_counts() {
+        for (opened, first) in [(true, Gate::open as fn(&Gate)), (false, Gate::give_up)] {
+            let gate = Gate::default();
+            thread::scope(|scope| {
+                let waiting = scope.spawn(|| gate.pass());
+                first(&gate);
+                gate.give_up();
+                gate.open();
+                assert_eq!(waiting.join().unwrap(), opened);
+            });
+            assert_eq!(gate.pass(), opened);
+        }
     }
 }

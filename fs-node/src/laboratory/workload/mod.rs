@@ -10,7 +10,6 @@ pub(crate) mod crew;
 mod cross;
 pub(crate) mod expected;
 pub(crate) mod files;
-pub(crate) mod gate;
 pub(crate) mod layout;
 mod mixed;
 mod names;
