@@ -123,7 +123,7 @@ fn stall(life: &Life) -> (u64, u64) {
 impl LifeRun {
     fn of(life: &Life) -> Self {
         let lost = match &life.end {
-            LifeEnd::Told(_) => None,
+            LifeEnd::Reported(_) => None,
             LifeEnd::Lost { why, .. } => Some(why.clone()),
             LifeEnd::Open => Some("it stopped answering".into()),
         };
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_lives_the_last_is_kept() {
+    fn the_last_of_many_lives_is_kept() {
         let mut lives: Vec<Life> = (0..250).map(Life::new).collect();
         lives.last_mut().unwrap().ended(told(1, 0));
         let name = "node1".into();

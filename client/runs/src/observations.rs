@@ -76,7 +76,7 @@ pub(crate) enum LifeEnd {
     /// The node is still running.
     Open,
     /// The node reported its result.
-    Told(Box<WorkloadResult>),
+    Reported(Box<WorkloadResult>),
     /// The node was lost. The time counts from the run's start.
     Lost { at_us: u64, why: String },
 }
@@ -116,7 +116,7 @@ impl Life {
     /// Records the node's result, without its list of written contents.
     pub fn ended(&mut self, mut result: WorkloadResult) {
         result.ledgers = Vec::new();
-        self.end = LifeEnd::Told(Box::new(result));
+        self.end = LifeEnd::Reported(Box::new(result));
     }
 
     /// Records the node's loss at `at_us` after the run's start. Only its operation counts remain.
@@ -134,7 +134,7 @@ impl Life {
     #[must_use]
     pub fn result(&self) -> Option<&WorkloadResult> {
         match &self.end {
-            LifeEnd::Told(result) => Some(result),
+            LifeEnd::Reported(result) => Some(result),
             LifeEnd::Open | LifeEnd::Lost { .. } => None,
         }
     }
@@ -144,7 +144,7 @@ impl Life {
         let heard_us = self.from_us + self.ops.len() as u64 * INTERVAL_US;
         match &self.end {
             LifeEnd::Open => heard_us,
-            LifeEnd::Told(result) => self.from_us + result.tally.elapsed_us,
+            LifeEnd::Reported(result) => self.from_us + result.tally.elapsed_us,
             LifeEnd::Lost { at_us, .. } => (*at_us).max(self.from_us),
         }
     }

@@ -45,7 +45,7 @@ pub(crate) struct Script {
     /// When the server last answered a join or a keepalive.
     renewed: Mutex<Instant>,
     /// The received calls and messages, in order.
-    heard: Mutex<Vec<String>>,
+    received: Mutex<Vec<String>>,
     /// If set, the server answers no calls.
     pub(crate) silent: AtomicBool,
     /// If set, the server accepts operations and does not answer them.
@@ -75,7 +75,7 @@ impl Script {
             addr: listener.local_addr().unwrap(),
             lease_us: AtomicU64::new(LEASE_US),
             renewed: Mutex::new(Instant::now()),
-            heard: Mutex::default(),
+            received: Mutex::default(),
             silent: AtomicBool::new(false),
             forgets: AtomicBool::new(false),
             leader: Mutex::default(),
@@ -100,8 +100,8 @@ impl Script {
         Servers::parse(&self.addr.to_string()).unwrap()
     }
 
-    fn hears(&self, what: String) {
-        self.heard.lock().unwrap().push(what);
+    fn record(&self, what: String) {
+        self.received.lock().unwrap().push(what);
     }
 
     /// Returns whether a real cluster could have declared the session dead by now.
@@ -111,8 +111,8 @@ impl Script {
     }
 
     /// Returns the received calls and messages, without keepalives.
-    pub(crate) fn heard(&self) -> Vec<String> {
-        self.heard.lock().unwrap().clone()
+    pub(crate) fn received(&self) -> Vec<String> {
+        self.received.lock().unwrap().clone()
     }
 
     pub(crate) fn end_streams(&self) {
@@ -225,7 +225,7 @@ type Reply<T> = Result<Response<T>, RpcStatus>;
 impl Cluster for Serves {
     async fn join(&self, request: Request<wire::JoinRequest>) -> Reply<wire::JoinReply> {
         let name = request.into_inner().name;
-        self.0.hears(format!("join {name}"));
+        self.0.record(format!("join {name}"));
         let joined = Joined {
             session: dlm_client::SessionId(7),
             joined: JOINED,
@@ -248,7 +248,7 @@ impl Cluster for Serves {
     }
 
     async fn goodbye(&self, _: Request<wire::GoodbyeRequest>) -> Reply<wire::PlainReply> {
-        self.0.hears("goodbye".into());
+        self.0.record("goodbye".into());
         let answer = self.0.answer(()).await;
         Ok(Response::new(render::plain_reply(answer)))
     }
@@ -257,7 +257,7 @@ impl Cluster for Serves {
         &self,
         request: Request<wire::OpenLockspaceRequest>,
     ) -> Reply<wire::OpenLockspaceReply> {
-        self.0.hears(format!("open {}", request.into_inner().name));
+        self.0.record(format!("open {}", request.into_inner().name));
         let opened = Opened {
             lockspace: dlm_client::LockspaceId(3),
             options: dlm_core::cluster::ClusterOptions::default(),
@@ -275,7 +275,7 @@ impl Cluster for Serves {
         &self,
         _: Request<wire::LeaveLockspaceRequest>,
     ) -> Reply<wire::PlainReply> {
-        self.0.hears("left".into());
+        self.0.record("left".into());
         let answer = self.0.answer(()).await;
         Ok(Response::new(render::plain_reply(answer)))
     }
@@ -352,7 +352,7 @@ async fn serve(
         let mut says = VecDeque::new();
         for message in frame.messages {
             if let ToServer::Hello(hello) = &message {
-                script.hears(format!("hello {}", hello.generation));
+                script.record(format!("hello {}", hello.generation));
                 says.push_back(FromServer::Welcome(Welcome {
                     version: 1,
                     incarnation: Incarnation(1),
@@ -361,7 +361,7 @@ async fn serve(
                 }));
             } else {
                 if let Some(name) = name_of(&message) {
-                    script.hears(name.into());
+                    script.record(name.into());
                 }
                 says.extend(script.takes(message));
             }

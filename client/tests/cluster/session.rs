@@ -34,10 +34,10 @@ async fn lock_is_requested_from_its_master_and_unlocked_on_drop() {
         "unlock",
         "goodbye",
     ];
-    let mut heard = script.heard();
-    heard.sort_by_key(|what| expected.iter().position(|each| each == what));
-    assert_eq!(heard, expected);
-    assert_eq!(script.heard()[3..], expected[3..]);
+    let mut received = script.received();
+    received.sort_by_key(|what| expected.iter().position(|each| each == what));
+    assert_eq!(received, expected);
+    assert_eq!(script.received()[3..], expected[3..]);
 }
 
 #[tokio::test]
@@ -69,10 +69,10 @@ async fn a_session_that_cannot_be_renewed_is_lost_by_its_own_clock() {
     // A lost session sends no goodbye, and no unlock for a lock that another session may hold by now.
     drop(guard);
     within(space.client().clone().close()).await;
-    let heard = script.heard();
+    let received = script.received();
     assert!(
-        !heard.iter().any(|it| it == "goodbye" || it == "unlock"),
-        "{heard:?}"
+        !received.iter().any(|it| it == "goodbye" || it == "unlock"),
+        "{received:?}"
     );
 }
 
@@ -83,12 +83,18 @@ async fn broken_stream_is_reopened_without_duplicate_requests() {
     let first = within(space.lock("x", Mode::Ex)).await.unwrap();
     script.end_streams();
     eventually("the second hello", || {
-        script.heard().contains(&"hello 2".to_owned())
+        script.received().contains(&"hello 2".to_owned())
     })
     .await;
     let second = within(space.lock("y", Mode::Ex)).await.unwrap();
     assert!(!first.is_lost() && !second.is_lost());
-    let count = |what: &str| script.heard().iter().filter(|each| *each == what).count();
+    let count = |what: &str| {
+        script
+            .received()
+            .iter()
+            .filter(|each| *each == what)
+            .count()
+    };
     assert_eq!(count("request"), 2);
     within(first.unlock()).await.unwrap();
     within(second.unlock()).await.unwrap();
@@ -102,10 +108,10 @@ async fn client_finds_the_leader_through_any_live_server() {
     let list = format!("{},{}", free_address(), script.addr);
     let client = connect(Servers::parse(&list).unwrap()).await.unwrap();
     assert_eq!(client.servers().to_string(), list);
-    assert_eq!(leader.heard()[0], "join node1");
+    assert_eq!(leader.received()[0], "join node1");
     let space = client.lockspace("volume").await.unwrap();
     within(space.lock("x", Mode::Pr)).await.unwrap();
-    assert!(script.heard().iter().all(|it| it == "join node1"));
+    assert!(script.received().iter().all(|it| it == "join node1"));
 }
 
 #[tokio::test]
@@ -136,7 +142,7 @@ async fn a_refused_lockspace_is_reported_to_the_caller() {
     *script.refuses.lock().unwrap() = None;
     let space = client.lockspace("volume").await.unwrap();
     assert_eq!(within(space.leave()).await, Ok(0));
-    assert!(script.heard().contains(&"left".to_owned()));
+    assert!(script.received().contains(&"left".to_owned()));
 }
 
 #[tokio::test]

@@ -117,7 +117,7 @@ async fn connecting_fails_without_mutual_authentication() {
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{said}");
         assert_eq!(said.lines().count(), 1, "{said}");
     }
-    assert_eq!(script.heard(), [""; 0]);
+    assert_eq!(script.received(), [""; 0]);
 }
 
 #[test]

@@ -134,7 +134,7 @@ async fn a_finished_commands_daemon_lives_on() {
 }
 
 #[tokio::test]
-async fn a_child_that_dlm_has_inherited_is_not_the_commands() {
+async fn a_child_that_dlm_has_inherited_is_spared() {
     let script =
         "sleep 100 >&- 2>&- & echo $!; exec $0 lock a -- sh -c 'kill -9 $PPID; exec sleep 100'";
     let (_, said) = leaves_alive(script).await;

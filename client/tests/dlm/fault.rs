@@ -10,7 +10,7 @@ use super::stage::{document, fails, run, serve_allowing_faults, succeeds};
 use crate::{join, open, serve};
 
 #[tokio::test]
-async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {
+async fn a_partitioned_session_waits_until_its_link_is_healed() {
     let (_server, endpoint) = serve_allowing_faults().await;
     let lockspace = open(&endpoint, "node1", "jobs").await;
     let cut = ["fault", "partition", "1,node1"];

@@ -109,7 +109,7 @@ async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session()
 }
 
 #[tokio::test]
-async fn agent_starts_no_container_that_was_down_or_with_action_off() {
+async fn fencer_starts_no_container_that_was_down_or_with_action_off() {
     for state in [Run::Down, Run::Restarting] {
         let down = Fake {
             state,
@@ -178,7 +178,7 @@ async fn failed_fence_gives_the_cause_and_an_abandoned_fence_completes() {
 }
 
 #[tokio::test]
-async fn agent_is_healthy_only_while_its_engine_answers() {
+async fn fencer_is_healthy_only_while_its_engine_answers() {
     let engine = FakeEngine::start([]);
     let agent = Agent::start(&engine, &[]).await;
     assert_eq!(
@@ -235,7 +235,7 @@ async fn services(address: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_server_says_whether_it_serves() {
+async fn health_shows_whether_a_server_is_serving() {
     let (server, endpoint) = serve().await;
     let ask = async |service: &str| {
         let output = run("127.0.0.1:1", &["health", &endpoint, "--service", service]).await;

@@ -7,7 +7,7 @@ use dlm_server::embedded::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::stage::{comes_to, is_alive, is_stopped, servers};
+use super::stage::{is_alive, is_stopped, servers, wait_for_counts};
 use super::terminal::Terminal;
 use crate::{eventually, open, serve};
 
@@ -72,7 +72,7 @@ async fn a_job_stops_and_goes_on_as_the_bare_command() {
         shell.answers("bg\n", "Stopped").await;
         shell.answers("fg\ntwo\n", "read:two").await;
         shell.answers(CTRL_D, "[status 0]").await;
-        comes_to(&shell.endpoint, 0, 0).await;
+        wait_for_counts(&shell.endpoint, 0, 0).await;
     }
 }
 
@@ -92,7 +92,7 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
                 None => shell.terminal.hang_up().await,
             }
             eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
-            comes_to(&shell.endpoint, 0, 0).await;
+            wait_for_counts(&shell.endpoint, 0, 0).await;
         }
     }
 }
@@ -150,13 +150,13 @@ async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
     let lockspace = open(&shell.endpoint, "holder", "default").await;
     let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
     shell.terminal.types("$dlm lock a -- true\n");
-    comes_to(&shell.endpoint, 2, 1).await;
+    wait_for_counts(&shell.endpoint, 2, 1).await;
     shell.answers(CTRL_Z, "[status 148]").await;
-    comes_to(&shell.endpoint, 2, 0).await;
+    wait_for_counts(&shell.endpoint, 2, 0).await;
     shell.terminal.types("fg\n");
-    comes_to(&shell.endpoint, 2, 1).await;
+    wait_for_counts(&shell.endpoint, 2, 1).await;
     shell.answers(CTRL_C, "[status 130]").await;
-    comes_to(&shell.endpoint, 1, 0).await;
+    wait_for_counts(&shell.endpoint, 1, 0).await;
 }
 
 #[tokio::test]
@@ -202,5 +202,5 @@ async fn a_job_without_a_shell_fails_to_read_the_terminal() {
         .await;
     std::fs::write(go, "").unwrap();
     shell.terminal.next("Input/output error").await;
-    comes_to(&shell.endpoint, 0, 0).await;
+    wait_for_counts(&shell.endpoint, 0, 0).await;
 }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use dlm_client::inspect;
 use rustix::process::{Signal, kill_process};
 
-use super::stage::{Held, comes_to, pid_of, run, servers, spawn, succeeds};
+use super::stage::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};
 use crate::serve;
 
 #[tokio::test]
@@ -20,7 +20,7 @@ async fn interrupted_waiter_closes_its_session_before_it_exits() {
         Signal::ALARM,
     ] {
         let mut waiter = spawn(&endpoint, &["lock", "job", "--", "true"]);
-        comes_to(&endpoint, 2, 1).await;
+        wait_for_counts(&endpoint, 2, 1).await;
         kill_process(pid_of(&waiter), signal).unwrap();
         assert_eq!(
             waiter.wait().await.unwrap().code(),
@@ -36,7 +36,7 @@ async fn interrupted_waiter_closes_its_session_before_it_exits() {
 async fn a_benchmark_leaves_no_session() {
     let (_server, endpoint) = serve().await;
     let mut bench = spawn(&endpoint, &["bench", "conc", "--clients", "3"]);
-    comes_to(&endpoint, 3, 0).await;
+    wait_for_counts(&endpoint, 3, 0).await;
     kill_process(pid_of(&bench), Signal::INT).unwrap();
     assert_eq!(bench.wait().await.unwrap().code(), Some(130));
     let listed = succeeds(&endpoint, &["lockspaces"]).await;
@@ -80,7 +80,7 @@ async fn a_timeout_outlasts_the_session_that_waited() {
     let _held = Held::start(&endpoint, &["lock", "job", "--"]).await;
     let arguments = ["lock", "job", "--timeout=6s", "--", "true"];
     let waiter = spawn(&endpoint, &arguments);
-    comes_to(&endpoint, 2, 1).await;
+    wait_for_counts(&endpoint, 2, 1).await;
     server.stop().await;
     let output = waiter.wait_with_output().await.unwrap();
     assert_eq!(output.status.code(), Some(75), "{output:?}");

@@ -2,7 +2,7 @@
 
 use dlm_client::{Mode, ResourceName, names};
 
-use super::stage::{comes_to, dlm, run, spawn, succeeds};
+use super::stage::{dlm, run, spawn, succeeds, wait_for_counts};
 use crate::{open, serve};
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn every_view_shows_text_and_takes_both_spellings() {
     let lockspace = open(&endpoint, "holder", "default").await;
     let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
     let _waiter = spawn(&endpoint, &["lock", name, "--", "true"]);
-    comes_to(&endpoint, 2, 1).await;
+    wait_for_counts(&endpoint, 2, 1).await;
     for view in [
         &["locks", "--name", "?b?ro"][..],
         &["locks", "--json", "--name", spelled],
@@ -77,7 +77,7 @@ async fn no_view_prints_bidi_control_characters() {
     let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
     let lock = ["lock", "--lockspace", space, name, "--", "true"];
     let _waiter = spawn(&endpoint, &lock);
-    comes_to(&endpoint, 2, 1).await;
+    wait_for_counts(&endpoint, 2, 1).await;
     for view in [
         &["locks"][..],
         &["locks", "--json"],

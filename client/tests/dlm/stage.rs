@@ -94,7 +94,7 @@ pub(crate) fn servers(endpoint: &str) -> Servers {
 }
 
 /// Waits until the server has exactly `sessions` sessions and `waiting` waiting locks.
-pub(crate) async fn comes_to(endpoint: &str, sessions: usize, waiting: u64) {
+pub(crate) async fn wait_for_counts(endpoint: &str, sessions: usize, waiting: u64) {
     let before = Instant::now();
     loop {
         let status = inspect::status(&servers(endpoint)).await.unwrap();
@@ -165,7 +165,7 @@ impl Held {
     }
 
     /// Works like [`Self::start`], with a command that ignores TERM.
-    pub(crate) async fn start_deaf(endpoint: &str, lock: &[&str]) -> Self {
+    pub(crate) async fn start_ignoring_term(endpoint: &str, lock: &[&str]) -> Self {
         let script = "trap '' TERM; sleep 1000 & echo ready; read line; kill -9 $!";
         Self::run(endpoint, lock, script).await
     }

@@ -34,7 +34,7 @@ async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> 
 }
 
 #[tokio::test]
-async fn a_frame_shows_the_deadlock_who_waits_and_what_is_cached() {
+async fn a_frame_shows_the_deadlock_the_waiters_and_the_caches() {
     let (_server, endpoint) = serve().await;
     let text = during_a_deadlock(&endpoint, async {
         let before = std::time::Instant::now();

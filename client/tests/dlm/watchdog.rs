@@ -29,9 +29,9 @@ async fn command_ends_if_the_server_stops() {
 }
 
 #[tokio::test]
-async fn a_command_that_does_not_heed_term_is_killed() {
+async fn a_command_that_ignores_term_is_killed() {
     let (server, endpoint) = serve().await;
-    let held = Held::start_deaf(&endpoint, &LOCK).await;
+    let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
     server.stop().await;
     let (status, _) = held.wait().await;
@@ -45,7 +45,7 @@ async fn a_command_that_does_not_heed_term_is_killed() {
 #[tokio::test]
 async fn command_is_gone_before_the_next_holder_gets_the_lock() {
     let (_server, endpoint) = serve_allowing_faults().await;
-    let held = Held::start_deaf(&endpoint, &LOCK).await;
+    let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
     let listed = document(&endpoint, &["sessions", "--json"]).await;
     let name = listed["sessions"][0]["name"].as_str().unwrap();
@@ -77,7 +77,7 @@ async fn a_dlm_that_is_killed_takes_the_command_with_it() {
 #[tokio::test]
 async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_lock() {
     let (_server, endpoint) = serve().await;
-    let held = Held::start_deaf(&endpoint, &LOCK).await;
+    let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let [dlm, watchdog, commands @ ..] = &held.pids()[..] else {
         panic!("expected dlm, the watchdog and the command");
     };
@@ -111,7 +111,7 @@ async fn a_dlm_that_is_stopped_for_a_moment_goes_on() {
 #[tokio::test]
 async fn a_watchdog_that_is_killed_takes_the_command_with_it() {
     let (_server, endpoint) = serve().await;
-    let held = Held::start_deaf(&endpoint, &LOCK).await;
+    let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
     rustix::process::kill_process(pids[1], Signal::KILL).unwrap();
     let (status, said) = held.wait().await;

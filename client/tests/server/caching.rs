@@ -91,7 +91,7 @@ async fn releasing_all_writes_back_and_unlocks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_served_fault_keeps_the_glock_until_its_task_gives_way() {
+async fn a_served_fault_keeps_the_glock_until_its_task_yields() {
     let server = server().await;
     let hold = HoldTime::fixed(Duration::from_secs(3600).as_micros() as u64);
     let config = GlockConfig {

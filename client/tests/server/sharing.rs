@@ -93,7 +93,7 @@ async fn repeated_try_with_a_callback_gets_an_unused_glock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupt_ends_waits_and_takes_their_requests_back() {
+async fn an_interrupt_ends_waits_and_cancels_their_requests() {
     let (server, a, b) = two_nodes().await;
     let held = a.lock(State::Ex).await.unwrap();
     let glocks = b.glocks.clone();

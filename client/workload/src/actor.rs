@@ -14,7 +14,7 @@ use crate::injector::Injector;
 use crate::shared::Shared;
 
 /// How long a member may take to recover in a rolling restart.
-const WELL_MAX: Duration = Duration::from_secs(90);
+const RECOVERY_MAX: Duration = Duration::from_secs(90);
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// The timeout of a status request.
@@ -97,7 +97,7 @@ impl Actor {
             self.injector.act(verb, who, self.handle(who)).await?;
             self.outstanding.remove(&(who.clone(), verb.name()));
             if rolling {
-                self.until_well(who, before).await?;
+                self.until_recovered(who, before).await?;
             }
         }
         Ok(())
@@ -177,8 +177,8 @@ impl Actor {
 
     /// Waits until a restarted member has rejoined. A node needs a new session. A server needs slots, and all other
     /// slots must be served too.
-    async fn until_well(&self, who: &Who, before: Option<u64>) -> Result<(), String> {
-        let until = Instant::now() + WELL_MAX;
+    async fn until_recovered(&self, who: &Who, before: Option<u64>) -> Result<(), String> {
+        let until = Instant::now() + RECOVERY_MAX;
         loop {
             sleep(LOOK_EVERY).await;
             let well = match who {
@@ -192,7 +192,7 @@ impl Actor {
                 return Ok(());
             }
             if Instant::now() >= until {
-                let most = WELL_MAX.as_secs();
+                let most = RECOVERY_MAX.as_secs();
                 return Err(format!(
                     "{who} has not recovered {most} s after its restart"
                 ));

@@ -55,7 +55,7 @@ async fn execute(
     arguments: &WorkloadArguments,
 ) -> Result<ExitCode, WorkloadError> {
     if let Some(Action::Report { runs, json }) = &arguments.action {
-        return kept(runs, *json);
+        return print_saved(runs, *json);
     }
     let scenario = arguments.scenario.as_deref().map(Scenario::read);
     let scenario = scenario.transpose()?;
@@ -167,7 +167,7 @@ async fn run_policies(
 }
 
 /// Prints the report of saved runs.
-fn kept(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError> {
+fn print_saved(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError> {
     let mut runs = Vec::new();
     for path in paths {
         match directory::load_exec(path)? {

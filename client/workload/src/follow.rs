@@ -113,7 +113,7 @@ impl Follower {
                 }
                 Some(node) => {
                     self.is_lost(broke_us, why);
-                    if self.begins_anew(&node).await {
+                    if self.start_again(&node).await {
                         return true;
                     }
                 }
@@ -157,7 +157,7 @@ impl Follower {
     }
 
     /// Starts the rest of the workload on a new process. Returns false if the process is not ready.
-    async fn begins_anew(&self, node: &FoundNode) -> bool {
+    async fn start_again(&self, node: &FoundNode) -> bool {
         let Ok(handle) = NodeHandle::new(&node.name, &node.address, self.shared.servers.tls())
         else {
             return false;

@@ -62,7 +62,7 @@ pub(super) async fn start(
         chown(daemons.files(), Some(user), Some(group))?;
     }
     let data = daemons.files().join("data");
-    found(&program.with_file_name("initdb"), owner, &data).await?;
+    init_database(&program.with_file_name("initdb"), owner, &data).await?;
     let address = free_addresses(1)?[0];
     let mut server = run_by(owner, program);
     server.arg("-D").arg(data);
@@ -83,7 +83,7 @@ pub(super) async fn start(
 }
 
 /// Creates an empty database.
-async fn found(program: &Path, owner: Option<(u32, u32)>, data: &Path) -> io::Result<()> {
+async fn init_database(program: &Path, owner: Option<(u32, u32)>, data: &Path) -> io::Result<()> {
     const SETTINGS: [&str; 4] = [
         "--username=bench",
         "--auth=trust",

@@ -107,7 +107,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_label_is_over_another(times in prop::collection::vec(0_u64..1000, 0..60)) {
+        fn labels_do_not_overlap(times in prop::collection::vec(0_u64..1000, 0..60)) {
             let mut times = times;
             times.sort_unstable();
             let events: Vec<Event> = times.iter().map(|&at| Event::of_node(at, EventKind::Cut, "node1", "")).collect();

@@ -7,7 +7,7 @@ use crate::recovery::Recovery;
 use crate::run::Run;
 
 /// The most events or recoveries that are listed.
-const TOLD_MAX: usize = 40;
+const LISTED_MAX: usize = 40;
 /// The most characters shown of an event's targets and of its text.
 const WHOM_MAX: usize = 28;
 const TEXT_MAX: usize = 44;
@@ -23,7 +23,7 @@ pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
         return String::new();
     }
     let mut text = String::from("\nWhat happened:\n");
-    for event in events.iter().take(TOLD_MAX) {
+    for event in events.iter().take(LISTED_MAX) {
         let (whom, said) = (
             clipped(&event.whom(), WHOM_MAX),
             clipped(&event.text, TEXT_MAX),
@@ -36,7 +36,7 @@ pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
         text.push_str(line.trim_end());
         text.push('\n');
     }
-    let untold = events.len().saturating_sub(TOLD_MAX) as u64 + dropped;
+    let untold = events.len().saturating_sub(LISTED_MAX) as u64 + dropped;
     if untold > 0 {
         text += &format!(
             "  and {} that are in {document}\n",
@@ -68,7 +68,7 @@ fn recoveries(run: &Run) -> String {
         let felt = |one: &&Recovery| one.touched || one.pause_us > 0;
         for (number, one) in part.iter().filter(felt).enumerate() {
             rows += 1;
-            if rows > TOLD_MAX {
+            if rows > LISTED_MAX {
                 break;
             }
             let us = |us: Option<u64>, none: &str| us.map_or_else(|| none.to_owned(), ms);
@@ -88,7 +88,7 @@ fn recoveries(run: &Run) -> String {
     if rows == 0 {
         return String::new();
     }
-    let untold = if rows > TOLD_MAX {
+    let untold = if rows > LISTED_MAX {
         "\n  and more that are in run.json"
     } else {
         ""

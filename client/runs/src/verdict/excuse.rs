@@ -52,17 +52,17 @@ impl<'r> Excuses<'r> {
     }
 
     /// Returns whether the node had a fault injected, or lost a session because the servers had no majority.
-    pub(super) fn is_hurt(&self, node: &str) -> bool {
+    pub(super) fn is_affected(&self, node: &str) -> bool {
         let mut losses = self.events.iter().filter(|event| is_loss(event, node));
         self.done_to(node).next().is_some()
-            || losses.any(|event| self.had_no_servers(self.when_lost(node, event.at_us)))
+            || losses.any(|event| self.had_no_majority(self.when_lost(node, event.at_us)))
     }
 
     /// Returns whether an injected fault explains the loss of the node's session that was observed at `seen_us`.
     pub(crate) fn explains(&self, node: &str, seen_us: u64) -> bool {
         let lost = self.when_lost(node, seen_us);
         let mut done = self.done_to(node).filter(|one| ends_sessions(one.kind));
-        done.any(|one| self.reaches(one.from_us, one.to_us, lost)) || self.had_no_servers(lost)
+        done.any(|one| self.reaches(one.from_us, one.to_us, lost)) || self.had_no_majority(lost)
     }
 
     /// Returns the period in which a session ended, given that its end was observed at `seen_us`. The period begins at
@@ -94,19 +94,19 @@ impl<'r> Excuses<'r> {
     }
 
     /// Returns whether the servers had no majority during the period of the loss, or shortly before it.
-    fn had_no_servers(&self, lost: Lost) -> bool {
+    fn had_no_majority(&self, lost: Lost) -> bool {
         let down: Vec<&Trouble> = self.troubles.iter().filter(|one| is_down(one)).collect();
         // The number of servers that are down grows only when a fault begins, so check only those times.
         let mut times = down.iter().map(|last| last.from_us);
         times.any(|from_us| {
-            let most_away = self.most_away(&down, from_us);
-            most_away.is_some_and(|to_us| self.reaches(from_us, to_us, lost))
+            let majority_returns = self.majority_returns(&down, from_us);
+            majority_returns.is_some_and(|to_us| self.reaches(from_us, to_us, lost))
         })
     }
 
     /// Returns when the majority is restored, if there is none at `at_us`. `Some(None)` means that it is never
     /// restored.
-    fn most_away(&self, down: &[&Trouble], at_us: u64) -> Option<Option<u64>> {
+    fn majority_returns(&self, down: &[&Trouble], at_us: u64) -> Option<Option<u64>> {
         let is_away =
             |one: &&&Trouble| one.from_us <= at_us && one.to_us.is_none_or(|to_us| to_us >= at_us);
         let ends = down.iter().filter(is_away);

@@ -97,7 +97,7 @@ impl Judge<'_> {
             );
             verdict.add(FindingKind::Exclusion, Some(name), text);
         }
-        if self.excuses.is_hurt(name) {
+        if self.excuses.is_affected(name) {
             verdict.io_errors_excused += io.count;
         } else if io.count > 0 {
             let operations = counted(io.count, "operation");
@@ -117,7 +117,9 @@ impl Judge<'_> {
             return;
         };
         // A deadlock is judged separately and does not count as a stall.
-        if node.stall_us <= most || self.excuses.is_hurt(&node.name) || self.run.deadlock.is_some()
+        if node.stall_us <= most
+            || self.excuses.is_affected(&node.name)
+            || self.run.deadlock.is_some()
         {
             return;
         }

@@ -248,7 +248,7 @@ fn session_loss_is_excused_only_by_a_fault_that_explains_it() {
 }
 
 #[test]
-fn a_loss_that_is_seen_late_is_judged_by_when_the_node_was_last_heard_of() {
+fn a_loss_that_is_seen_late_counts_from_the_nodes_last_report() {
     let seen_late = |heard_s: u64| {
         verdict(move |seen| {
             seen.events = vec![

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_for_each_cache_and_one_more_for_the_silent() {
+    fn each_cache_and_each_silent_node_has_a_line() {
         let cache = Cache {
             session: 4,
             session_name: "node1".into(),

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_endpoints_may_stand_anywhere() {
+    fn endpoints_may_come_before_or_after_the_command() {
         for line in [
             ["--endpoints", "a:1,b:2", "status"],
             ["status", "--endpoints", "a:1,b:2"],

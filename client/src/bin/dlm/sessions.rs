@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_for_each_session_and_one_more_for_the_dead() {
+    fn each_session_has_a_line_and_a_dead_one_has_two() {
         let cluster = [
             ClusterSession {
                 session: 4,

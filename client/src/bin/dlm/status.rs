@@ -491,7 +491,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
     }
 
     #[test]
-    fn a_cluster_has_a_line_for_each_server_and_for_what_waits() {
+    fn a_cluster_has_a_line_for_each_server_and_for_pending_work() {
         let server = |server, report: Option<Report>| ClusterServer {
             server,
             role: "voter",

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn columns_are_as_wide_as_their_cells() {
         let mut table = Table::new(&["<N", ">NAME", "<LOCKS"]);
         table.row(["1".into(), "a".into(), "100000".into()]);
         table.row(["12".into(), "länger".into(), "5".into()]);

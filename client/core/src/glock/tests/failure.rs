@@ -40,7 +40,7 @@ fn a_cancel_that_comes_too_late_leaves_the_lock_cached() {
 }
 
 #[test]
-fn a_message_that_another_waiter_wants_too_is_not_cancelled() {
+fn a_request_that_another_waiter_needs_is_not_cancelled() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     play.enqueue(2, State::Ex, HolderFlags::SKIP);

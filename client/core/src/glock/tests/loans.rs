@@ -27,7 +27,7 @@ impl Play {
 }
 
 #[test]
-fn a_demand_recalls_once_and_lets_holders_pass_until_the_return() {
+fn a_demand_recalls_once_and_holders_are_granted_until_the_loan_ends() {
     let wanted = Mode::Pr;
     for demand in [Input::Callback { wanted }, Input::Demote, Input::Free] {
         let mut play = Play::lent(State::Ex, State::Ex);
@@ -44,7 +44,7 @@ fn a_demand_recalls_once_and_lets_holders_pass_until_the_return() {
 }
 
 #[test]
-fn a_promotion_recalls_and_is_overtaken() {
+fn a_promotion_recalls_the_loan_and_readers_overtake_it() {
     let mut play = Play::lent(State::Sh, State::Sh);
     assert_eq!(play.enqueue(1, State::Ex, PLAIN), []);
     assert!(play.glock.take_recall());
@@ -88,7 +88,7 @@ fn a_demotion_to_the_lent_state_needs_no_recall() {
 }
 
 #[test]
-fn a_demand_during_that_demotion_recalls_after_it() {
+fn a_demand_during_a_demotion_to_the_lent_state_recalls_afterwards() {
     let mut play = Play::lent(State::Ex, State::Ex);
     play.callback(Mode::Pr);
     assert_eq!(play.lend(State::Sh), [Output::Sync]);
@@ -123,7 +123,7 @@ fn a_delayed_demand_recalls_when_it_is_due() {
 }
 
 #[test]
-fn a_try_for_more_fails_without_a_recall() {
+fn a_try_for_a_stronger_state_fails_without_a_recall() {
     let mut play = Play::lent(State::Sh, State::Sh);
     let out = play.enqueue(1, State::Ex, HolderFlags::TRY);
     assert_eq!(out, [failed(1, Failure::TryFailed)]);

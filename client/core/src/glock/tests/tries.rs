@@ -90,7 +90,7 @@ fn a_try_does_not_wait_with_a_demotion_for_a_holder() {
 }
 
 #[test]
-fn a_try_that_was_refused_leaves_those_behind_it_grantable() {
+fn a_failed_try_does_not_block_later_waiters() {
     let mut play = Play::new();
     play.enqueue(1, State::Sh, TRY | HolderFlags::SKIP);
     play.enqueue(2, State::Ex, TRY);

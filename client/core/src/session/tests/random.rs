@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    fn hear(&mut self, stream: StreamId) {
+    fn deliver(&mut self, stream: StreamId) {
         let queue = self.cluster.to_client.get_mut(&stream);
         if let Some(message) = queue.and_then(alloc::collections::VecDeque::pop_front) {
             self.input(Input::Received { stream, message });
@@ -195,7 +195,7 @@ impl World {
             }
             25..=49 => {
                 if let Some(stream) = self.any_stream() {
-                    self.hear(stream);
+                    self.deliver(stream);
                 }
             }
             50..=69 => {
@@ -215,7 +215,7 @@ impl World {
             90 if wrong => {
                 let server = self.cluster.dice.below(3) + 1;
                 self.cluster.kill(server);
-                // `hear_of_the_dead` reports the server's broken streams to the session.
+                // `close_dead_streams` reports the server's broken streams to the session.
             }
             91 if trouble => {
                 let slot = self.any_slot();
@@ -233,11 +233,11 @@ impl World {
             }
             _ => self.input(Input::Clock),
         }
-        self.hear_of_the_dead();
+        self.close_dead_streams();
     }
 
     /// Reports to the session that its streams to dead servers are closed.
-    fn hear_of_the_dead(&mut self) {
+    fn close_dead_streams(&mut self) {
         for stream in self.session.streams_open() {
             let opening = self.opening.iter().any(|&(one, ..)| one == stream);
             if !opening && !self.cluster.streams.contains_key(&stream) {

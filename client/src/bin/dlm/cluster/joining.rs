@@ -184,7 +184,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     machine::sync()?;
     report += &format!("units      {}\n", enable[2..].join(", "));
     let servers = store.servers()?;
-    let cluster = until(async || take_place(&servers, &all.own).await).await;
+    let cluster = until(async || ensure_member(&servers, &all.own).await).await;
     let cluster = cluster.map_err(|why| {
         anyhow!("{why:#}; see journalctl -u dlm-server, open port {DEFAULT_PORT} on all hosts, and run this again")
     })?;
@@ -199,7 +199,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
 }
 
 /// Succeeds if the cluster serves this host, and the host's server has a vote. Asks the leader to add a missing server.
-async fn take_place(servers: &Servers, own: &Host) -> Result<ClusterStatus> {
+async fn ensure_member(servers: &Servers, own: &Host) -> Result<ClusterStatus> {
     let cluster = inspect::cluster(servers).await?;
     ensure!(cluster.leader.is_some(), "the cluster has no leader");
     let Some(number) = own.server else {

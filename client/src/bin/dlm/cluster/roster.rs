@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn five_hosts_get_servers_and_no_number_comes_twice() {
+    fn five_hosts_get_servers_and_no_number_is_reused() {
         let mut all = cluster_of(&["a", "b", "c", "d", "e", "f"]);
         assert_eq!(all.roster.find("f").unwrap().1.server, None);
         let taken = all.invite("e", "again".into(), 0, 9);

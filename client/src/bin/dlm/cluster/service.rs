@@ -62,7 +62,7 @@ pub(super) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
         }
     };
     tokio::select! {
-        ended = service.keep_up() => ended,
+        ended = service.sync_roster() => ended,
         never = answering => never,
     }
 }
@@ -114,7 +114,7 @@ struct Service {
 impl Service {
     /// Sends each change of the roster to all hosts. Also sends the roster to one host in each round, in case that host
     /// has missed a change.
-    async fn keep_up(&self) -> Result<()> {
+    async fn sync_roster(&self) -> Result<()> {
         let mut told = Roster::default();
         for round in 0.. {
             let roster = self.store.membership()?.roster;
@@ -159,7 +159,7 @@ impl Service {
             done.map_or_else(|why| Reply::Refused(format!("{why:#}")), Reply::Done)
         };
         let after = self.store.membership()?.roster;
-        // An admitted host calls the lock server next. A failure here ends `keep_up`, which reports it.
+        // An admitted host calls the lock server next. A failure here ends `sync_roster`, which reports it.
         if after != before && after.hosts.contains_key(&self.own.id()) {
             let _ = publish(&self.store);
         }

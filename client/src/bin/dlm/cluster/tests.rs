@@ -175,7 +175,7 @@ async fn a_stranger_learns_nothing_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn hosts_that_were_down_hear_of_a_join_and_of_a_removal() {
+async fn hosts_that_were_down_learn_of_a_join_and_of_a_removal() {
     let (one, two, three) = (
         Machine::first("one"),
         Machine::new("two"),

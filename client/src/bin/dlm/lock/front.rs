@@ -247,15 +247,15 @@ impl Front {
 }
 
 /// Kills this process with the command's signal if a shell would treat that differently from an exit status: a shell
-/// leaves a loop only after a death by INT, and names the signal that ended a job. `unheard` means that the command had
-/// the terminal and the job did not get the signal.
-fn end_by(signal: Signal, unheard: bool) {
+/// leaves a loop only after a death by INT, and names the signal that ended a job. `job_missed_it` means that the
+/// command had the terminal and the job did not get the signal.
+fn end_by(signal: Signal, job_missed_it: bool) {
     if getsid(None) == Ok(getpid()) {
         return;
     }
     match signal {
-        Signal::INT => raise(signal, unheard),
-        Signal::HUP if unheard && terminal::foreground().is_none() => raise(signal, true),
+        Signal::INT => raise(signal, job_missed_it),
+        Signal::HUP if job_missed_it && terminal::foreground().is_none() => raise(signal, true),
         Signal::HUP | Signal::TERM | Signal::KILL if getpgrp() == getpid() => raise(signal, false),
         _ => {}
     }

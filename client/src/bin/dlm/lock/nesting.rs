@@ -14,7 +14,8 @@ use crate::watchdog::{self, processes};
 pub(super) fn within() -> Option<String> {
     let lineage = Vec::from_iter(processes::lineage(getpid()));
     let pairs = lineage.iter().zip(&lineage[1..]);
-    let mut outers = pairs.filter_map(|(&child, &parent)| Some((child, parent, said_by(parent)?)));
+    let mut outers =
+        pairs.filter_map(|(&child, &parent)| Some((child, parent, watchdog_task_name(parent)?)));
     let (child, watchdog, name) = outers.next()?;
     // The watchdog's later children are orphans, which the command does not wait for.
     let below = processes::below(watchdog);
@@ -26,7 +27,7 @@ pub(super) fn within() -> Option<String> {
     is_command.then_some(name)
 }
 
-fn said_by(process: Pid) -> Option<String> {
+fn watchdog_task_name(process: Pid) -> Option<String> {
     let line = fs::read(format!("/proc/{}/cmdline", process.as_raw_pid())).ok()?;
     let mut words = line.split(|&byte| byte == 0).map(str::from_utf8);
     let (program, name) = (words.next()?.ok()?, words.next()?.ok()?);

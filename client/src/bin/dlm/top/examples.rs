@@ -7,7 +7,7 @@ use dlm_admin::inspect::{
 };
 use dlm_locks::{GlockName, Mode, Role};
 
-use super::model::{Feed, Looked};
+use super::model::{Feed, Polled};
 
 pub(super) fn inode(number: u64) -> Object {
     Object {
@@ -130,7 +130,7 @@ pub(super) fn whole() -> Coverage {
 }
 
 /// Builds a poll result that contains `graph`.
-pub(super) fn looked(graph: GraphSnapshot, requests: u64) -> Feed {
+pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
     let cache = |session: u64| Cache {
         session,
         session_name: format!("node{session}"),
@@ -147,7 +147,7 @@ pub(super) fn looked(graph: GraphSnapshot, requests: u64) -> Feed {
         locks: 2,
         ..SessionStatus::default()
     };
-    Feed::Looked(Box::new(Looked {
+    Feed::Polled(Box::new(Polled {
         graph,
         left_out: dlm_admin::graph::part::LeftOut::Nothing,
         caches: Caches {

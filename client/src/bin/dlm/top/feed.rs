@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::model::{Feed, Looked};
+use super::model::{Feed, Polled};
 
 /// The pause between polls, and before a retry.
 const EVERY: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ impl Feeds {
     }
 
     /// Returns a queued update without waiting.
-    pub(super) fn come(&mut self) -> Option<Feed> {
+    pub(super) fn try_next(&mut self) -> Option<Feed> {
         self.feeds.try_recv().ok()
     }
 }
@@ -57,7 +57,7 @@ async fn listen(servers: Servers, to: mpsc::Sender<Feed>) {
                 let feed = match watch.next().await {
                     Ok(news) => Feed::News(news),
                     // The next call retries.
-                    Err(error) => Feed::NotHeard(error.to_string()),
+                    Err(error) => Feed::WatchFailed(error.to_string()),
                 };
                 if to.send(feed).await.is_err() {
                     return;
@@ -65,7 +65,7 @@ async fn listen(servers: Servers, to: mpsc::Sender<Feed>) {
             },
             Err(error) => error.to_string(),
         };
-        if to.send(Feed::NotHeard(failed)).await.is_err() {
+        if to.send(Feed::WatchFailed(failed)).await.is_err() {
             return;
         }
         sleep(EVERY).await;
@@ -75,8 +75,8 @@ async fn listen(servers: Servers, to: mpsc::Sender<Feed>) {
 async fn ask(servers: Servers, to: mpsc::Sender<Feed>) {
     loop {
         let feed = match look(&servers).await {
-            Ok(looked) => Feed::Looked(Box::new(looked)),
-            Err(error) => Feed::NotLooked(error.to_string()),
+            Ok(polled) => Feed::Polled(Box::new(polled)),
+            Err(error) => Feed::PollFailed(error.to_string()),
         };
         if to.send(feed).await.is_err() {
             return;
@@ -85,7 +85,7 @@ async fn ask(servers: Servers, to: mpsc::Sender<Feed>) {
     }
 }
 
-async fn look(servers: &Servers) -> Result<Looked, InspectError> {
+async fn look(servers: &Servers) -> Result<Polled, InspectError> {
     let cluster = async {
         match inspect::cluster(servers).await {
             // An older, standalone server does not have this method.
@@ -108,7 +108,7 @@ async fn look(servers: &Servers) -> Result<Looked, InspectError> {
     );
     let ((graph, left_out), caches, status, cluster) =
         tokio::try_join!(graph, caches, status, cluster)?;
-    Ok(Looked {
+    Ok(Polled {
         graph,
         left_out,
         caches,

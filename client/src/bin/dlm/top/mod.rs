@@ -211,7 +211,7 @@ async fn show(servers: &Servers) -> Result<(), CommandError> {
             },
             feed = feeds.next() => {
                 model.learn(clock.now_us(), feed);
-                while let Some(feed) = feeds.come() {
+                while let Some(feed) = feeds.try_next() {
                     model.learn(clock.now_us(), feed);
                 }
                 continue;

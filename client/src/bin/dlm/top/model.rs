@@ -23,16 +23,16 @@ pub(super) enum Feed {
     /// An item of the event stream.
     News(News),
     /// The event stream failed for this reason.
-    NotHeard(String),
+    WatchFailed(String),
     /// A poll succeeded.
-    Looked(Box<Looked>),
+    Polled(Box<Polled>),
     /// A poll failed for this reason.
-    NotLooked(String),
+    PollFailed(String),
 }
 
 /// The results of the poll that runs every second.
 #[derive(Debug, Default)]
-pub(super) struct Looked {
+pub(super) struct Polled {
     pub(super) graph: GraphSnapshot,
     pub(super) left_out: LeftOut,
     pub(super) caches: Caches,
@@ -95,15 +95,15 @@ pub(super) struct Model {
     events: Window,
     missed: u64,
     /// The deadlocks from the event stream.
-    told: Vec<Cycle>,
+    streamed: Vec<Cycle>,
     graph: GraphSnapshot,
     pub(super) left_out: LeftOut,
-    has_looked: bool,
+    has_polled: bool,
     status: ServerStatus,
     cluster: Option<ClusterStatus>,
     heard: Option<Coverage>,
-    not_heard: Option<String>,
-    not_looked: Option<String>,
+    watch_error: Option<String>,
+    poll_error: Option<String>,
     pub(super) view: View,
 }
 
@@ -129,15 +129,15 @@ impl Model {
             nodes: Nodes::default(),
             events: Window::default(),
             missed: 0,
-            told: Vec::new(),
+            streamed: Vec::new(),
             graph: GraphSnapshot::default(),
             left_out: LeftOut::Nothing,
-            has_looked: false,
+            has_polled: false,
             status: ServerStatus::default(),
             cluster: None,
             heard: None,
-            not_heard: None,
-            not_looked: None,
+            watch_error: None,
+            poll_error: None,
             view: View::default(),
         }
     }
@@ -145,49 +145,50 @@ impl Model {
     /// Applies an input.
     pub(super) fn learn(&mut self, now_us: u64, feed: Feed) {
         match feed {
-            Feed::News(News::Heard(heard)) => self.hear(now_us, heard),
+            Feed::News(News::Heard(heard)) => self.record_events(now_us, heard),
             Feed::News(News::Lost { endpoint, why }) => {
-                self.not_heard = Some(format!("lost the connection to {endpoint}: {why}"));
+                self.watch_error = Some(format!("lost the connection to {endpoint}: {why}"));
             }
-            Feed::News(News::Back { .. }) => self.not_heard = None,
-            Feed::NotHeard(why) => self.not_heard = Some(why),
-            Feed::Looked(looked) => self.look(now_us, *looked),
-            Feed::NotLooked(why) => self.not_looked = Some(why),
+            Feed::News(News::Back { .. }) => self.watch_error = None,
+            Feed::WatchFailed(why) => self.watch_error = Some(why),
+            Feed::Polled(polled) => self.record_poll(now_us, *polled),
+            Feed::PollFailed(why) => self.poll_error = Some(why),
         }
     }
 
-    fn hear(&mut self, now_us: u64, heard: Heard) {
-        self.not_heard = None;
+    fn record_events(&mut self, now_us: u64, heard: Heard) {
+        self.watch_error = None;
         for event in &heard.events {
             let at_us = now_us.saturating_sub(event.age_us);
             self.events.add(at_us, 1);
-            self.resources.hear(at_us, event);
+            self.resources.record(at_us, event);
         }
         for missed in &heard.missed {
             self.events.add(now_us, missed.events);
             self.missed += missed.events;
         }
         let is_gone = |one: &Cycle| heard.gone.iter().any(|gone| gone.is_same(one));
-        self.told.retain(|one| !is_gone(one));
-        let room = CYCLES_MAX.saturating_sub(self.told.len());
-        self.told.extend(heard.appeared.into_iter().take(room));
+        self.streamed.retain(|one| !is_gone(one));
+        let room = CYCLES_MAX.saturating_sub(self.streamed.len());
+        self.streamed.extend(heard.appeared.into_iter().take(room));
         self.heard = heard.coverage.or_else(|| self.heard.take());
     }
 
-    fn look(&mut self, now_us: u64, looked: Looked) {
-        self.not_looked = None;
-        self.left_out = looked.left_out;
-        self.resources.see(now_us, &looked.graph, looked.left_out);
-        self.nodes.see(now_us, looked.caches);
-        self.graph = looked.graph;
-        self.status = looked.status;
-        self.cluster = looked.cluster;
-        self.has_looked = true;
+    fn record_poll(&mut self, now_us: u64, polled: Polled) {
+        self.poll_error = None;
+        self.left_out = polled.left_out;
+        self.resources
+            .update(now_us, &polled.graph, polled.left_out);
+        self.nodes.update(now_us, polled.caches);
+        self.graph = polled.graph;
+        self.status = polled.status;
+        self.cluster = polled.cluster;
+        self.has_polled = true;
     }
 
     /// Returns whether every part of the screen has data.
     pub(super) const fn is_complete(&self) -> bool {
-        self.has_looked && self.heard.is_some()
+        self.has_polled && self.heard.is_some()
     }
 
     /// Returns the top line.
@@ -225,8 +226,8 @@ impl Model {
     /// Returns the warnings, one per line.
     pub(super) fn complaints(&self) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
-        lines.extend(self.not_looked.clone());
-        lines.extend(self.not_heard.clone());
+        lines.extend(self.poll_error.clone());
+        lines.extend(self.watch_error.clone());
         lines.extend(dlm_admin::nodes::stalls(&self.graph));
         let heard = self.heard.iter().flat_map(Coverage::complaints);
         for complaint in self.graph.coverage.complaints().into_iter().chain(heard) {
@@ -251,9 +252,9 @@ impl Model {
     pub(super) fn cycles(&self) -> Vec<Cycle> {
         let mut cycles: Vec<Cycle> = self.graph.rings().collect();
         let seen = cycles.len();
-        for told in &self.told {
-            if !cycles[..seen].iter().any(|one| one.is_same(told)) {
-                cycles.push(told.clone());
+        for streamed in &self.streamed {
+            if !cycles[..seen].iter().any(|one| one.is_same(streamed)) {
+                cycles.push(streamed.clone());
             }
         }
         cycles

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use dlm_admin::inspect::{Cache, Caches};
 
 /// The number of samples kept. They span the same time as the windows of the other rates.
-const LOOKS_MAX: usize = 6;
+const SAMPLES_MAX: usize = 6;
 
 /// A node's cache in the last few seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,13 +24,13 @@ pub(super) struct NodeRow {
 /// The latest samples.
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
-    looks: VecDeque<(u64, BTreeMap<u64, Cache>)>,
+    samples: VecDeque<(u64, BTreeMap<u64, Cache>)>,
     silent: Vec<(u64, String)>,
 }
 
 impl Nodes {
     /// Adds a sample.
-    pub(super) fn see(&mut self, now_us: u64, all: Caches) {
+    pub(super) fn update(&mut self, now_us: u64, all: Caches) {
         let mut nodes: BTreeMap<u64, Cache> = BTreeMap::new();
         for one in all.caches {
             let sum = nodes.entry(one.session).or_default();
@@ -46,20 +46,20 @@ impl Nodes {
             .into_iter()
             .map(|one| (one.session, one.name))
             .collect();
-        self.looks.push_back((now_us, nodes));
-        if self.looks.len() > LOOKS_MAX {
-            self.looks.pop_front();
+        self.samples.push_back((now_us, nodes));
+        if self.samples.len() > SAMPLES_MAX {
+            self.samples.pop_front();
         }
     }
 
     /// Returns a row for each node, ordered by session id. Nodes that did not reply come last.
     pub(super) fn rows(&self) -> Vec<NodeRow> {
-        let Some((now_us, newest)) = self.looks.back() else {
+        let Some((now_us, newest)) = self.samples.back() else {
             return Vec::new();
         };
         let rows = newest.iter().map(|(session, now)| {
-            let mut looks = self.looks.iter();
-            let before = looks.find_map(|(at_us, nodes)| Some((*at_us, nodes.get(session)?)));
+            let mut samples = self.samples.iter();
+            let before = samples.find_map(|(at_us, nodes)| Some((*at_us, nodes.get(session)?)));
             row(*now_us, now, before.filter(|(at_us, _)| at_us < now_us))
         });
         let silent = self.silent.iter().map(|(_, name)| NodeRow {
@@ -124,11 +124,11 @@ mod tests {
     fn a_node_is_the_sum_of_its_lockspaces_and_a_rate_needs_two_samples() {
         let mut nodes = Nodes::default();
         assert_eq!(nodes.rows(), []);
-        nodes.see(1_000_000, caches(100, 50));
+        nodes.update(1_000_000, caches(100, 50));
         let rows = nodes.rows();
         assert_eq!((rows[0].glocks, rows[0].hits), (8, Some(0.5)));
         assert_eq!((rows[0].requests, rows[1].silent), (None, true));
-        nodes.see(3_000_000, caches(200, 140));
+        nodes.update(3_000_000, caches(200, 140));
         let rows = nodes.rows();
         assert_eq!((rows[0].requests, rows[0].hits), (Some(100.0), Some(0.9)));
         assert_eq!(
@@ -136,12 +136,12 @@ mod tests {
             (Some(10.0), Some(5.0))
         );
         // The node restarts, then makes no requests.
-        nodes.see(4_000_000, caches(10, 5));
+        nodes.update(4_000_000, caches(10, 5));
         assert_eq!(nodes.rows()[0].requests, Some(0.0));
         for second in 5..20 {
-            nodes.see(second * 1_000_000, caches(10, 5));
+            nodes.update(second * 1_000_000, caches(10, 5));
         }
         assert_eq!(nodes.rows()[0].hits, Some(0.5));
-        assert_eq!(nodes.looks.len(), LOOKS_MAX);
+        assert_eq!(nodes.samples.len(), SAMPLES_MAX);
     }
 }

@@ -50,7 +50,7 @@ impl Resources {
     }
 
     /// Records an event.
-    pub(super) fn hear(&mut self, at_us: u64, event: &Event) {
+    pub(super) fn record(&mut self, at_us: u64, event: &Event) {
         let Some(object) = object(event) else {
             return;
         };
@@ -63,11 +63,11 @@ impl Resources {
             EventKind::Demoted => seen.demotions.add(at_us, 1),
             _ => {}
         }
-        seen.spent.hear(at_us, event);
+        seen.spent.record(at_us, event);
     }
 
     /// Updates the lock states from a graph snapshot.
-    pub(super) fn see(&mut self, now_us: u64, graph: &GraphSnapshot, left_out: LeftOut) {
+    pub(super) fn update(&mut self, now_us: u64, graph: &GraphSnapshot, left_out: LeftOut) {
         let shown: BTreeMap<&Object, _> = graph
             .resources
             .iter()
@@ -77,13 +77,13 @@ impl Resources {
         if graph.coverage.is_whole() && left_out == LeftOut::Nothing {
             for (object, seen) in &mut self.all {
                 let locks = shown.get(object).copied().unwrap_or_default();
-                seen.spent.see(now_us, locks);
+                seen.spent.update(now_us, locks);
             }
         }
         for resource in graph.resources.iter().filter(|one| one.is_contended()) {
             let seen = self.seen(resource.object.clone(), now_us);
             seen.last_us = now_us;
-            seen.spent.see(now_us, &resource.locks);
+            seen.spent.update(now_us, &resource.locks);
         }
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let mut resources = Resources::new(0);
         let count = RESOURCES_MAX as u64 + 10;
         for number in 0..count {
-            resources.hear(number, &event(EventKind::Granted, 1, number));
+            resources.record(number, &event(EventKind::Granted, 1, number));
         }
         assert!(resources.all.len() <= RESOURCES_MAX);
         let newest = object(&event(EventKind::Granted, 1, count - 1)).expect("a resource");
@@ -146,7 +146,7 @@ mod tests {
         // Eviction also makes room if all resources have the same timestamp.
         let mut resources = Resources::new(0);
         for number in 0..count {
-            resources.hear(7, &event(EventKind::Granted, 1, number));
+            resources.record(7, &event(EventKind::Granted, 1, number));
         }
         assert!(resources.all.len() <= RESOURCES_MAX);
     }

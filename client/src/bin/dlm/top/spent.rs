@@ -63,7 +63,7 @@ impl Spent {
     }
 
     /// Records an event.
-    pub(super) fn hear(&mut self, at_us: u64, event: &Event) {
+    pub(super) fn record(&mut self, at_us: u64, event: &Event) {
         self.advance(at_us);
         let lock = (event.session.0, event.lock.0);
         let standing = match event.kind {
@@ -94,7 +94,7 @@ impl Spent {
     }
 
     /// Replaces the lock states with those of a graph snapshot.
-    pub(super) fn see(&mut self, now_us: u64, locks: &[graph::Lock]) {
+    pub(super) fn update(&mut self, now_us: u64, locks: &[graph::Lock]) {
         self.advance(now_us);
         self.locks.clear();
         for lock in locks {
@@ -181,7 +181,7 @@ mod tests {
         for (at, mut event) in story {
             event.waited_us =
                 (event.session.0 == 2 && event.kind == EventKind::Granted).then_some(2 * SECOND);
-            spent.hear(at, &event);
+            spent.record(at, &event);
         }
         let shares = spent.shares(20 * SECOND);
         assert_eq!(shares.looked_us, 10 * SECOND);
@@ -199,13 +199,13 @@ mod tests {
     fn graph_snapshots_supply_locks_that_had_no_event() {
         let mut spent = Spent::new(0);
         let held = lock(1, (Some(Mode::Ex), None));
-        spent.see(0, &[held, lock(2, (None, Some(Mode::Ex)))]);
+        spent.update(0, &[held, lock(2, (None, Some(Mode::Ex)))]);
         let shares = spent.shares(SECOND);
         assert_eq!((shares.held, shares.waited), (vec![(Mode::Ex, 1.0)], 1.0));
-        spent.see(SECOND, &[]);
+        spent.update(SECOND, &[]);
         assert_eq!(spent.shares(2 * SECOND).free, 0.5);
         // NL locks count as free.
-        spent.see(2 * SECOND, &[lock(1, (Some(Mode::Nl), None))]);
+        spent.update(2 * SECOND, &[lock(1, (Some(Mode::Nl), None))]);
         assert!(spent.shares(4 * SECOND).free > 0.7);
     }
 
@@ -213,7 +213,7 @@ mod tests {
     fn tracked_locks_are_limited() {
         let mut spent = Spent::new(0);
         for session in 0..2000 {
-            spent.hear(1, &event(EventKind::Granted, session, 1));
+            spent.record(1, &event(EventKind::Granted, session, 1));
         }
         assert_eq!(spent.locks.len(), LOCKS_MAX);
     }

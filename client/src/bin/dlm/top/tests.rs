@@ -8,7 +8,7 @@ use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 use ratatui::style::Color;
 
-use super::examples::{deadlock, event, heard, inode, looked, whole};
+use super::examples::{deadlock, event, heard, inode, polled, whole};
 use super::keys::Key;
 use super::model::{Feed, Model, Sort};
 use super::{draw, frame};
@@ -30,7 +30,7 @@ fn model(graph: GraphSnapshot) -> (Model, u64) {
         }
         events.push(event(EventKind::Waits, 2, 3));
         model.learn(now, heard(events));
-        model.learn(now, looked(graph.clone(), 1000 * second));
+        model.learn(now, polled(graph.clone(), 1000 * second));
     }
     (model, 5 * SECOND)
 }
@@ -92,7 +92,7 @@ fn a_deadlock_is_red_and_on_top() {
         coverage: whole(),
         ..GraphSnapshot::default()
     };
-    model.learn(now, looked(graph, 5000));
+    model.learn(now, polled(graph, 5000));
     let frame = drawn(&model, now);
     assert!(!frame::text(&frame).contains("DEADLOCK"));
     assert!(frame.content().iter().all(|cell| cell.fg != Color::Red));
@@ -116,7 +116,7 @@ fn deadlock_stays_on_top_if_a_poll_misses_it() {
         coverage: whole(),
         ..GraphSnapshot::default()
     };
-    model.learn(now, looked(graph, 5000));
+    model.learn(now, polled(graph, 5000));
     assert_eq!(model.cycles(), ring);
     model.learn(now, told(Vec::new(), ring));
     assert_eq!(model.cycles(), []);
@@ -222,7 +222,7 @@ fn missing_data_is_shown_as_warnings() {
     let endpoint = "10.0.0.1:7170".to_owned();
     let why = "it stopped".to_owned();
     model.learn(now, Feed::News(News::Lost { endpoint, why }));
-    model.learn(now, Feed::NotLooked("nobody answers".into()));
+    model.learn(now, Feed::PollFailed("nobody answers".into()));
     let text = shown(&model, now);
     assert!(
         text.contains("lost the connection to 10.0.0.1:7170: it stopped"),
@@ -241,7 +241,7 @@ fn missing_data_is_shown_as_warnings() {
         events: 77,
     });
     model.learn(now, Feed::News(News::Heard(all)));
-    model.learn(now, looked(GraphSnapshot::default(), 1));
+    model.learn(now, polled(GraphSnapshot::default(), 1));
     let complaints = model.complaints();
     assert_eq!(complaints.len(), 2, "{complaints:?}");
     assert!(

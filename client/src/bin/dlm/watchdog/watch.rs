@@ -56,7 +56,7 @@ const _: () = assert!(
 #[derive(Debug)]
 pub(crate) struct Watch {
     /// The time of the last heartbeat.
-    heard: Duration,
+    last_heartbeat: Duration,
     /// The deadlines in the last heartbeat.
     limits: Limits,
     phase: Escalation,
@@ -119,7 +119,7 @@ impl Watch {
     /// Starts to watch a command that has just been spawned.
     pub(crate) const fn new(now: Duration, limits: Limits) -> Self {
         Self {
-            heard: now,
+            last_heartbeat: now,
             limits,
             phase: Escalation::Guarding,
             command_ended: false,
@@ -132,7 +132,7 @@ impl Watch {
     /// Returns the next time at which [`Input::Clock`] has an effect.
     pub(crate) fn deadline(&self) -> Duration {
         match self.phase {
-            Escalation::Guarding => self.limits.term_at.min(self.heard + SILENCE_MAX),
+            Escalation::Guarding => self.limits.term_at.min(self.last_heartbeat + SILENCE_MAX),
             Escalation::Ending { kill_at } => kill_at,
             Escalation::Killing { again_at, .. } => again_at,
             Escalation::Settled => Duration::MAX,
@@ -152,7 +152,7 @@ impl Watch {
     pub(crate) fn step(&mut self, now: Duration, input: Input, actions: &mut Vec<Action>) {
         match input {
             Input::Order(Order::Heartbeat(limits)) => {
-                self.heard = now;
+                self.last_heartbeat = now;
                 self.limits = limits;
             }
             Input::Order(Order::Signal(signal)) => {
@@ -189,7 +189,7 @@ impl Watch {
             Input::Settled => self.settle(actions),
         }
         if self.phase == Escalation::Guarding && now >= self.deadline() {
-            actions.push(if now >= self.heard + SILENCE_MAX {
+            actions.push(if now >= self.last_heartbeat + SILENCE_MAX {
                 Action::ReportSilence
             } else {
                 Action::ReportNotRenewed
