@@ -193,7 +193,7 @@ mod tests {
             (1, 'c', 2),
             (2, 'd', 0),
         ];
-        let (before, cycle) = endless(edges).expect("it can go on for ever");
+        let (before, cycle) = endless(edges).expect("the graph has a fair cycle");
         assert_eq!(before, "");
         assert!(cycle.contains('c'), "{cycle}");
     }

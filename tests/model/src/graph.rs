@@ -73,7 +73,7 @@ impl<A: Copy + Ord> Graph<A> {
         &self.edges[from..to]
     }
 
-    /// Returns the earliest state of the first component that no edge leaves.
+    /// Returns the earliest state of the first *trap*: a component that no edge leaves.
     pub(crate) fn trap(&self) -> Option<u32> {
         let is_trap = |states: &&Vec<u32>| {
             let mut edges = states.iter().flat_map(|&state| self.edges_of(state));
@@ -122,7 +122,8 @@ impl<A: Copy + Ord> Graph<A> {
                 }
                 if lowest[at] == visited[at] {
                     let from = stack.iter().rposition(|&one| one == state);
-                    let mut component = stack.split_off(from.expect("it is open"));
+                    let mut component =
+                        stack.split_off(from.expect("the component's root is on the stack"));
                     for &one in &component {
                         open[one as usize] = false;
                     }

@@ -34,14 +34,14 @@ impl<'a> Turn<'a> {
                 target: *target,
                 buffer,
             },
-            other => unreachable!("{other:?} has no record"),
+            other => unreachable!("{other:?} is not a direct I/O"),
         }
     }
 
     /// Returns the progress of the task's direct I/O.
     pub(crate) fn io(&mut self, task: usize) -> &mut Io {
         let io = self.task(task).io.as_mut();
-        io.expect("it is there until the I/O is over")
+        io.expect("the task has a direct I/O in progress")
     }
 
     /// Runs a direct-I/O step that no other task can observe.
@@ -166,7 +166,7 @@ impl<'a> Turn<'a> {
         let counts = self.setup.policy == Policy::Ordered;
         let mut actions = Vec::new();
         let io = self.io(task);
-        let record = io.record.as_mut().expect("a pass has one");
+        let record = io.record.as_mut().expect("a pass has a lock set");
         record.step(event, &mut actions);
         // Only `ordered` bounds its lock cycles, so the model does not count them for other policies.
         let stats = record.take_stats();
@@ -206,7 +206,8 @@ impl<'a> Turn<'a> {
                     && matches!(why, Why::OutOfRounds | Why::Buffered);
                 let task = self.task(task);
                 let walk = task.steps.iter().rposition(|&step| step == Step::Walk);
-                task.steps.truncate(walk.expect("a pass walks"));
+                task.steps
+                    .truncate(walk.expect("a pass has a walk among its steps"));
                 if bad {
                     task.wrong = Some("ordered left the direct path");
                 }
@@ -214,9 +215,9 @@ impl<'a> Turn<'a> {
                     (io.record, io.left) = (None, Some(why));
                 }
             }
-            Action::Stop => unreachable!("every page of the model can be had"),
+            Action::Stop => unreachable!("no page fault fails in the model"),
             other @ (Action::Lock(_) | Action::Try(..) | Action::Unlock { .. }) => {
-                unreachable!("{other:?} is seen by others")
+                unreachable!("{other:?} is visible to other tasks")
             }
         }
     }
@@ -261,7 +262,7 @@ impl<'a> Turn<'a> {
             let ends = places
                 .iter()
                 .map(|&place| self.state.sites[place].useful_until());
-            let until = ends.min().expect("there are two at least");
+            let until = ends.min().expect("the task holds at least two locks");
             for place in places {
                 self.at(place, |site, answers| {
                     site.step(Input::Keep { until }, answers);

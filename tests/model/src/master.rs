@@ -77,7 +77,7 @@ pub(crate) struct Masters {
 }
 
 struct Met {
-    /// By number.
+    /// Indexed by the table's number.
     known: Vec<Known>,
     /// Each table's number, by its contents.
     numbers: HashMap<Vec<LockSummary>, u32>,
@@ -107,7 +107,7 @@ impl Masters {
 
     /// Applies `message` from `node` to `master`. Returns the new table and its messages to the nodes.
     pub(crate) fn step(&self, master: Master, node: usize, message: Message) -> Answered {
-        let mut inner = self.inner.lock().expect("nobody panics with it");
+        let mut inner = self.inner.lock().expect("the mutex is not poisoned");
         let Met { known, numbers } = &mut *inner;
         let at = master.number as usize;
         if let Some(answered) = known[at].next.get(&(node, message)) {
@@ -137,7 +137,7 @@ impl Masters {
 
     /// Returns the lock manager's view of a table's locks, or `None` if it has none.
     pub(crate) fn view(&self, master: Master) -> Option<ResourceView> {
-        let inner = self.inner.lock().expect("nobody panics with it");
+        let inner = self.inner.lock().expect("the mutex is not poisoned");
         let table = replay(&inner.known[master.number as usize].past);
         table.view(None).pop()
     }
@@ -172,7 +172,7 @@ fn tell(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, New
             op,
             lockspace: LOCKSPACE,
             lock,
-            name: ResourceName::new(b"a lock").expect("it is short"),
+            name: ResourceName::new(b"a lock").expect("the name fits"),
             mode,
             flags,
             owner,
@@ -215,7 +215,7 @@ fn news(output: Output) -> Option<(usize, News)> {
             ..
         } => Some((session.0 as usize, News::Reply { status, mode })),
         Output::Blocking { session, mode, .. } => Some((session.0 as usize, News::Blocking(mode))),
-        other => unreachable!("nothing that would say {other:?} is told to it"),
+        other => unreachable!("no input of the model causes {other:?}"),
     }
 }
 

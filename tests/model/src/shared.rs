@@ -12,7 +12,7 @@ pub(crate) struct Shared<T>(Arc<Hashed<T>>);
 
 #[derive(Clone)]
 struct Hashed<T> {
-    /// `None` while it is being changed.
+    /// `None` while the value is being changed.
     hash: Option<u64>,
     value: T,
 }
@@ -67,7 +67,10 @@ impl<T: Eq> Eq for Shared<T> {}
 
 impl<T> Hash for Shared<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        debug_assert!(self.0.hash.is_some(), "it was changed and not sealed");
+        debug_assert!(
+            self.0.hash.is_some(),
+            "the value was changed and not sealed"
+        );
         state.write_u64(self.0.hash.unwrap_or_default());
     }
 }

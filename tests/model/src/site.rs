@@ -74,7 +74,7 @@ impl Site {
         self.glock.useful_until(NOW)
     }
 
-    /// Lets the glock linger for a tick, in turns of two. The caller has a holder.
+    /// Keeps the glock for one more tick, which delays another node by at most two. The caller must have a holder.
     pub(crate) fn linger(&mut self, answers: &mut Vec<HolderResult>) {
         self.glock.linger(NOW, HOLD, 2 * HOLD);
         self.step(Input::Timer, answers);

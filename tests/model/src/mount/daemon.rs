@@ -1,5 +1,5 @@
-//! One node's mount: the kernel, its programs, and a driver of the real machine as in
-//! `pages.rs` and `direct.rs` of `fs-node/src/filesystem/mount/`.
+//! Models one node's mount: the kernel, its programs, and a driver for the real [`KernelCache`] (the *machine*). The
+//! driver follows `pages.rs` and `direct.rs` of `fs-node/src/filesystem/mount/`. `mod.rs` defines the terms.
 
 use std::ops::Range;
 
@@ -16,15 +16,17 @@ const CELL_BYTES: usize = fs_core::limits::PAGE_BYTES / 2;
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
+    /// Ignores the machine's timers.
     NoTimer,
+    /// Never lends the glock.
     NoLoan,
-    /// Reports a pass without running it.
+    /// Reports an invalidation pass as done without running it.
     NoPass,
-    /// Reports an invalidation while write-backs are still in the kernel's queue.
+    /// Reports an invalidation as done while write-backs are still in the kernel's queue.
     NoBarrier,
-    /// Reports no patch.
+    /// Reports no patches after a write, so that the machine repairs no page.
     NoRepair,
-    /// Applies no patch.
+    /// Does not apply the machine's patches to a request's data.
     NoPatch,
     /// Reports a handle as closed right after its open.
     EarlyClose,
@@ -32,27 +34,28 @@ pub enum Sabotage {
     HiddenAppend,
     /// Reports a resize as a request that no invalidation waits for.
     HiddenResize,
-    /// Tells the machine of no direct I/O.
+    /// Hides direct I/O from the machine.
     HiddenBypass,
     /// Reports direct I/O as ended when it begins.
     ShortBypass,
-    /// Goes on writing in a pause.
+    /// Keeps writing to the volume in a pause.
     OpenDoor,
-    /// Reports a sweep without running it.
+    /// Reports a sweep as done without running it.
     NoSweep,
     /// Ends a pause although the session was declared dead.
     ResumesDead,
-    /// Tells the machine of no pause.
+    /// Hides pauses from the machine.
     HiddenPause,
-    /// Tells the machine of no abandoned request.
+    /// Hides from the machine that a request was abandoned.
     HiddenKill,
-    /// Lets a truncation wait through a pause, whatever it holds up.
+    /// Lets a truncation wait through a pause, even if it blocks a sweep.
     KeptTruncation,
     /// Holds requests back only until the pause ends, and not until the write-backs are applied.
     ShortHold,
 }
 
-/// What can happen next in a mount, apart from its timer. The numbers are positions in lists.
+/// A step that a mount can take, apart from firing its timer. The numbers index its programs, queued requests, jobs,
+/// invalidations or pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     Program(u8),
@@ -64,7 +67,7 @@ pub enum Step {
     Flush(u8),
 }
 
-/// What the mount wants of its glock.
+/// A call that the mount needs to make on its glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
     Hold(HolderId, State, HolderFlags),
@@ -94,7 +97,8 @@ impl Call {
     }
 }
 
-/// Work that needs a holder. Without a request it gets the size for its program, or else the loan.
+/// Work that needs a holder of the glock. A job without a request fetches the size for its program. A job with neither
+/// acquires the glock for the loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Job {
     id: u64,
@@ -103,9 +107,9 @@ struct Job {
     is_suspect: bool,
     /// Whether the glock has granted or failed its holder.
     is_ready: bool,
-    /// The holder for which direct I/O has yet to ask. No loan covers it, so other requests may overtake it.
+    /// The holder that direct I/O has yet to request. No loan covers it, so other requests may overtake it.
     unasked: Option<(State, HolderFlags)>,
-    /// Whether it has arrived in the running pause.
+    /// Whether the request arrived during the current pause.
     is_held_back: bool,
     /// Whether the kernel got its answer early, in a pause.
     is_answered: bool,
@@ -128,7 +132,7 @@ pub struct Mount {
     pub(super) is_lost: bool,
     knows_loss: bool,
     pub(super) is_paused: bool,
-    /// Whether the node was declared dead in a pause. Its glock hears nothing of that.
+    /// Whether the node was declared dead in a pause. Its glock is not notified.
     pub(super) is_dead: bool,
 }
 
@@ -180,7 +184,7 @@ impl Mount {
         self.timer
     }
 
-    /// Returns the next call that the caller has to make. Drain them after each step.
+    /// Returns the next call to make on the glock. The caller must drain these after each step.
     pub fn take_call(&mut self) -> Option<Call> {
         (!self.calls.is_empty()).then(|| self.calls.remove(0))
     }
@@ -195,7 +199,7 @@ impl Mount {
         self.is_recall_due = true;
     }
 
-    /// Cuts the node off from the file. The machine hears of it in a later step.
+    /// Cuts the node off from the file. The machine learns of the loss in a later step.
     pub fn lose(&mut self, file: &mut File) {
         if std::mem::replace(&mut self.is_lost, true) {
             return;
@@ -217,7 +221,7 @@ impl Mount {
         }
     }
 
-    /// Checks what must hold after every step.
+    /// Checks the invariants that must hold after every step.
     pub fn check(&self, glock: &Glock, file: &mut File) {
         let loan = self.loan();
         let coming = match glock.phase() {
@@ -236,7 +240,7 @@ impl Mount {
         }
     }
 
-    /// Checks a mount in which nothing more will happen.
+    /// Checks that a mount that can take no more steps has finished its work.
     pub fn check_end(&self, file: &mut File) {
         let is_quiet = self.jobs.is_empty() && self.kernel.invalidations.is_empty();
         let keeps_loan = self.is_lost && self.loan() != State::Un;
@@ -266,7 +270,7 @@ impl Mount {
         steps
     }
 
-    /// Takes one of [`Self::steps`]. Returns `None`, with nothing changed, if it has to wait.
+    /// Takes one of [`Self::steps`]. Returns `None`, with nothing changed, if the step is blocked.
     pub fn step(&mut self, now: Tick, step: Step, file: &mut File) -> Option<()> {
         let input = match step {
             Step::Program(at) => return self.run(now, at.into(), file),
@@ -323,7 +327,7 @@ impl Mount {
         self.tell(now, Input::Timer, file);
     }
 
-    /// Returns whether a paused node's driver has nothing left to do, apart from the jobs that may wait at the door.
+    /// Returns whether a paused node's driver has nothing left to do, apart from jobs that may wait for the volume.
     pub(super) fn is_settled(&self, now: Tick, file: &File) -> bool {
         self.steps().into_iter().all(|step| match step {
             Step::Work(_) | Step::Flush(_) => true,
@@ -335,7 +339,8 @@ impl Mount {
 
     /// Checks a settled node. Returns the truncation that its driver must first fail, if any.
     pub(super) fn check_settled(&self, file: &mut File) -> Option<u8> {
-        // A write that has filled a page may wait for the next one before it is sent. The page has only its bytes.
+        // A write that has filled a page may wait for the next page before the kernel sends it. The filled page holds
+        // only that write's bytes, so it is not stale.
         let is_unsent = self.kernel.write.is_some();
         let mut pages = self.kernel.pages.iter();
         let has_page = pages.any(|page| page.is_valid && !(page.is_unasked && is_unsent));
@@ -364,15 +369,20 @@ impl Mount {
         })
     }
 
-    /// Answers a job with an error, and tells the machine. A read's program tries again, and so stands for another.
+    /// Answers a job with an error, and tells the machine. The program of a failed read retries, and so stands for
+    /// another program that reads the page.
     pub(super) fn abandon(&mut self, now: Tick, at: usize, file: &mut File) {
         if !self.has(Sabotage::HiddenKill) {
             self.cache.abandon(self.jobs[at].id);
         }
         let job = &mut self.jobs[at];
-        let sent = job.sent.as_ref().expect("it is a request");
+        let sent = job
+            .sent
+            .as_ref()
+            .expect("only a job with a request is abandoned");
         job.is_answered = true;
-        // Nobody knows whether or when a write lands, so for the judge it never ends. This kind would end by itself.
+        // A failed write may land at any time or never, so the checker must treat it as running forever. A
+        // `WriteThrough` calls `end_write` even after an error, so begin it a second time.
         if let Some(Op::WriteThrough(from, to, value)) =
             job.program.and_then(|at| self.programs[at].op())
         {
@@ -385,7 +395,7 @@ impl Mount {
         self.tell(now, Input::Timer, file);
     }
 
-    /// Returns whether a program's next request would wait outside the machine.
+    /// Returns whether the driver would hold a program's next request back before it reaches the machine.
     fn holds(&self, program: &Program) -> bool {
         let is_applied =
             self.has(Sabotage::ShortHold) || self.jobs.iter().all(|job| !job.is_answered);
@@ -407,7 +417,7 @@ impl Mount {
         }
     }
 
-    /// Describes what a step is about to do.
+    /// Describes a step before it is taken.
     pub(super) fn describe(&self, step: Step) -> String {
         match step {
             Step::Program(at) => format!("runs {:?}", self.programs[usize::from(at)]),
@@ -447,7 +457,7 @@ impl Mount {
         Some(())
     }
 
-    /// Numbers a job by its source, so that equal states have equal numbers.
+    /// Adds a job and returns its ID. The ID depends on the job's source, so that equal states have equal IDs.
     fn add_job(&mut self, sent: Option<Sent>, program: Option<usize>) -> u64 {
         let mut id = 100
             * match (program, &sent) {
@@ -529,7 +539,10 @@ impl Mount {
                     let job = &self.jobs[self.position(id)];
                     let can_fail = job.sent.iter().any(|sent| sent.kind != Kind::WriteBack);
                     let is_abandoned = job.is_answered && can_fail;
-                    assert!(self.is_lost || is_abandoned, "a program sees an error");
+                    assert!(
+                        self.is_lost || is_abandoned,
+                        "a request failed without a loss or a kill"
+                    );
                     self.answer(id, file);
                 }
                 Output::Invalidate(purpose, runs) => {
@@ -548,7 +561,7 @@ impl Mount {
                 Output::ArmTimer(at) => self.timer = Some(at),
             }
         }
-        // A direct read only waits until the pages have gone once.
+        // A direct read only waits until the kernel has dropped the pages once.
         for id in ended {
             self.tell(now, Input::Served(id), file);
         }
@@ -590,7 +603,7 @@ impl Mount {
         Input::Timer
     }
 
-    /// Returns the direct I/O that a job is for, if that needs no loan.
+    /// Returns a job's operation, if that is direct I/O that needs no loan.
     fn direct_op(&self, id: u64) -> Option<Op> {
         let op = self.programs[self.jobs[self.position(id)].program?].op();
         op.filter(|op| matches!(op, Op::WriteDirect(..) | Op::ReadDirect(_)))
@@ -659,7 +672,7 @@ impl Mount {
     }
 }
 
-/// Changes the stored file. Returns the places where the kernel's pages may differ from it.
+/// Applies a request to the stored file. Returns patches for the cells in which the kernel's pages may differ from it.
 fn apply(sent: &Sent, is_suspect: bool, file: &mut File) -> Vec<Patch> {
     let (cells, old) = (sent.cells.clone(), file.cells);
     let mut patches = Vec::new();

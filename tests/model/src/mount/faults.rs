@@ -1,4 +1,4 @@
-//! What can go wrong with names and sizes, and the search for it.
+//! The violations that the models of names, places and sizes look for, and the exhaustive search that they share.
 
 use std::cell::Cell;
 use std::fmt::{Debug, Write};
@@ -10,6 +10,7 @@ use crate::check::STATES_MAX;
 use crate::graph::Graph;
 use crate::master::Masters;
 
+/// A violated property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
     /// A call has used a name that was changed before it began.
@@ -20,11 +21,11 @@ pub enum Fault {
     DetachedMount,
     /// A call has failed with `ESTALE`, although no name has changed meanwhile.
     FalseStale,
-    /// The machine is sure of a directory's parent, and the kernel has another.
+    /// The machine records one parent for a directory, but the kernel has it under another.
     MisplacedDirectory,
     /// A write at the end has landed on another record.
     Overwritten,
-    /// A read has stopped at an old end.
+    /// A read has stopped at an outdated end of the file.
     ShortRead,
     /// A call has used a size from before a truncation.
     StaleSize,
@@ -36,20 +37,20 @@ pub enum Fault {
     Deadlock,
 }
 
-/// A fault, and the shortest way to it.
+/// A fault, and the shortest trace that leads to it.
 #[derive(Clone, Debug)]
 pub struct Found {
     pub fault: Fault,
     pub trace: String,
 }
 
-/// The state of both nodes.
+/// One state of a model.
 pub(super) trait World: Clone + Debug + Eq + Hash {
     type Action: Copy + Debug + Ord;
 
     /// Lists the actions that may be possible.
     fn candidates(&self) -> Vec<Self::Action>;
-    /// Takes an action. If that is impossible, it returns `None`, and the state must be thrown away.
+    /// Takes an action. Returns `None` if the action is blocked; the caller must then discard the state.
     fn act(&mut self, masters: &Masters, action: Self::Action) -> Option<()>;
     fn describe(&self, action: Self::Action) -> String;
     fn fault(&self) -> Option<Fault>;
@@ -70,21 +71,24 @@ pub(super) trait World: Clone + Debug + Eq + Hash {
     }
 }
 
-/// Checks every state from `start` on, and that an end can be reached from each. Returns the number of states.
+/// Checks every state that is reachable from `start`, and that the programs can still end from each. Returns the number
+/// of states.
 pub(super) fn search<W: World>(masters: &Masters, start: W) -> Result<usize, Found> {
     let search = Search {
         masters,
         start,
         has_found: Cell::new(false),
     };
-    let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
+    let graph = Graph::explore(&search, STATES_MAX).expect("the scene fits the limit on states");
     let Some(trap) = graph.trap() else {
         return Ok(graph.states());
     };
     let (mut world, mut trace) = (search.start, String::new());
     for action in graph.path_to(trap).into_iter().flatten() {
         let _ = writeln!(trace, "{}", world.describe(action));
-        world.act(masters, action).expect("it was possible");
+        world
+            .act(masters, action)
+            .expect("the search has taken this action");
     }
     let fault = world.fault().unwrap_or(Fault::Deadlock);
     Err(Found { fault, trace })
@@ -98,7 +102,8 @@ struct Search<'a, W> {
 
 impl<W: World> Model for Search<'_, W> {
     type State = W;
-    /// `None` stays in a state that is no good end, so that one search for traps finds faults and deadlocks.
+    /// `None` is a self-loop on every faulty or unfinished state. So one search for traps (components that no edge
+    /// leaves) finds both faults and deadlocks.
     type Action = Option<W::Action>;
 
     fn init_states(&self) -> Vec<W> {

@@ -1,4 +1,4 @@
-//! The stored file, and the judge of what programs see in it.
+//! The stored file, and the checks on the values that programs see in it. A page has two *cells*, each with one value.
 
 use std::ops::Range;
 
@@ -19,13 +19,13 @@ pub(super) const fn pages_of(cells: &Range<usize>) -> Range<usize> {
 /// A violated property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Broken {
-    /// A program or a recall waits, and nothing can happen.
+    /// A program or a recall waits, and no step is possible.
     Deadlock,
     /// Steps remain possible, but none leads to an end.
     Livelock,
     PageWithoutLoan,
     DirtyWithoutEx,
-    /// The glock has given up what it lent.
+    /// The glock has given up the state that it lent to the kernel.
     LoanWithoutLock,
     /// A program or the stored file has a value that a finished store or write had replaced.
     StaleValue,
@@ -36,7 +36,7 @@ pub enum Broken {
     PageInPause,
     /// The machine has served a request that arrived in the same pause.
     ServedInPause,
-    /// A paused node has changed the file after its lock went to the other.
+    /// A paused node has changed the file after its lock went to the other node.
     WriteInPause,
     /// The driver would fail a truncation although the kernel has no page.
     NeedlessError,
@@ -46,10 +46,12 @@ pub enum Broken {
 /// The values that a cell may have, as sets of bits. Stores and writes during a write may take effect in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Allowed {
+    /// The values that are allowed regardless of running writes.
     settled: u64,
+    /// The values of the running writes, and of the stores that overlap them.
     racing: u64,
     writes: u8,
-    /// The values since the first of the running direct reads began, and how many those are.
+    /// The cell's values since the first of the running direct reads began. `reads` counts those reads.
     recent: u64,
     reads: u8,
 }
@@ -95,7 +97,7 @@ impl File {
         }
     }
 
-    /// Checks a load. The first one after a race decides its outcome for all later ones.
+    /// Checks a loaded value. The first load after a race decides the race's outcome for all later loads.
     pub(super) fn loaded(&mut self, cell: usize, value: u8) {
         let allowed = self.allowed[cell];
         let is_allowed = (allowed.settled | allowed.racing) & (1 << value) != 0;
@@ -144,7 +146,7 @@ impl File {
         }
     }
 
-    /// Allows the older values again, because a lost node takes its unsaved change with it.
+    /// Allows the stored value again, because a lost node's unsaved change is lost too.
     pub(super) const fn forgive(&mut self, cell: usize) {
         let allowed = &mut self.allowed[cell];
         allowed.settled |= 1 << self.cells[cell];

@@ -1,6 +1,6 @@
 //! The kernel's side of one FUSE file without the writeback cache: pages, their locks, write-back and invalidation.
 //!
-//! A function that returns `None` has to wait, and has changed nothing.
+//! A function returns `None`, with nothing changed, if the kernel would block.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use fs_core::kernel_cache::{Kind, Purpose};
 
 use super::file::{CELLS, Cells, PAGES, cells_of, pages_of};
 
-/// The kernels differ in how they write a page back.
+/// The kernel versions, which differ in how they write a page back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Linux {
     /// Sends a copy. An invalidation waits only for the write-back that it starts itself.
@@ -24,7 +24,7 @@ pub enum Linux {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sent {
     pub(super) kind: Kind,
-    /// For a resize: from the new size on.
+    /// For a resize, the cells from the new size on.
     pub(super) cells: Range<usize>,
     pub(super) data: Cells,
 }
@@ -41,11 +41,11 @@ pub(super) struct Page {
     pub(super) is_valid: bool,
     pub(super) is_dirty: bool,
     pub(super) is_locked: bool,
-    /// From the start of a write-back until its answer.
+    /// True from the start of a write-back until its answer.
     pub(super) is_saving: bool,
-    /// The running write has copied into this very page, and will send what the page holds by then.
+    /// The running write has copied into this page, and will send the bytes that the page holds at that time.
     pub(super) carries_write: bool,
-    /// The running write waits for the write-back that it found.
+    /// The running write waits for this page's write-back, which was under way when it copied.
     pub(super) delays_write: bool,
     /// The running write has made the page valid without asking the daemon.
     pub(super) is_unasked: bool,
@@ -54,9 +54,9 @@ pub(super) struct Page {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Invalidation {
     pub(super) purpose: Purpose,
-    /// One bit for each page that is left.
+    /// One bit for each page that is still to be dropped.
     pub(super) pages: u8,
-    /// Whether it has locked the first of them, and waits for its write-back.
+    /// Whether the invalidation has locked the first of those pages, and waits for its write-back.
     pub(super) launders: bool,
     /// Whether the machine knows that no page is left.
     pub(super) is_draining: bool,
@@ -83,7 +83,7 @@ pub(super) fn only_if(condition: bool) -> Option<()> {
 }
 
 impl Kernel {
-    /// Locks a missing page, and up to `ahead` missing ones after it, and asks for them.
+    /// Locks a missing page and up to `ahead` missing pages after it, and sends a read request for them.
     pub(super) fn read(&mut self, first: usize, ahead: usize) -> Option<()> {
         let pages = self.pages[first..].iter_mut().take(1 + ahead);
         let mut end = first;
@@ -181,7 +181,7 @@ impl Kernel {
         (page.is_saving, page.delays_write) = (false, false);
     }
 
-    /// Queues a request. The order means nothing, so sorting merges equal states.
+    /// Queues a request. The daemon may receive requests in any order, so sorting them merges equal states.
     fn send(&mut self, sent: Sent) {
         self.queue.push(sent);
         self.queue.sort_by_key(|sent| sent.cells.start);
@@ -228,7 +228,8 @@ impl Kernel {
         self.flush(index).map(|()| false)
     }
 
-    /// Writes one dirty page of these cells back, or drops them all. Returns whether they are gone.
+    /// Starts the write-back of one dirty page of these cells, or drops all their pages if none is dirty. Returns
+    /// whether it dropped them.
     pub(super) fn launder(&mut self, cells: &Range<usize>) -> Option<bool> {
         if pages_of(cells).any(|index| self.flush(index).is_some()) {
             return Some(false);
@@ -249,7 +250,7 @@ impl Kernel {
         }
     }
 
-    /// Drops what lies beyond the size.
+    /// Drops the cached data beyond the size.
     pub(super) fn truncate(&mut self) -> Option<()> {
         let mut pages = self.pages[self.size / 2..].iter();
         only_if(pages.all(|page| !page.is_locked && !page.is_saving))?;

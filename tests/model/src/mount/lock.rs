@@ -50,7 +50,7 @@ impl Lock {
         self.call(masters, node, Call::Release(HolderId(thread as u64)));
     }
 
-    /// Begins a loan under the caller's holder, or ends it with UN.
+    /// Lends the glock in `state` under the caller's holder. UN ends the loan.
     pub(super) fn lend(&mut self, masters: &Masters, node: usize, state: State) {
         self.step(masters, node, |site, answers| {
             site.glock.lend(state);
@@ -87,7 +87,7 @@ impl Lock {
         });
     }
 
-    /// Steps a node's glock, and passes on what follows from it.
+    /// Steps a node's glock, records its grants, and passes its messages to the lock table.
     fn step(
         &mut self,
         masters: &Masters,

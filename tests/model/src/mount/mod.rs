@@ -1,4 +1,4 @@
-//! A model of one file under the FUSE mounts of several nodes.
+//! A model of one file under the FUSE mounts of several nodes. It checks that the kernels' cached pages stay coherent.
 //!
 //! [`fs_core::kernel_cache::KernelCache`], the glocks and the lock table are the real ones. The simulator runs the same
 //! [`Mount`] over real sessions.
@@ -11,11 +11,26 @@
 //! | `daemon.rs` | the driver of the machine, and its sabotages |
 //! | `search.rs` | the exhaustive check, and random walks |
 //!
-//! Node 0 can pause. Its jobs may then still end from memory, or wait at the door. The other node gets its lock only
-//! once its driver has nothing else left to do, so no property rests on the length of a lease.
+//! Node 0 can *pause*: its lease has run out, but its session may still resume. Its jobs may then still end from
+//! memory, or wait for access to the volume. The other node gets the lock only once node 0's driver has nothing else
+//! left to do, so no property rests on the length of a lease.
 //!
-//! [`names`], [`places`] and [`sizes`] are smaller models beside it, for the other machines. There a thread may apply
-//! its answer late. They share `lock.rs` and `faults.rs`.
+//! [`names`], [`places`] and [`sizes`] are smaller models for the mount's other state machines. In those, a thread may
+//! apply the daemon's answer late. They share `lock.rs` and `faults.rs`.
+//!
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | daemon | the FUSE server of a node |
+//! | machine | the real state machine under test |
+//! | driver | the daemon's code that steps the machine and carries out its outputs |
+//! | loan | the glock state that the daemon keeps for the kernel's pages; a *recall* ends it |
+//! | cell | the unit of the file's contents, and of its size |
+//! | scene | the programs and settings for one search |
+//! | sabotage | a deliberate bug in the driver, which the search must find |
+//!
+//! [`fs_core::kernel_cache`] explains passes, sweeps, patches and repairs.
 //!
 //! # Abstractions
 //!
@@ -24,9 +39,9 @@
 //! The kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply. No write is
 //! killed while a page is dirty, because a failed write makes the kernel forget the stores in its pages.
 //!
-//! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. That stands for the
-//! real one's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds
-//! back (`fs-node/src/filesystem/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows what is lost without it.
+//! On [`Linux::V6_1`] the model's driver empties the kernel's queue after each invalidation. That stands for the real
+//! driver's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds back
+//! (`fs-node/src/filesystem/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows that data is lost without it.
 
 mod daemon;
 mod faults;

@@ -1,11 +1,12 @@
-//! A model of the names of two directories under the mounts of two nodes.
+//! A model of the names in two directories under the mounts of two nodes. It checks that no call uses a stale name.
 //!
-//! [`KernelNames`], the glocks and the lock table are the real ones. The daemon has two threads for requests, and learns
-//! nothing about a caller but what its requests say.
+//! [`KernelNames`] (the *machine*), the glocks and the lock table are the real ones. [`fs_core::kernel_names`] explains
+//! searches, sweeps, stand-ins and lifetimes. The daemon has two threads for requests, and knows a caller only by its
+//! requests.
 //!
 //! The kernel checks a directory's permissions before it uses a name there, and again under the directory's lock before
-//! it changes one. A thread applies its answer at any later step, to the entry that it asked about, wherever a rename has
-//! moved that since.
+//! it changes one. A thread applies the daemon's answer at any later step. It applies it to the entry that it asked
+//! about, even if a rename has moved that entry since.
 //!
 //! # Abstractions
 //!
@@ -27,7 +28,7 @@ use crate::shared::Shared;
 
 const NOW: Tick = Tick(2);
 const POOL: usize = 2;
-/// The first threads check the directories: two for each node.
+/// The first threads belong to the daemons, one for each node and directory. They check the cached names.
 const HELPERS: usize = 4;
 const NAMES: [Name; 6] = [0, 1, 2, 3, 4, 5];
 
@@ -54,25 +55,25 @@ pub enum Op {
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Gives a lookup the inode itself, as if it knew that the caller is in no rename.
+    /// Answers a lookup with the real inode instead of a stand-in, as if the caller could not be in a rename.
     NoStandIn,
-    /// Takes every cached name for stale.
+    /// Treats every cached name as stale.
     DropsAll,
-    /// Ends a stale name's lifetime, and leaves the entry.
+    /// Expires a stale name, but does not drop its entry.
     OnlyExpires,
-    /// Takes an answer for applied once it is sent.
+    /// Treats an answer as applied as soon as it is sent.
     TrustsAnswers,
-    /// Gives names that never run out.
+    /// Gives names an unlimited lifetime.
     NoLifetime,
-    /// Tells the machine of a rename as of a removal.
+    /// Reports a rename to the machine as a removal.
     HiddenRename,
-    /// Caches a name from which this node has once renamed the same file.
+    /// Caches a name although this node has renamed the same file away from it before.
     CachesReturned,
-    /// Leaves the kernel a directory's attributes when this node changes a cached name.
+    /// Lets the kernel keep a directory's attributes when this node changes a cached name.
     ShowsEarly,
 }
 
-/// The programs of two nodes, and their circumstances.
+/// The programs of two nodes, and the settings for a search.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
     /// The names that exist at the start.
@@ -80,7 +81,7 @@ pub struct Scene {
     /// Programs that run one after the other before the search, each with its node.
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
-    /// Whether each node's requests name their threads. Without that it caches no name.
+    /// Whether each node's requests carry a thread ID. A node without IDs caches no name.
     pub has_ids: [bool; 2],
     /// Whether replies and callbacks take time to reach a glock.
     pub is_remote: bool,
@@ -89,7 +90,7 @@ pub struct Scene {
     pub sabotage: Option<Sabotage>,
 }
 
-/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+/// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
 pub fn check(scene: &Scene) -> Result<usize, Found> {
     let masters = Masters::new();
     let node = Node {
@@ -127,9 +128,9 @@ struct Entry {
     name: Name,
     inode: u8,
     is_stand_in: bool,
-    /// Whether the kernel uses it without a request.
+    /// Whether the entry's lifetime is still running, so that the kernel uses it without a request.
     is_alive: bool,
-    /// False once it is dropped. A thread may still refer to it, and a rename brings it back.
+    /// False once the kernel has dropped the entry. A thread may still refer to it, and a rename lists it again.
     is_listed: bool,
     has_mount: bool,
 }
@@ -140,7 +141,7 @@ struct Node {
     /// For each directory, whether the kernel has its attributes.
     has_attributes: [bool; 2],
     machine: KernelNames,
-    /// For each directory, the names that its sweep has yet to drop. It has ended once `None` is gone too.
+    /// For each directory, the names that its sweep has yet to drop. A final `None` makes an empty sweep take the lock.
     sweeps: [Option<Vec<Option<Name>>>; 2],
 }
 
@@ -150,20 +151,21 @@ impl Node {
     }
 }
 
-/// What the daemon does for a request, under its holders.
+/// The daemon's work for a request, which it does under holders of the directories' glocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Work {
-    /// Answers with a directory's attributes. The flag says that it has waited for the machine.
+    /// Answers with a directory's attributes. The flag is set once the request has waited for the machine.
     Search(usize, bool),
-    /// The bits are the directories for which it has waited.
+    /// Looks a name up. The bits are the directories for which the request has already waited.
     LookUp(Name, u8),
-    /// Removes the first name, and gives its file the second.
+    /// Unlinks the first name, or renames it to the second.
     Change(Name, Option<Name>),
+    /// Finds the stale names among a directory's cached ones.
     Check(usize),
 }
 
 impl Work {
-    /// Lists its directories, in the order in which they are locked.
+    /// Lists the directories that the work needs, in lock order.
     fn directories(self) -> std::ops::RangeInclusive<usize> {
         match self {
             Self::Search(directory, _) | Self::Check(directory) => directory..=directory,
@@ -178,13 +180,13 @@ impl Work {
 /// A step of a system call, in the kernel or in the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Step {
-    /// Begins a call whose answer about this name is checked.
+    /// Begins a call whose result for this name is checked.
     Begin(Name),
     /// Checks a directory's permissions.
     Search(usize),
     /// Takes the kernel's lock on the directories of this change, for writing.
     Lock(Work),
-    /// Finds a name's entry. A rename's target is asked for even if it is cached.
+    /// Finds a name's entry. The kernel asks the daemon for a rename's target even if it is cached.
     Walk {
         name: Name,
         is_target: bool,
@@ -194,6 +196,7 @@ enum Step {
     Take(Work),
     Hold(usize, State),
     Serve(Work),
+    /// Waits until the machine releases the request.
     Parked(Work),
     ApplyAttributes(usize),
     Apply {
@@ -211,21 +214,22 @@ enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Thread {
     node: usize,
-    /// The next one is last.
+    /// A stack: the next step is at the end.
     steps: Vec<Step>,
-    /// A bit for each directory that it has locked for writing.
+    /// A bit for each directory that the thread has locked for writing.
     locked: u8,
-    /// The name for which it makes a new entry, with the directory locked for reading at least.
+    /// The name for which the thread makes a new entry. It has the directory locked at least for reading.
     fills: Option<Name>,
-    /// The entry of its last walk, and the one that its rename moves.
+    /// The entry that its last walk found. `source` is the entry that its rename moves.
     entry: Option<usize>,
     source: Option<usize>,
-    /// The directory whose attributes it has asked for, unless they were dropped since.
+    /// The directory whose attributes the thread has requested, unless they were dropped since.
     asks: Option<usize>,
     has_thread: bool,
-    /// The name that its call is about, with a bit for each inode that it may find there. The last bit is for none.
+    /// The name that its call checks, with a bit for each inode that the call may find there. Bit 7 means no inode.
     allowed: Option<(Name, u8)>,
-    /// What its change has replaced. Calls may see that until it returns, or until the other node has seen it.
+    /// The names that its change has replaced, with their old inodes. Other calls may see those until the change
+    /// returns, or until the other node has seen it.
     replaced: Vec<(Name, Option<u8>)>,
 }
 
@@ -277,20 +281,20 @@ impl Thread {
         self.steps.extend(steps.iter().rev());
     }
 
-    /// Ends its call with an error.
+    /// Ends the thread's current call with an error.
     fn fail(&mut self) {
         while self.steps.pop_if(|step| *step != Step::End).is_some() {}
         self.allowed = None;
     }
 }
 
-/// The first number is a thread or a node. The second is a directory.
+/// An action of the model. The first number is a thread or a node, and the second is a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Thread(usize),
     Hear(usize, usize),
     EndHoldTime(usize, usize),
-    /// Runs the hook, before the glock goes.
+    /// Runs the glock's invalidation hook, after which the node gives the glock up.
     Invalidate(usize, usize),
     Sweep(usize, usize),
     Clock(usize),
@@ -309,7 +313,7 @@ struct Pair {
     fault: Option<Fault>,
 }
 
-/// The kernel, and what programs may see.
+/// The kernel's steps, and the checks on the results of calls.
 impl Pair {
     fn threads_of(&self, node: usize) -> impl Iterator<Item = &Thread> {
         self.threads.iter().filter(move |it| it.node == node)
@@ -368,7 +372,9 @@ impl Pair {
             thread.entry = found.map(|_| entries.len());
             return entries.extend(found);
         }
-        let at = thread.entry.expect("it has asked about an entry");
+        let at = thread
+            .entry
+            .expect("a lookup that makes no entry checks a cached one");
         let is_real = |it: &Entry| !it.is_stand_in && !entries[at].is_stand_in;
         if let Some(found) = found.filter(|it| it.inode == entries[at].inode && is_real(it)) {
             entries[at].is_alive = found.is_alive;
@@ -469,7 +475,7 @@ impl Pair {
     }
 }
 
-/// The daemon.
+/// The daemon's steps.
 impl Pair {
     fn asker(&self, id: usize) -> Option<Asker> {
         let (thread, request) = (id as u32, 0);
@@ -527,7 +533,7 @@ impl Pair {
         let doubt = machine.doubt(place(name), address);
         let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoStandIn));
         if let Some(directory) = doubt.filter(|it| waited >> it & 1 == 0) {
-            // This wait keeps its thread.
+            // The request keeps its daemon thread during this wait.
             self.threads[id].has_thread = true;
             let work = Work::LookUp(name, waited | 1 << directory);
             return self.park(id, work, directory as usize, Need::Move);
@@ -655,7 +661,7 @@ impl Pair {
         Some(())
     }
 
-    /// Returns whether a thread's next step needs no state of its own, because a delay before it would show nothing new.
+    /// Returns whether a thread's next step can join the previous one, because a delay between them shows nothing new.
     fn goes_on_at_once(&self, id: usize) -> bool {
         match self.threads[id].steps.last() {
             Some(Step::Decide(_) | Step::End) => true,
@@ -665,7 +671,7 @@ impl Pair {
         }
     }
 
-    /// Returns whether a rename has yet to get the first directory, before it asks for this one.
+    /// Returns whether a rename across directories must get the first directory's glock before it requests this one.
     fn waits_for_first(&self, id: usize, directory: usize) -> bool {
         let is_crossing =
             |step: &Step| matches!(step, Step::Serve(work) if work.directories().count() == 2);
@@ -677,7 +683,7 @@ impl Pair {
     fn sweep(&mut self, node: usize, directory: usize) {
         let is_unlocked = self.is_unlocked(node, directory);
         let sweep = &mut self.nodes[node].edit().sweeps[directory];
-        let left = sweep.as_mut().expect("it is under way");
+        let left = sweep.as_mut().expect("the directory has a running sweep");
         if left.is_empty() {
             *sweep = None;
             return self.step_machine(node, Input::Swept(directory as u64));
@@ -704,7 +710,7 @@ impl Pair {
         self.step_machine(node, Input::Tick);
     }
 
-    /// Removes the entries that nobody can find, so that equal states look alike.
+    /// Removes the dropped entries that no thread refers to, so that equivalent states compare equal.
     fn tidy(&mut self, node: usize) {
         for at in (0..self.nodes[node].entries.len()).rev() {
             let is_used = |it: &Thread| it.entry == Some(at) || it.source == Some(at);

@@ -1,14 +1,16 @@
-//! A model of directories that another node moves between two parents, under one node's mount.
+//! A model of directories that another node moves between two parents, under one node's mount. It checks that the
+//! kernel follows the moves, and that no call fails with a needless `ESTALE`.
 //!
-//! [`KernelPlaces`] is the real one. The kernel has a lock for each parent, and one for all renames between parents. It
-//! moves a directory that a lookup finds under a new parent only if it gets the old parent's lock and that for renames at
-//! once. A thread applies its answer at any later step.
+//! [`KernelPlaces`] (the *machine*) is the real one. [`fs_core::kernel_places`] explains fetches, stand-ins and blind
+//! renames. The kernel has a lock for each parent, and one for all renames between parents. If a lookup finds a
+//! directory under a new parent, the kernel moves it only if it gets the old parent's lock and the rename lock without
+//! waiting. A thread applies the daemon's answer at any later step.
 //!
 //! # Abstractions
 //!
-//! The other node's moves take one step, and no name is cached. A rename replaces nothing. The driver takes a parent for
-//! locked only if it is, and none of its waits runs out. The kernel has all directories from the start: the machine misses
-//! a late answer to the very first lookup of one.
+//! The other node's moves take one step, and no name is cached. A rename replaces nothing. The driver considers a
+//! parent locked only if it is, and none of its waits times out. The kernel knows all directories from the start,
+//! because the machine does not handle a late answer to a directory's very first lookup.
 
 use fs_core::kernel_places::{Answer, Asker, Input, KernelPlaces, Outcome, Output, Place, Probe};
 
@@ -48,27 +50,28 @@ impl Op {
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Takes every parent for free.
+    /// Treats every parent as unlocked, and so never answers with a stand-in.
     NoStandIn,
-    /// Lets a search go on beside its thread's fetch.
+    /// Lets a thread's search of a parent proceed without waiting for that thread's fetch.
     NoWait,
     /// Tells the machine that every fetch has found its directory.
     TrustsFetches,
 }
 
+/// The other node's moves, this node's programs, and the settings for a search.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
-    /// Where the directories are at the start. The kernel has them there.
+    /// The directories' names at the start, on the volume and in the kernel.
     pub names: Vec<Name>,
     /// The other node's moves, of which the first precedes the programs.
     pub moves: Vec<(Name, Name)>,
     pub programs: Vec<Vec<Op>>,
-    /// Whether each program's first call fails at its first `ESTALE`, as those of the kernel's own callers do.
+    /// Whether each program's first call fails at its first `ESTALE`, as calls from inside the kernel do.
     pub has_no_retry: bool,
     pub sabotage: Option<Sabotage>,
 }
 
-/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+/// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
 pub fn check(scene: &Scene) -> Result<usize, Found> {
     let mut node = Node {
         stored: [None; 4],
@@ -96,15 +99,15 @@ enum Step {
     Search,
     Lock,
     Ask(Probe),
-    /// Waits until the fetch on this thread has got the parent's lock, or cannot.
+    /// Waits until the fetch with this thread index has got the parent's lock, or is blocked on it.
     Probe(usize),
     /// Applies the answer with this directory, or with a stand-in.
     Apply(Option<u64>),
     /// Applies an answer that only confirms the kernel's entry, and so moves nothing.
     Confirm(u64),
-    /// Has the daemon rename, if the name is still there. The kernel has looked this directory up.
+    /// Has the daemon rename, if the name still exists. The value is the directory that the kernel's lookup found.
     Change(Option<u64>),
-    /// Moves that directory in the kernel.
+    /// Moves the directory that the lookup found, in the kernel's cache.
     Move(Option<u64>),
     /// Ends a fetch.
     End(Outcome),
@@ -112,15 +115,15 @@ enum Step {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Thread {
-    /// The last is under way.
+    /// A stack: the running call is at the end.
     ops: Vec<Op>,
     step: Step,
     is_fetch: bool,
-    /// For a fetch: whether it has got the lock once, and the count of blind renames before its lookup.
+    /// Whether a fetch has got the parent's lock once. `blind_renames` is the machine's count before its lookup.
     has_arrived: bool,
     blind_renames: u64,
     is_retry: bool,
-    /// Whether a name has changed during the call. It may then lose its race twice.
+    /// Whether a name has changed during the call. The call may then get `ESTALE` twice.
     has_raced: bool,
 }
 
@@ -137,7 +140,7 @@ impl Thread {
         }
     }
 
-    /// Returns the call, if it has its locks: shared for a lookup, and exclusive for a rename.
+    /// Returns the running call, if it holds its parents' locks: shared for a lookup, and exclusive for a rename.
     fn locked(&self) -> Option<Op> {
         let has_locks = !matches!(self.step, Step::Search | Step::Lock | Step::End(_));
         self.ops.last().copied().filter(|_| has_locks)
@@ -147,7 +150,7 @@ impl Thread {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     stored: [Option<u64>; 4],
-    /// Where the kernel has each directory.
+    /// Each directory's name in the kernel's cache.
     places: Vec<Name>,
     moves: Vec<(Name, Name)>,
     threads: Vec<Thread>,
@@ -172,7 +175,7 @@ impl Node {
         awaited
     }
 
-    /// Renames on the volume, and returns the directory if that has worked.
+    /// Renames on the volume. Returns the directory, or `None` if the rename fails.
     fn rename(&mut self, from: Name, to: Name) -> Option<u64> {
         only_if(self.stored[usize::from(to)].is_none())?;
         let number = self.stored[usize::from(from)].take()?;
@@ -228,7 +231,7 @@ impl Node {
                 self.threads[id].blind_renames = self.machine.blind_renames();
                 Step::Lock
             }
-            // A fetch first asks for a name that nobody else looks up.
+            // A fetch first probes the parent's lock, by looking up a name that no other thread uses.
             Step::Lock if self.threads[id].is_fetch && !self.threads[id].has_arrived => {
                 only_if(!self.is_exclusive(parent(name)))?;
                 self.threads[id].has_arrived = true;
@@ -303,7 +306,7 @@ impl Node {
         let moved = found.filter(|_| moves);
         let here = parent(op.names()[0]);
         let old = moved.map_or(here, |number| parent(self.places[number as usize]));
-        // With two parents, whoever has the lock for renames has the old parent's too.
+        // With only two parents, a thread that holds the rename lock also holds the old parent's.
         let is_stale = old != here && self.is_exclusive(old);
         if let Some(number) = moved.filter(|_| !is_stale) {
             self.places[number as usize] = op.names()[0];
@@ -338,7 +341,7 @@ impl Node {
 }
 
 impl World for Node {
-    /// A thread's next step, or else the other node's move.
+    /// The thread that takes its next step, or `None` for the other node's next move.
     type Action = Option<usize>;
 
     fn candidates(&self) -> Vec<Self::Action> {

@@ -13,7 +13,8 @@ const DIRECT_WRITE: Kind = Kind::Write {
     append: false,
 };
 
-/// One thing that a program does. Places and lengths count cells. A load or store beyond the end does nothing.
+/// One operation of a program. Offsets and lengths count cells, which are half pages. A load or store beyond the end
+/// does nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// Opens the file for writing.
@@ -25,7 +26,7 @@ pub enum Op {
     Store(usize, u8),
     /// Increments a cell atomically.
     Add(usize),
-    /// Fills the cells from the first place up to the second.
+    /// Fills the cells from the first offset up to the second.
     Write(usize, usize, u8),
     /// Works like `Write` with `O_DIRECT`, within the file's size. Each page is a request.
     WriteThrough(usize, usize, u8),
@@ -42,7 +43,7 @@ pub enum Op {
     Evict,
 }
 
-/// What a step asks of the daemon.
+/// The request that a step sends to the daemon.
 pub(super) enum Asks {
     Nothing,
     Request(Sent),
@@ -65,7 +66,7 @@ enum Stage {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Program {
-    /// What is left, last to first.
+    /// The remaining operations, as a stack: the current one is at the end.
     ops: Vec<Op>,
     stage: Stage,
     /// The cells that a write has yet to copy, and the page that it keeps locked.
@@ -93,7 +94,7 @@ impl Program {
         self.stage != Stage::Begins
     }
 
-    /// Returns the cells of a running write with a fixed place.
+    /// Returns the cells of the running write. The range is empty for an append, whose offset is not fixed.
     pub(super) fn writing(&self) -> Range<usize> {
         match self.op() {
             Some(
@@ -105,7 +106,8 @@ impl Program {
         }
     }
 
-    /// Takes the next step, or returns `None` if it has to wait. Without a `judge`, nobody checks or expects a value.
+    /// Takes the next step, or returns `None` if it is blocked. `judge` checks the loaded values and records the stored
+    /// ones; without it, the step does neither.
     pub(super) fn step(&mut self, kernel: &mut Kernel, judge: Option<&mut File>) -> Option<Asks> {
         match self.op()? {
             Op::Open => Some(self.ask(Asks::Request(Sent::new(Kind::Open, 0..0)))),
@@ -199,7 +201,8 @@ impl Program {
         Some(Asks::Nothing)
     }
 
-    /// Drops the pages before and after the requests, all with the file locked.
+    /// Takes a step of a synchronous direct write. The kernel drops the pages before and after the requests, and keeps
+    /// the file locked throughout.
     fn write_through(
         &mut self,
         cells: Range<usize>,
@@ -235,7 +238,7 @@ impl Program {
         Some(Asks::Nothing)
     }
 
-    /// Submits a write and unlocks the file again, or completes it.
+    /// Submits an asynchronous direct write without keeping the file locked, or completes it.
     fn write_direct(
         &mut self,
         cells: Range<usize>,

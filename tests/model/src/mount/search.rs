@@ -1,8 +1,8 @@
 //! Explores every state that the programs of two mounts can reach.
 //!
-//! The clock stands at zero, and a timer is short or long. A short one expires at any moment, a long one only if
-//! nothing else can happen on its node. `Timing::stall_max` never expires, which shows that no known wait needs it.
-//! A glock's hooks and its messages to the lock table take no time.
+//! The clock stays at zero, and a timer is either short or long. A short timer expires at any moment, a long one only
+//! if nothing else can happen on its node. `Timing::stall_max` never expires, which shows that no known wait needs it.
+//! A glock's hooks and its messages to the lock table take no time. `mod.rs` defines the terms.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ const LONG: u64 = 100;
 /// A walk with more steps counts as a livelock.
 const STEPS_MAX: usize = 100_000;
 
-/// The programs of two nodes, and their circumstances.
+/// The programs of two nodes, and the settings for a search.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
     /// The file's size at the start, in cells.
@@ -39,9 +39,10 @@ pub struct Scene {
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
     pub linux: Linux,
-    /// Whether a loan has a hold time, and passes a pause between them.
+    /// Whether `Timing::hold` and `Timing::settle` are above zero: a loan's hold time, and the delay between two
+    /// passes.
     pub pauses: bool,
-    /// Whether replies and callbacks take time to reach the glock. From there to the machine they always do.
+    /// Whether replies and callbacks take time to reach the glock. A recall always takes time to reach the machine.
     pub is_remote: bool,
     /// Whether a repair or the rest of an append can take longer than the machine waits for it.
     pub is_slow: bool,
@@ -49,37 +50,37 @@ pub struct Scene {
     pub is_lenient: bool,
     /// Whether node 0 can lose its session.
     pub loses: bool,
-    /// How often node 0 can pause, and how many of its waiting programs can then be killed.
+    /// How often node 0 can pause. `kills` is how many of its waiting programs can be killed in those pauses.
     pub outages: u8,
     pub kills: u8,
     pub sabotage: Option<Sabotage>,
 }
 
-/// A violation, and a way to it. That of [`check`] is the shortest.
+/// A violation, and a trace that leads to it. [`check`] finds the shortest trace.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub broken: Broken,
     pub trace: String,
 }
 
-/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+/// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
 ///
 /// # Panics
-/// If there are more than [`STATES_MAX`].
+/// If there are more than [`STATES_MAX`] states.
 pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
     let search = Search::new(scene);
-    let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
+    let graph = Graph::explore(&search, STATES_MAX).expect("the scene fits the limit on states");
     match graph.trap() {
         None => Ok(graph.states()),
         Some(trap) => Err(search.counterexample(&graph.path_to(trap))),
     }
 }
 
-/// Takes one random way through a scene that is too large for [`check`]. `below` draws a number under its argument.
+/// Takes one random path through a scene that is too large for [`check`]. `below` draws a number below its argument.
 pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Counterexample> {
     let search = Search::new(scene);
     let (mut pair, mut path) = (search.init_states().remove(0), Vec::new());
-    // Some kinds of action are much slower than others, so that a job or an invalidation stays behind.
+    // Each kind of action gets a random delay, so that a job or an invalidation can lag far behind.
     let (mut delays, mut actions) = (HashMap::new(), Vec::new());
     while path.len() < STEPS_MAX {
         search.actions(&pair, &mut actions);
@@ -120,7 +121,8 @@ enum Action {
     FailTruncation(u8),
     /// Gives the paused node's lock away.
     DeclareDead,
-    /// Loops in a state with a violation, so that one search for traps finds it as well as a livelock.
+    /// A self-loop on a state with a violation. One search for traps (components that no edge leaves) then finds both
+    /// violations and livelocks.
     Stay,
 }
 
@@ -130,7 +132,7 @@ struct Pair {
     sites: [Shared<Site>; 2],
     master: Master,
     file: File,
-    /// What is left of the scene's.
+    /// How many of the scene's outages and kills remain.
     outages: u8,
     kills: u8,
 }
@@ -181,7 +183,7 @@ impl<'a> Search<'a> {
         mount
     }
 
-    /// Steps a node's glock, and passes on what follows from it.
+    /// Steps a node's glock, and passes its grants and recalls to the mount and its messages to the lock table.
     fn at_glock(
         &self,
         pair: &mut Pair,
@@ -240,7 +242,7 @@ impl<'a> Search<'a> {
             };
             pair = self
                 .advance(&pair, &[(node, action)])
-                .expect("it was possible");
+                .expect("the search has taken this action");
             let (mount, stored) = (&pair.mounts[at], pair.file.cells);
             let (loan, cached) = (mount.loan(), mount.kernel.cells);
             let _ = writeln!(
@@ -268,9 +270,9 @@ fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
     all
 }
 
-/// Lists what a pause of node 0 adds to the candidates, and checks the node if it has settled.
+/// Lists the actions that begin, end or depend on a pause of node 0, and checks the node if it has settled.
 ///
-/// A dead node hears of its death only once nothing else can happen, so that the other has changed the file.
+/// A dead node learns of its death only once nothing else can happen, so that the other node has changed the file.
 fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> Vec<Action> {
     let mount = &pair.mounts[0];
     if !mount.is_paused {

@@ -1,20 +1,22 @@
-//! A model of the kernel's size of one file under the mounts of two nodes.
+//! A model of the kernel's size of one file under the mounts of two nodes. It checks that no call uses a stale size,
+//! and that correcting the size loses no data.
 //!
-//! [`KernelSize`], the glocks and the lock table are the real ones. The daemon has two threads for requests, and learns
-//! nothing about a caller but what its requests say.
+//! [`KernelSize`] (the *machine*), the glocks and the lock table are the real ones. [`fs_core::kernel_size`] explains
+//! the driver's notifications and its locked and unlocked calls. The daemon has two threads for requests, and knows a
+//! caller only by its requests.
 //!
 //! The kernel has a lock for the file and one for its page. It discards an answer with attributes if their version has
-//! changed since the request, or while a write or a truncation is changing the size. A thread applies its answer at any
-//! later step. If that changes the size, the thread cuts the page off there, later again. A write's bytes lie in that
-//! page until the daemon reads them.
+//! changed since the request, or while a write or a truncation is changing the size. A thread applies the daemon's
+//! answer at any later step. If that changes the size, the thread *cuts* the page in a still later step: it zeroes the
+//! part beyond the new size. A write's bytes lie in that page until the daemon reads them.
 //!
 //! This file and `sizes/daemon.rs` import each other.
 //!
 //! # Abstractions
 //!
-//! The file is a few cells of one page, and a record is one cell. The model of pages covers contents and recalls, so a
-//! read only compares with the size here. A version is a flag on each request that it has overtaken. `flock` takes no
-//! time. The daemon can always call its own mount. There is no change of permissions.
+//! The file is a few cells of one page, and a record is one cell. The model of pages covers contents and recalls, so
+//! here a read only checks the size. In place of the attributes' version, each request has a flag that a new version
+//! clears. `flock` takes no time. The daemon can always call its own mount. Permissions never change.
 
 mod daemon;
 
@@ -36,20 +38,21 @@ const TIMING: Timing = Timing {
     extension: 2,
 };
 
-/// The first threads are each node's helpers.
+/// How many threads each daemon has for its own calls, notifications and probes. They come first in `Pair::threads`.
 const HELPERS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Asks for the attributes, and ignores them.
     Stat,
+    /// Takes the `flock`.
     Lock,
     Unlock,
     /// Seeks to the end, with the file locked in the kernel.
     Seek,
-    /// Seeks to the end, and writes a record there. The program has the lock.
+    /// Seeks to the end, and writes a record there. The program must hold the `flock`.
     Record,
-    /// Writes a cell, again and again if the daemon refuses that.
+    /// Writes a cell, and retries as long as the daemon refuses the write.
     Write(u8),
     /// Writes a cell through the cache, on a handle to which `fcntl` has given `O_APPEND`.
     Append,
@@ -68,7 +71,7 @@ pub enum Op {
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Lets the size travel only in answers that the kernel may not cache.
+    /// Reports the size only in answers that the kernel may not cache, and never corrects it.
     OnlyAnswers,
     /// Lets a request keep its thread while it waits, and serves the daemon's own requests from the same threads.
     WaitsOnThreads,
@@ -76,15 +79,15 @@ pub enum Sabotage {
     OnlyLocked,
     /// Serves a write that the machine refuses.
     TrustsWrites,
-    /// Leaves the kernel its attributes after a direct write.
+    /// Lets the kernel keep its attributes after a direct write.
     KeepsAttributes,
-    /// Notes only after a direct write that it may raise the kernel's size.
+    /// Tells the machine only after a direct write that the write may raise the kernel's size.
     LateExtension,
-    /// Takes a misplaced append for answered while its repair still runs.
+    /// Treats a misplaced append as answered while its repair still runs.
     ForgetsAppend,
 }
 
-/// The programs of two nodes, and their circumstances.
+/// The programs of two nodes, and the settings for a search.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
     /// The file's size at the start, in cells, which both kernels know. It must stay below 8.
@@ -92,14 +95,14 @@ pub struct Scene {
     /// Programs that run one after the other before the search, each with its node.
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
-    /// Whether requests name their threads.
+    /// Whether requests carry a thread ID.
     pub has_ids: bool,
-    /// Whether the daemon may lose patience with a thread that has yet to apply the answer to its own change.
+    /// Whether the daemon's wait may time out on a thread that has yet to apply the answer to its own change.
     pub starves_changes: bool,
     pub sabotage: Option<Sabotage>,
 }
 
-/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+/// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
 pub fn check(scene: &Scene) -> Result<usize, Found> {
     let (masters, size, mut machine) = (Masters::new(), scene.size, KernelSize::new(TIMING));
     for input in [seen(size), Input::Assumed, Input::Revoked] {
@@ -141,14 +144,14 @@ fn seen(size: u8) -> Input {
 enum Page {
     #[default]
     Absent,
-    /// For a read, or for a write that has found it absent.
+    /// Locked by a read, or by a write that found the page absent.
     Locked,
     Valid,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
-    /// The kernel's.
+    /// The size that the kernel has cached.
     size: u8,
     caches_attributes: bool,
     /// Whether a thread has the kernel's lock on the file.
@@ -157,17 +160,17 @@ struct Node {
     is_unstable: bool,
     page: Page,
     writer_has_page: bool,
-    /// The cell with a write's bytes until the daemon reads them, and whether a cut has hit it.
+    /// The cell that holds a write's bytes until the daemon reads them. `is_zeroed` is set if a cut has hit it.
     written: Option<u8>,
     is_zeroed: bool,
-    /// From here on, the fields are the daemon's. This one says that an answer has let the kernel cache attributes.
+    /// Whether an answer has let the kernel cache the attributes. This field and the next ones are the daemon's.
     has_shown: bool,
     is_armed: bool,
-    /// Whether a read may have given way to an extension.
+    /// Whether a read may have stopped waiting for the size, because another call was extending the file.
     has_given_way: bool,
 }
 
-/// What the daemon does for a request, under a holder.
+/// The daemon's work for a request, which it does under a holder of the glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Work {
     Getattr,
@@ -180,7 +183,7 @@ enum Work {
     Append(u8),
     WriteDirect(u8),
     Resize(u8),
-    /// Answers a misplaced append, which ends here for the kernel.
+    /// Answers an append that the kernel placed at a wrong offset. The value is its end as the kernel sees it.
     AnswerAppend(u8),
     Touch,
     Own(Call),
@@ -191,20 +194,20 @@ enum Work {
 enum Step {
     Flock,
     Unflock,
-    /// Locks the file, and says whether the call changes the size.
+    /// Locks the file. The flag is set if the call changes the size.
     LockFile(bool),
     Unlock,
     /// Begins a call whose size is checked.
     Begin,
     /// Asks for the attributes, unless they are cached.
     Ask,
-    /// Sends a request, and takes a thread and a holder for it.
+    /// Sends a request. `Take` then gets a daemon thread and a holder for it.
     Send(Work),
     Take(Work),
     Serve(Work),
-    /// Waits for the machine. The size is the one that the request has seen.
+    /// Waits until the machine releases the request. The value is the size that the request has seen.
     Parked(Work, u8),
-    /// Applies an answer that may be discarded, and says whether it may be cached.
+    /// Applies an answer that the kernel may discard. The flag is set if the kernel may cache it.
     Apply(u8, bool),
     /// Applies an answer that is never discarded.
     Impose(u8),
@@ -223,7 +226,7 @@ enum Step {
     BeginAppend,
     /// Copies a write's bytes into this cell of the page.
     Copy(u8, Work),
-    /// The daemon has dropped the page with a misplaced append, which ends here for the kernel.
+    /// The daemon has dropped the page with a misplaced append. The value is the append's end as the kernel sees it.
     Repaired(u8),
     EndWrite(u8),
     /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
@@ -242,12 +245,13 @@ enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Thread {
     node: usize,
-    /// The next one is last.
+    /// A stack: the next step is at the end.
     steps: Vec<Step>,
-    /// Whether the version is still that of its request.
+    /// Whether the attributes' version is unchanged since the thread's request.
     is_current: bool,
-    /// Whether its request has a thread of the pool, and whether it keeps the file on its node.
+    /// Whether its request occupies a thread of the daemon's pool.
     has_thread: bool,
+    /// Whether its request keeps the glock on its node, by a loan.
     keeps: bool,
     /// A bit for each size that its call may see.
     allowed: u8,
@@ -282,15 +286,16 @@ impl Thread {
     }
 }
 
-/// Each but the first is a node's.
+/// An action of the model. Except in `Thread`, the number is a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Thread(usize),
-    /// Runs the hook, before the glock goes.
+    /// Runs the glock's invalidation hook, after which the node gives the glock up.
     Invalidate(usize),
     Timer(usize),
-    /// Lets [`Timing::holder`] pass, or [`Timing::extension`].
+    /// Lets [`Timing::holder`] pass.
     Wait(usize),
+    /// Lets [`Timing::extension`] pass.
     WaitLong(usize),
 }
 
@@ -308,7 +313,7 @@ struct Pair {
     fault: Option<Fault>,
 }
 
-/// The kernel, and what programs may see.
+/// The kernel's steps, and the checks on the results of calls.
 impl Pair {
     fn then(&mut self, id: usize, steps: &[Step]) {
         self.threads[id].steps.extend(steps.iter().rev());
@@ -361,7 +366,7 @@ impl Pair {
         self.threads[id].replaced = 0;
     }
 
-    /// Ends a call that uses the kernel's size. `short` is the fault if that is too small.
+    /// Ends a call that uses the kernel's size. `short` is the fault to report if that size is too small.
     fn use_size(&mut self, id: usize, short: Option<Fault>) {
         let here = self.nodes[self.threads[id].node];
         let (bit, allowed) = (1 << here.size, take(&mut self.threads[id].allowed));
@@ -512,7 +517,7 @@ impl World for Pair {
                 self.nodes[node].has_given_way = true;
             }
         }
-        // The nodes are alike, so it is enough that the helpers of one can be late.
+        // The nodes are symmetric, so only node 0's daemon threads can be delayed. Node 1's run at once.
         let helper = |pair: &Self| {
             let mut busy = (HELPERS..2 * HELPERS).filter(|&id| !pair.threads[id].steps.is_empty());
             busy.find_map(|id| pair.after(masters, Action::Thread(id)))

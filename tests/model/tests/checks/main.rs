@@ -19,20 +19,20 @@ use glockwork_model::trace;
 use glockwork_model::world::World;
 
 fn named(name: &str, policy: Policy, nodes: u8) -> Setup {
-    let entry = catalogue::entry(name).expect("the catalogue has it");
+    let entry = catalogue::entry(name).expect("the world is in the catalogue");
     (entry.make)(policy, nodes)
 }
 
 fn findings(setup: Setup) -> (World, Findings) {
     let world = World::new(setup);
-    let findings = check(&world).expect("there are not too many states");
+    let findings = check(&world).expect("the world fits the limit on states");
     (world, findings)
 }
 
 /// Checks a world, and fails with a trace if it finds a violation or a livelock.
 #[track_caller]
 fn assert_clean(world: &World) -> Findings {
-    let findings = check(world).expect("there are not too many states");
+    let findings = check(world).expect("the world fits the limit on states");
     if let Some((name, way)) = findings.broken.first() {
         panic!(
             "not true: {name}\n{:#?}\n{}",
@@ -42,7 +42,7 @@ fn assert_clean(world: &World) -> Findings {
     }
     if let Some(endless) = &findings.endless {
         panic!(
-            "it never ends\n{:#?}\n{}",
+            "an execution never ends\n{:#?}\n{}",
             world.setup,
             trace::endless(world, endless)
         );

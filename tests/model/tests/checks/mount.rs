@@ -1,4 +1,4 @@
-//! Two mounts of one file. Cells 0 and 1 make up its first page.
+//! Checks the pages of one file under two mounts. Cells 0 and 1 make up its first page.
 
 use glock_core::State::{Df, Ex};
 use glockwork_model::mount::Op::{
@@ -87,7 +87,7 @@ pub(crate) fn assert_clean(scene: &Scene) {
     }
 }
 
-/// Checks a scene. A long run adds the old kernel, pauses, and messages that take time.
+/// Checks a scene. A long run adds the old kernel, hold times, and messages that take time.
 #[track_caller]
 fn assert_always_clean(scene: &Scene) {
     assert_clean(scene);
@@ -285,7 +285,7 @@ fn every_sabotage_is_found() {
     }
 }
 
-/// Shows what the mount does not promise. `--nocapture` prints how each case comes about.
+/// Shows the anomalies that the mount permits. `--nocapture` prints a trace for each.
 #[test]
 fn the_known_anomalies_exist() {
     let slow = |scene| with(scene, |it| it.is_slow = true);

@@ -1,4 +1,4 @@
-//! The names of two directories under two mounts. Names 0 to 2 are in the first.
+//! Checks the names in two directories under two mounts. Names 0 to 2 are in the first directory.
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
@@ -54,7 +54,7 @@ fn assert_clean(scene: &Scene) {
 #[track_caller]
 fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
     let sabotage = Some(sabotage);
-    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds it");
+    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds a fault");
     println!("{sabotage:?}\n{}", found.trace);
     assert_eq!(found.fault, fault);
 }

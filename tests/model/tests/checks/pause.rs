@@ -1,4 +1,5 @@
-//! Two mounts of one file, of which the first pauses at any moment, and then resumes or is declared dead.
+//! Checks two mounts of one file. The first loses its lease at any moment and pauses, and then resumes or is declared
+//! dead.
 
 use glock_core::State::Df;
 use glockwork_model::mount::Op::{
@@ -42,7 +43,7 @@ fn direct_read() -> Scene {
     paused(2, &[&[Store(0, 8), Store(0, 9), ReadDirect(0)]], &[])
 }
 
-/// Checks the scenes of this run's effort, on the old kernel and the new one.
+/// Checks the scenes that the test run's effort level selects, on the old kernel and the new one.
 #[track_caller]
 fn assert_all_clean(quick: &[Scene], thorough: &[Scene], long: &[Scene]) {
     let thorough = thorough.iter().filter(|_| is_thorough());

@@ -1,4 +1,4 @@
-//! Directories that another node moves between two parents. Names 0 and 1 are in the first.
+//! Checks directories that another node moves between two parents. Names 0 and 1 are in the first parent.
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::places::Op::{Rename, Stat};
@@ -23,7 +23,7 @@ fn the_kernel_follows_moved_directories_through_all_pairs_of_calls() {
             .chain(renames.filter(|op| !matches!(op, Rename(a, b) if a == b))),
     );
     let mut states = 0;
-    // The second directory takes the first one's name, or the first goes on or back.
+    // The second directory takes the first one's name, or the first moves again or back.
     for later in [&[][..], &[(2, 3), (1, 2)], &[(2, 0)], &[(1, 3)]] {
         for (&one, &other) in calls
             .iter()

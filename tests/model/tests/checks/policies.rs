@@ -16,13 +16,13 @@ fn block_deadlocks() {
     for name in ["cross", "cross-write", "ring", "fan"] {
         for nodes in 1..=2 {
             let (world, findings) = findings(named(name, Policy::Block, nodes));
-            let way = findings.broken(ENDS).expect("it deadlocks");
+            let way = findings.broken(ENDS).expect("the world deadlocks");
             assert_eq!(findings.broken.len(), 1, "{name}: {:?}", findings.broken);
             assert_eq!(findings.endless, None);
             let trace = trace::trace(&world, way).to_string();
             let (_, end) = trace
                 .split_once("in the end:")
-                .expect("it says how it ends");
+                .expect("the trace has a final state");
             let stuck = |line: &&str| line.contains("holds") && line.contains("waits for");
             assert!(end.lines().filter(stuck).count() >= 2, "{trace}");
         }

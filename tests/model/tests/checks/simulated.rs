@@ -92,7 +92,12 @@ struct Node {
 impl Node {
     fn with<T>(&self, act: impl FnOnce(&mut Mount, &mut File) -> T) -> T {
         let Volume { file, mounts, .. } = &mut *self.volume.borrow_mut();
-        act(mounts.get_mut(&self.number).expect("it is mounted"), file)
+        act(
+            mounts
+                .get_mut(&self.number)
+                .expect("the session has a mount"),
+            file,
+        )
     }
 
     /// Draws a program. The first and the last cell are counters, which share their pages with writes.
@@ -191,7 +196,8 @@ impl Borrower for Node {
 }
 
 impl Drop for Node {
-    /// Runs the lost mount to its end, with a glock that fails every holder. After the last check there is none.
+    /// Runs the lost mount to its end, with a glock that fails every holder. The final check has removed all mounts, so
+    /// this does nothing after it.
     fn drop(&mut self) {
         if std::thread::panicking() || self.volume.borrow().mounts.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! The size of one file under two mounts.
+//! Checks the kernel's size of one file under two mounts.
 
 use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Timing};
 use glock_core::Tick;
@@ -44,7 +44,7 @@ fn growth_after_truncation() -> Scene {
     scene(3, &[&[Truncate(1), Read], &[Read]], &[Write(2)])
 }
 
-/// Checks a scene with callers that the daemon cannot tell apart, and in a long run also with others.
+/// Checks a scene whose requests carry no thread IDs, and in a long run also with IDs.
 #[track_caller]
 fn assert_clean(scene: &Scene) {
     for has_ids in [false, true].into_iter().filter(|&it| !it || is_long()) {
@@ -61,7 +61,7 @@ fn assert_clean(scene: &Scene) {
 
 #[track_caller]
 fn assert_found(scene: Scene, sabotage: Option<Sabotage>, fault: Fault) {
-    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds it");
+    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds a fault");
     println!("{sabotage:?}\n{}", found.trace);
     assert_eq!(found.fault, fault);
 }
@@ -180,7 +180,7 @@ fn a_load_without_any_call_before_it_meets_the_old_size() {
     assert_found(scene(1, &[&[Load(1)]], &[Write(1)]), None, Fault::Sigbus);
 }
 
-/// The daemon cannot tell such a thread from an `lseek` that waits for the size. The manual has this case.
+/// The daemon cannot tell a starved thread from an `lseek` that waits for the size. The manual documents this case.
 #[test]
 fn a_starved_change_can_bring_its_size_back_for_a_moment() {
     let scene = Scene {
@@ -206,7 +206,7 @@ fn seen(size: u64) -> Input {
     Input::Seen(Attributes { size, rights })
 }
 
-/// The model makes a change in one step, so no request arrives in the middle of one there.
+/// Steps the machine directly: the model makes a change in one step, so no request can arrive in the middle of it.
 #[test]
 fn no_notification_races_with_the_answer_to_a_change() {
     let (mut machine, mut out) = short_of_the_size(&[Input::Changing]);

@@ -1,5 +1,5 @@
-//! The driver of the machine, and its sabotages. This file and `../sizes.rs` import each other, since one state has both
-//! the kernel and the daemon.
+//! The daemon's side of the model of sizes: the driver for the real `KernelSize` (the *machine*), and its deliberate
+//! bugs. This file and `../sizes.rs` import each other, because one state holds both the kernel and the daemon.
 
 use std::mem::take;
 
@@ -13,7 +13,7 @@ use crate::mount::kernel::only_if;
 
 const POOL: usize = 2;
 
-/// The helpers that make no [`Call`].
+/// The indices of the daemon's threads that raise and probe the kernel's size. Threads 0 and 1 each make a [`Call`].
 const RAISER: usize = 2;
 const PROBER: usize = 3;
 
@@ -34,7 +34,7 @@ impl Pair {
         let helper = |index: usize| node * HELPERS + index;
         match output {
             Output::Raise(size) => {
-                // An earlier one may still wait for the page.
+                // An earlier notification may still wait for the page.
                 let steps = [Step::Raise(size as u8), Step::Raised(size as u8)];
                 self.then(helper(RAISER), &steps);
             }
@@ -102,7 +102,7 @@ impl Pair {
         self.then(id, &steps);
     }
 
-    /// Returns whether a request can go on now. Otherwise it waits or has failed.
+    /// Returns whether a request can proceed now. Otherwise parks or refuses it.
     fn may_go(&mut self, id: usize, work: Work, need: Need) -> bool {
         let (node, thread) = (self.threads[id].node, self.has_ids.then_some(id as u32));
         match (
@@ -215,7 +215,8 @@ impl Pair {
         }
     }
 
-    /// Lets a misplaced append wait until the kernel's size is large enough, and has one that is too large corrected.
+    /// Parks a misplaced append until the kernel's size is large enough. Starts a correction if the append's end is
+    /// beyond the file's.
     fn end_repair(&mut self, id: usize, end: u8) {
         let (node, thread) = (self.threads[id].node, self.has_ids.then_some(id as u32));
         self.threads[id].keeps = false;
@@ -234,7 +235,8 @@ impl Pair {
 
     fn write_direct(&mut self, id: usize, at: u8) {
         self.resize(id, self.size.max(at + 1));
-        // A call that may see a smaller size may also see this write before the one that has overtaken it.
+        // A call that may see a smaller size may also see this write's end, as if it came before the write that
+        // overtook it.
         for thread in &mut self.threads {
             thread.allowed |= u8::from(thread.allowed % (2 << at) != 0) << (at + 1);
         }
@@ -312,7 +314,7 @@ impl Pair {
                 let state = if only_looks { State::Sh } else { State::Ex };
                 self.lock.hold(masters, node, id, state);
                 self.then(id, &[Step::Serve(work)]);
-                // Only a write can be read before a cut, and served after it.
+                // Only for a write does it matter if a cut comes between reading the request and serving it.
                 if self.lock.is_held_by(id) && !matches!(work, Work::Write { .. } | Work::Append(_))
                 {
                     return self.advance(masters, id);
@@ -348,7 +350,7 @@ impl Pair {
         self.lock.end_invalidation(masters, node);
     }
 
-    /// Makes the machine's wait as old as `since` says.
+    /// Lets time pass, by moving the start of the machine's waits back to `since`.
     pub(super) fn wait(&mut self, node: usize, since: Tick) -> Option<()> {
         let sets_size = |it: &Thread| {
             let step = it.steps.last().filter(|_| it.node == node);
