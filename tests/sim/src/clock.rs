@@ -16,7 +16,7 @@ const AHEAD_US_MAX: u64 = 86_400_000_000;
 /// and restarts on reboot.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// When the present rate began, in the world's time and in its own.
+    /// When the current rate began, in world time and in the clock's own time.
     since: Tick,
     own: Tick,
     /// Drift from world time in parts per million; positive is faster.
@@ -112,7 +112,11 @@ mod tests {
                 last = own;
                 if random.per_mille(300) {
                     clock.slew(now, &mut random);
-                    assert_eq!(clock.read(now), last, "a slew is no jump");
+                    assert_eq!(
+                        clock.read(now),
+                        last,
+                        "a change of rate does not move the clock"
+                    );
                 }
             }
         }

@@ -28,7 +28,7 @@ pub enum Kind {
     Stall,
     /// Datagrams are lost.
     Loss,
-    /// Datagrams come twice.
+    /// Datagrams are duplicated.
     Double,
     /// The network is slow.
     Slow,
@@ -42,7 +42,7 @@ pub enum Kind {
     Drift,
     /// A disk fails at every write, also after a restart.
     DiskBreaks,
-    /// A disk answers no write.
+    /// A disk completes no write.
     DiskHangs,
     /// A server starts again at another address.
     Move,
@@ -155,7 +155,7 @@ pub struct Faults {
     pub clients: Vec<ProcessId>,
     /// How long the first phase takes, in microseconds.
     pub phase_us: u64,
-    /// About how long it is from one fault to the next, in microseconds.
+    /// The approximate time from one fault to the next, in microseconds.
     pub pause_us: u64,
     /// The longest duration of a fault, in microseconds. Faults that would outlast the phase end with the healing.
     pub lasts_us_max: u64,
@@ -243,7 +243,7 @@ impl Plan {
             Kind::DiskSlow => (Fault::DiskSlow(random.between(2, 30)), true),
             Kind::Drift => (Fault::Drift(one), false),
             Kind::DiskBreaks | Kind::DiskHangs | Kind::Move => {
-                unreachable!("not among those that are mixed")
+                unreachable!("this kind is not in Kind::MIXED")
             }
         };
         if ends {

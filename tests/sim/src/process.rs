@@ -7,7 +7,7 @@ use dlm_core::Tick;
 use crate::checkers::Fact;
 pub use crate::checkers::ProcessId;
 
-/// Identifies a stream by the process that opened it, that process's life, and a number.
+/// Identifies a stream by the process that opened it, that process's [life](Birth::life), and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamKey {
     pub opener: ProcessId,
@@ -120,9 +120,9 @@ pub type OutputOf<P> = Output<<P as Process>::Message, <<P as Process>::Disk as 
 #[derive(Clone, Copy, Debug)]
 pub struct Birth {
     pub id: ProcessId,
-    /// Counts the process's starts, from 1.
+    /// Counts the process's starts, from 1. A *life* lasts from one start to the next death.
     pub life: u32,
-    /// The only randomness it has.
+    /// The process's only source of randomness.
     pub seed: u64,
     /// How often its address has changed.
     pub moves: u32,

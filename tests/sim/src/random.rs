@@ -95,7 +95,8 @@ impl Digest {
 
     /// Adds text to the digest.
     pub fn add(&mut self, text: fmt::Arguments<'_>) {
-        self.write_fmt(text).expect("a digest takes everything");
+        self.write_fmt(text)
+            .expect("writing to a digest cannot fail");
     }
 
     /// Applies FNV-1a to eight bytes at a time, with a mixing step for each.

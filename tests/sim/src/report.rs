@@ -130,6 +130,9 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert!(!text.contains("TablesRead"), "that was later: {text}");
+        assert!(
+            !text.contains("TablesRead"),
+            "later facts are left out: {text}"
+        );
     }
 }

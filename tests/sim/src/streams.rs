@@ -33,7 +33,7 @@ impl<M> Default for Way<M> {
     }
 }
 
-/// A stream as the network has it.
+/// A stream with its parcels in flight.
 #[derive(Clone, Debug)]
 struct Stream<M> {
     acceptor: ProcessId,
@@ -41,7 +41,7 @@ struct Stream<M> {
     back: Way<M>,
 }
 
-/// All streams that carry something or may do so.
+/// All streams that are open or still have parcels in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams<M> {
     streams: BTreeMap<StreamKey, Stream<M>>,

@@ -55,7 +55,7 @@ pub(crate) struct Host<P: Process> {
     pub(crate) process: Option<P>,
     /// Streams that the process knows.
     pub(crate) known: BTreeSet<StreamKey>,
-    /// When its processor is done with the steps so far, and whether arrivals wait for that.
+    /// When the processor finishes the steps so far, and whether arrivals have to wait until then.
     pub(crate) busy: (Tick, bool),
     /// Arrivals queued while the process was suspended or busy.
     pub(crate) inbox: VecDeque<Arrival<P>>,
@@ -70,26 +70,26 @@ pub(crate) struct Host<P: Process> {
     pub(crate) moves: u32,
 }
 
-/// Something that reaches a process, or the machine that it ran on.
+/// An event that reaches a process, or its host if the process is dead.
 pub(crate) enum Arrival<P: Process> {
-    /// For the process.
+    /// An input for the process.
     Told(InputOf<P>),
     Parcel(StreamKey, Parcel<P::Message>),
 }
 
-/// A scheduled event.
+/// A scheduled event. A `u32` is a life of the process (its count of starts), so that a restart voids the event.
 pub(crate) enum Due<P: Process> {
     /// A datagram arrives.
     Datagram(ProcessId, ProcessId, P::Message),
     /// A parcel that this process sent over this stream may have arrived.
     Stream(StreamKey, ProcessId),
-    /// A stream that is not open yet is given up.
+    /// The opening of a stream times out.
     GiveUp(StreamKey),
-    /// An alarm of this life, by number.
+    /// The alarm with this sequence number fires.
     Wake(ProcessId, u32, u64),
-    /// A long step of this life is over.
+    /// A long step is over.
     Free(ProcessId, u32),
-    /// A write of this life is done.
+    /// A write is done.
     Disk(ProcessId, u32),
     /// A suspended process may have reached the time from `Process::expires`.
     Expiry(ProcessId, u32),
@@ -235,7 +235,11 @@ impl<P: Process> World<P> {
             return false;
         }
         let ((at, sequence), due) = first.remove_entry();
-        assert!(sequence < EVENTS_MAX, "seed {}: it does not end", self.seed);
+        assert!(
+            sequence < EVENTS_MAX,
+            "seed {}: the run does not end",
+            self.seed
+        );
         self.now = at;
         match due {
             Due::Datagram(from, to, message) => {

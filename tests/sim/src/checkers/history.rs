@@ -250,7 +250,7 @@ impl History {
     /// If `at` is earlier than the last entry.
     pub fn push(&mut self, at: Tick, by: ProcessId, fact: Fact) {
         let last = self.entries.last().map_or(Tick(0), |entry| entry.at);
-        assert!(last <= at, "a history is in the order of its times");
+        assert!(last <= at, "facts are recorded in time order");
         if let Fact::Asked {
             lock,
             want: Want::Request { resource, .. },

@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_lock_that_is_given_away_before_the_replay_is_found() {
         assert_eq!(check(&story(true).history), Ok(()));
-        let found = check(&story(false).history).expect_err("nobody replayed it");
+        let found = check(&story(false).history).expect_err("no session replayed the journal");
         assert_eq!(found.property, PROPERTY);
     }
 

@@ -333,7 +333,7 @@ impl Actor {
                 let mut bytes = [0; VALUE_BYTES_DEFAULT];
                 bytes[..8].copy_from_slice(&random.draw().to_le_bytes());
                 bytes[8..16].copy_from_slice(&self.values.to_le_bytes());
-                Some(ValueBlock::new(&bytes).expect("it fits"))
+                Some(ValueBlock::new(&bytes).expect("the value fits a value block"))
             }
             5 => {
                 *flags |= RequestFlags::IVVALBLK;

@@ -261,7 +261,7 @@ impl Book {
                 }
                 if self.leaves == Some(ticket) {
                     let left = matches!(answer, Answer::Purged { .. });
-                    assert!(left, "it was open, and nobody else leaves it: {answer:?}");
+                    assert!(left, "leaving an open lockspace succeeds: {answer:?}");
                     self.leaves = None;
                     self.spaces.pop();
                     self.tally.saw(CoveragePoint::LockspaceLeft);
@@ -276,10 +276,16 @@ impl Book {
     }
 
     fn completed(&mut self, ticket: Ticket, completion: Completion, facts: &mut Vec<Fact>) {
-        let (id, what) = self.tickets.remove(&ticket).expect("it was asked for");
+        let (id, what) = self
+            .tickets
+            .remove(&ticket)
+            .expect("an answer has a pending ticket");
         self.count(&completion);
         let key = self.key(id);
-        let mine = self.locks.get_mut(&id).expect("it is not gone");
+        let mine = self
+            .locks
+            .get_mut(&id)
+            .expect("a pending ticket's lock exists");
         mine.mode = completion.mode;
         match what {
             What::Main => mine.main = None,

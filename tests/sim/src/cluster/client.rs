@@ -1,4 +1,4 @@
-//! A client of the cluster: one real [`Session`] after the other, and an actor that uses it.
+//! A simulated client: a series of real [`Session`]s, and an actor that chooses their operations.
 //!
 //! During a pause the session keeps running. The actor and the glocks do nothing, and get no events until it resumes.
 
@@ -44,7 +44,7 @@ pub struct Client {
     actor: Actor,
     glocks: Glocks,
     borrowers: Option<Rc<dyn Borrowers>>,
-    /// The journals that it replays, and when each is done.
+    /// The running journal replays, each with the time at which it ends.
     replays: Vec<(Tick, ReplayOrder)>,
     /// When the next session begins.
     begins: Tick,
@@ -215,7 +215,7 @@ impl Client {
     fn set_alarm(&mut self, out: &mut Out) {
         let wake = match &self.session {
             Some(session) if self.paused_since.is_some() => {
-                session.wake_at().expect("it asks for a renewal")
+                session.wake_at().expect("the session has a renewal due")
             }
             Some(session) => {
                 let replayed = self.replays.iter().map(|(at, _)| *at).min();

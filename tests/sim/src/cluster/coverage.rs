@@ -77,9 +77,9 @@ pub enum CoveragePoint {
     Paused,
     /// A paused session got a lease again, and had locks.
     Resumed,
-    /// A paused session heard that it was declared dead.
+    /// A paused session learned that it was declared dead.
     DeadInPause,
-    /// A session paused for as long as it may.
+    /// A session's pause reached its time limit.
     PauseRanOut,
 }
 

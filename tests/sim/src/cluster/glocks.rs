@@ -22,7 +22,7 @@ use super::book::Book;
 use super::coverage::{CoveragePoint, Tally};
 use crate::checkers::{Fact, Resource, Ticket};
 
-/// Few, so that glocks move between clients.
+/// The number of glocks. It is small, so that glocks move between clients.
 const GLOCKS: u64 = 3;
 
 /// The glock that a borrower gets.
@@ -201,7 +201,8 @@ impl Glocks {
         self.step(number, enqueue, around);
     }
 
-    /// Uses each glock that is cached in `state` and idle for a moment, without asking anybody.
+    /// Briefly uses each idle glock that is cached in `state`, bypassing the glock's state machine. Only a sabotage
+    /// does this.
     pub(super) fn use_cached(&self, state: State, around: &mut Around<'_>) {
         for (&number, one) in &self.all {
             let is_asking = self.sent.values().any(|&glock| glock == number);
@@ -265,7 +266,7 @@ impl Glocks {
             self.step(number, Input::SessionLost, around);
         }
         let waits = self.holders.values().find(|one| !one.granted);
-        assert!(waits.is_none(), "{waits:?} was not told of the loss");
+        assert!(waits.is_none(), "{waits:?} still waits after the loss");
         *self = Self::default();
         around.wants.clear();
     }
@@ -311,14 +312,17 @@ impl Glocks {
         };
         match output {
             Output::Granted { holder, .. } if holder.0 < self.first_holder => {
-                let borrower = self.borrower.as_mut().expect("it waits");
+                let borrower = self.borrower.as_mut().expect("the client has a borrower");
                 borrower.granted(around.now, holder);
             }
             Output::Failed { holder, why } if holder.0 < self.first_holder => {
                 assert!(self.borrower.is_none(), "the borrower failed: {why}");
             }
             Output::Granted { holder, token } => {
-                let holding = self.holders.get_mut(&holder).expect("it waits");
+                let holding = self
+                    .holders
+                    .get_mut(&holder)
+                    .expect("the holder is waiting");
                 one.token = token;
                 let held_us = around.random.between(HOLD_US.0, HOLD_US.1);
                 (holding.granted, holding.until) = (true, Some(around.now.plus(held_us)));
@@ -338,7 +342,7 @@ impl Glocks {
                     .holds(ticket, (resource, mode, token), around.facts);
             }
             Output::Failed { holder, why } => {
-                let holding = self.holders.remove(&holder).expect("it waits");
+                let holding = self.holders.remove(&holder).expect("the holder is waiting");
                 around.tally.saw(CoveragePoint::GlockFailed);
                 let why = why.to_string();
                 around.book.waited(holding.ticket, why, around.facts);
@@ -356,7 +360,8 @@ impl Glocks {
             return;
         };
         let value = one.glock.unstored_value();
-        let value = value.map(|bytes| ValueBlock::new(bytes).expect("it fits"));
+        let value =
+            value.map(|bytes| ValueBlock::new(bytes).expect("the value fits a value block"));
         let kind = match message {
             Message::Request { mode, flags, owner } => {
                 one.lock = around.book.new_lock();
@@ -411,7 +416,7 @@ pub trait Borrowers: Debug {
     /// Makes the cache of a new session. The client drops it when it dies or loses the session.
     fn begin(&self, random: Random) -> Box<dyn Borrower>;
 
-    /// Checks the caches at the end of the run, and says what is wrong.
+    /// Checks the caches at the end of the run. The error describes the first violation.
     fn check(&self) -> Result<(), String>;
 }
 

@@ -118,7 +118,7 @@ fn peer(message: &PeerMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 pub struct Moved(Rc<RefCell<BTreeMap<ProcessId, Endpoint>>>);
 
 impl Moved {
-    /// Returns the address at which a server that starts listens.
+    /// Returns the address at which a starting server listens.
     pub(super) fn listen(&self, birth: Birth) -> Endpoint {
         if birth.moves > 0 {
             let at = Endpoint::lossy(&format!("moved{}:{}", birth.moves, birth.id.0));
@@ -136,7 +136,8 @@ impl Moved {
         !self.0.borrow().is_empty()
     }
 
-    /// Returns whether a client finds a server there. The names in a client's settings follow the servers.
+    /// Returns whether a client reaches a server at this address. The host names in a client's settings follow a server
+    /// that moves.
     pub(super) fn client_reaches(&self, at: &Endpoint) -> bool {
         let place = place_at(at);
         *at == endpoint(place) || *at == self.address(place)
@@ -154,5 +155,5 @@ pub fn endpoint(place: ProcessId) -> Endpoint {
 pub fn place_at(endpoint: &Endpoint) -> ProcessId {
     let number = endpoint.as_str().rsplit(':').next();
     let number = number.and_then(|number| number.parse().ok());
-    ProcessId(number.expect("one of ours"))
+    ProcessId(number.expect("the simulator made this address"))
 }

@@ -180,7 +180,8 @@ fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
 const AFTER_BREAK_US: (u64, u64) = (20_000, 300_000);
 
 /// Streams break. Usually the links from servers to the client are cut first, so that replies are lost. Sometimes a
-/// server dies meanwhile. A client claims only at a server that it hears, so slow links lose the replies to claims.
+/// server dies meanwhile. A client claims only at a server whose messages reach it, so it takes a slow link to lose the
+/// replies to claims.
 fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
     // How long the links to the client are cut. If a server dies, the cut lasts long enough for its slots to recover.
     const DEAF_US: (u64, u64) = (20_000, 400_000);

@@ -24,7 +24,7 @@ const SERVERS: u32 = 3;
 
 const CLIENTS: u32 = 4;
 
-/// How long each client's sessions outlast their leases, in a scenario with pauses.
+/// How long each client may pause after its lease has ended, in a scenario with pauses.
 const PAUSES_US_MAX: [u64; CLIENTS as usize] = [u64::MAX, u64::MAX, 2_000_000, 0];
 
 /// The length of the fault phase, and of one with general outages.
@@ -316,12 +316,12 @@ fn converged(world: &World<Part>) -> Result<(), Violation> {
     let not = |text| Err(Violation::new("converged", world.now(), None, text));
     let states: Vec<&ClusterState> = servers(world).map(|server| server.node().state()).collect();
     if states.iter().any(|state| *state != states[0]) {
-        return not("servers have other states at the end".to_owned());
+        return not("the servers' states differ at the end".to_owned());
     }
     let state = states[0];
     let running = state.running().count();
     if running != SERVERS as usize {
-        return not(format!("{running} servers run by the log"));
+        return not(format!("the log lists {running} running servers"));
     }
     let unserved = state.slots().find(|(_, slot)| !slot.serving);
     if let Some((slot, at)) = unserved {

@@ -24,7 +24,7 @@ use super::super::process::Birth;
 pub enum Sabotage {
     /// Clients do not subtract the margin and the message delay from their leases.
     LongLease,
-    /// Servers acknowledge renewals at once, without the leader and its quorum; they pass them on, too.
+    /// Servers acknowledge renewals at once, without the leader and its quorum. They still forward them.
     NoRound,
     /// A restarted server keeps its old incarnation.
     SameProcess,

@@ -69,14 +69,14 @@ pub struct Server {
     digested: LogIndex,
     slots: Vec<(Epoch, bool)>,
     sessions: Vec<SessionId>,
-    /// Those of them that are not dead.
+    /// The sessions that are not dead.
     live: Vec<SessionId>,
     leads: Option<u64>,
     large: bool,
     /// The units of work of its last step.
     work: u64,
     ticks_at: Tick,
-    /// Whether its alarm is set for work that is left, and not for the next tick.
+    /// Whether the alarm is set for unfinished work rather than for the next tick.
     hurries: bool,
     listing: Option<Listing<ResourceDetail>>,
     lists_at: Tick,
@@ -92,7 +92,7 @@ impl Server {
         out: &mut Out,
     ) -> Self {
         let disk = disk.0.as_mut().expect("a server has a disk");
-        let stored = disk.open().expect("nobody damages disks here");
+        let stored = disk.open().expect("the simulator corrupts no disk");
         let mut actions = Vec::new();
         let replica = Replica::new(now, REPLICA, stored, birth.seed, &mut actions);
         let replica = replica.expect("the configuration is sound");
@@ -370,9 +370,9 @@ impl Server {
                 out.push(Output::Close { stream: key });
             }
             // No fence command is configured.
-            NodeOutput::Fence { session, .. } => panic!("no fence for {session:?} is there"),
+            NodeOutput::Fence { session, .. } => panic!("unexpected fence for {session:?}"),
             // The simulation issues no operator orders.
-            NodeOutput::Ordered { order, .. } => panic!("nobody gave the order {order:?}"),
+            NodeOutput::Ordered { order, .. } => panic!("unexpected order {order:?}"),
             NodeOutput::Log(notice) => self.notice(now, &notice, out),
         }
     }

@@ -34,7 +34,7 @@ pub struct Setup {
     pub servers: u32,
     /// The clients' mix of operations.
     pub taste: Taste,
-    /// How long a client's sessions outlast their leases.
+    /// How long a client may pause after its lease has ended.
     pub pause_us_max: u64,
     /// Whether the course is [`Course::Large`](super::Course::Large).
     pub large: bool,

@@ -37,7 +37,7 @@ enum Doing {
     Pausing,
     /// It waits for an answer.
     Waiting,
-    /// It waits a little before it asks the server that it was sent to.
+    /// It waits briefly before it follows a redirect.
     Turning,
 }
 

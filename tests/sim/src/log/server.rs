@@ -100,7 +100,7 @@ impl Server {
         out: &mut Out,
     ) -> Self {
         let disk = disk.0.as_mut().expect("a server has a disk");
-        let stored = disk.open().expect("nobody damages disks here");
+        let stored = disk.open().expect("the simulator corrupts no disk");
         assert_eq!(stored.identity, identity);
         let mut actions = Vec::new();
         let replica = Replica::new(now, CONFIG, stored, birth.seed, &mut actions);
@@ -222,7 +222,7 @@ impl Server {
         self.state = if bytes.is_empty() {
             ClusterState::new()
         } else {
-            convert::snapshot(bytes).expect("a snapshot of ours")
+            convert::snapshot(bytes).expect("a server wrote the snapshot")
         };
         assert!(self.state.applied() <= index);
         let index = self.state.applied();

@@ -50,12 +50,12 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
                 Ok(Ok(outcome)) => outcomes.push(outcome),
                 Ok(Err((violation, world))) => {
                     eprintln!("{}", Report::new(seed, test, violation, &world.history));
-                    failed.lock().expect("nobody panics here").push(seed);
+                    failed.lock().expect("no worker has panicked").push(seed);
                 }
-                Err(_) => failed.lock().expect("nobody panics here").push(seed),
+                Err(_) => failed.lock().expect("no worker has panicked").push(seed),
             }
             if is_long() && (seed + 1).is_multiple_of(SAID_EVERY) {
-                let failed = failed.lock().expect("nobody panics here");
+                let failed = failed.lock().expect("no worker has panicked");
                 eprintln!("{test}: {} of {}; failed {failed:?}", seed + 1, seeds.end);
             }
         }
@@ -63,10 +63,10 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
     let outcomes = std::thread::scope(|scope| {
         let parts: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         let done = parts.into_iter().map(|part| part.join());
-        done.flat_map(|outcomes| outcomes.expect("nobody panics here"))
+        done.flat_map(|outcomes| outcomes.expect("no worker has panicked"))
             .collect()
     });
-    let mut failed = failed.into_inner().expect("nobody panics here");
+    let mut failed = failed.into_inner().expect("no worker has panicked");
     failed.sort_unstable();
     assert_eq!(failed, Vec::<u64>::new(), "seeds that failed");
     outcomes
@@ -83,8 +83,8 @@ fn nothing_is_lost() {
     }
     println!("answered {answered}; {covered}; {faults}");
     if reaches_everything() {
-        assert_eq!(faults.missing(), [], "every kind of fault took part");
-        assert_eq!(covered.missing(), [], "there was too little of this");
+        assert_eq!(faults.missing(), [], "every kind of fault occurred");
+        assert_eq!(covered.missing(), [], "coverage below its minimum");
         assert!(answered > 200 * seeds.count() as u64, "{answered}");
     }
 }

@@ -91,7 +91,7 @@ fn two() -> World<Notes> {
 }
 
 fn notes(world: &World<Notes>, id: ProcessId) -> Vec<&str> {
-    let notes = world.process(id).expect("it lives");
+    let notes = world.process(id).expect("the process is alive");
     let notes = notes.0.iter().map(|(_, note)| note.as_str());
     notes.filter(|note| *note != "wake").collect()
 }
@@ -117,11 +117,11 @@ fn a_stream_keeps_its_order_and_waits_for_its_link() {
         let before = notes(&world, B).len() as u64 - 1;
         world.set_gate(A, B, gate);
         say(&mut world, A, before..before + 5);
-        assert_eq!(notes(&world, B), expected(before), "nobody hears anything");
+        assert_eq!(notes(&world, B), expected(before), "nothing arrives");
         say(&mut world, B, 100..101);
         assert!(
             notes(&world, A).contains(&"message 100"),
-            "the other way is open"
+            "the other direction is open"
         );
         world.set_gate(A, B, Gate::Open);
         world.run(100_000);
@@ -150,7 +150,7 @@ fn a_break_is_noticed_when_the_reset_gets_through() {
     world.break_streams(A, B);
     world.run(500_000);
     assert_eq!(notes(&world, A), ["closed"]);
-    assert_eq!(notes(&world, B), ["opened"], "it hears nothing");
+    assert_eq!(notes(&world, B), ["opened"], "the reset has not arrived");
     world.set_gate(A, B, Gate::Open);
     world.run(100_000);
     assert_eq!(notes(&world, B), ["opened", "closed"]);
@@ -206,7 +206,7 @@ fn a_resumed_process_gets_its_queued_inputs_and_its_clock_has_advanced() {
     assert_eq!(notes(&world, B), ["opened"]);
     world.resume(B);
     assert_eq!(notes(&world, B).len(), 4);
-    let heard = &world.process(B).expect("it lives").0;
+    let heard = &world.process(B).expect("the process is alive").0;
     let (at, _) = heard.last().expect("a note");
     let passed = at.since(before);
     assert!(passed.abs_diff(5_200_000) < 10_000, "{passed}");

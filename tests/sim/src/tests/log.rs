@@ -30,7 +30,7 @@ fn replicas_agree_and_clients_are_answered() {
     }
     println!("answered {answered}, streams broken {broken}, messages held {held}; {coverage}");
     if super::reaches_everything() {
-        assert_eq!(coverage.missing(), [], "every kind of fault took part");
+        assert_eq!(coverage.missing(), [], "every kind of fault occurred");
         assert!(answered > 20 * SEEDS && broken > SEEDS / 4 && held > SEEDS);
         assert!(coverage.died_of_disk > 0);
     }

@@ -35,7 +35,7 @@ fn nothing_is_lost() {
 fn node(world: &World<Part>, place: ProcessId) -> &ServerMachine {
     match world.process(place) {
         Some(Part::Server(server)) => server.node(),
-        _ => panic!("{place:?} is no server that runs"),
+        _ => panic!("{place:?} is not a running server"),
     }
 }
 
