@@ -8,73 +8,85 @@ use super::page::{cell, paragraphs, slug};
 use super::schema::{Call, Content, Field, FieldKind, File, Payload, Service, Type, files};
 use super::{Page, ReferenceError};
 
-/// Details of a service that are not in its file's comments.
-struct Known {
+/// The facts about a service that its `.proto` file does not state.
+struct ServiceInfo {
     service: &'static str,
-    by: &'static str,
-    whom: &'static str,
+    served_by: &'static str,
+    used_by: &'static str,
     /// Whether only servers use the service.
     is_internal: bool,
 }
 
 const LOCK_SERVER: &str = "lock server";
 
-/// Every service. The page has them in this order.
-const SERVICES: [Known; 13] = [
-    known("Cluster", LOCK_SERVER, "clients, and operators by `dlm`"),
-    known("Lease", LOCK_SERVER, "clients"),
-    known("Eviction", LOCK_SERVER, "mounts that would join again"),
-    known("Link", LOCK_SERVER, "clients that hold locks"),
-    known("Lock", LOCK_SERVER, "operators: `dlm purge`"),
-    known(
+/// All services, in the order of the page.
+const SERVICES: [ServiceInfo; 13] = [
+    public(
+        "Cluster",
+        LOCK_SERVER,
+        "clients, and operators through `dlm`",
+    ),
+    public("Lease", LOCK_SERVER, "clients"),
+    public("Eviction", LOCK_SERVER, "mounts that want to rejoin"),
+    public("Link", LOCK_SERVER, "clients that hold locks"),
+    public("Lock", LOCK_SERVER, "operators through `dlm purge`"),
+    public(
         "Inspect",
         LOCK_SERVER,
-        "whoever looks at locks: `dlm`, the page",
+        "tools that inspect locks, such as `dlm` and the web page",
     ),
-    known(
+    public(
         "Rights",
         LOCK_SERVER,
-        "nodes and fence agents, about their callers",
+        "nodes and fence agents, to check their callers' rights",
     ),
-    known("Fault", LOCK_SERVER, "tests: `dlm fault`"),
-    known(
+    public("Fault", LOCK_SERVER, "tests through `dlm fault`"),
+    public(
         "Node",
         "filesystem node",
-        "whoever gives nodes orders: `dlm node`, `dlm workload`",
+        "tools that control nodes, such as `dlm node` and `dlm workload`",
     ),
-    known("Fence", "fence agent", "lock servers, by `dlm fence call`"),
-    known("Agent", "`dlm agent`", "programs that hold a lock"),
+    public(
+        "Fence",
+        "fence agent",
+        "lock servers through `dlm fence call`",
+    ),
+    public("Agent", "agent (`dlm agent`)", "programs that hold a lock"),
     internal("Peer"),
     internal("Founding"),
 ];
 
-const fn known(service: &'static str, by: &'static str, whom: &'static str) -> Known {
-    Known {
+const fn public(
+    service: &'static str,
+    served_by: &'static str,
+    used_by: &'static str,
+) -> ServiceInfo {
+    ServiceInfo {
         service,
-        by,
-        whom,
+        served_by,
+        used_by,
         is_internal: false,
     }
 }
 
-const fn internal(service: &'static str) -> Known {
-    Known {
+const fn internal(service: &'static str) -> ServiceInfo {
+    ServiceInfo {
         service,
-        by: LOCK_SERVER,
-        whom: "**internal**: lock servers among themselves",
+        served_by: LOCK_SERVER,
+        used_by: "other lock servers (**internal**)",
         is_internal: true,
     }
 }
 
-/// The head of the page. Its examples are against a server that was started without arguments.
+/// The page's introduction. Its examples use a server that was started without arguments.
 const HEAD: &str = include_str!("grpc_head.md");
 
 pub(super) fn page() -> Result<Page, ReferenceError> {
-    let files = sorted()?;
+    let files = sorted_files()?;
     let mut text = HEAD.to_owned();
-    contents(&files, &mut text)?;
+    append_index(&files, &mut text)?;
     for file in &files {
-        one_file(file, &mut text)?;
+        append_file(file, &mut text)?;
     }
     Ok(Page {
         name: "grpc.md".into(),
@@ -83,7 +95,7 @@ pub(super) fn page() -> Result<Page, ReferenceError> {
 }
 
 /// Returns all files, in the order of `SERVICES`.
-fn sorted() -> Result<Vec<File>, ReferenceError> {
+fn sorted_files() -> Result<Vec<File>, ReferenceError> {
     let mut all = Vec::new();
     for encoded in [
         SERVER_DESCRIPTORS,
@@ -106,17 +118,19 @@ fn sorted() -> Result<Vec<File>, ReferenceError> {
     Ok(keyed.into_iter().map(|(_, file)| file).collect())
 }
 
-fn find(service: &Service) -> Result<(usize, &'static Known), ReferenceError> {
+fn find(service: &Service) -> Result<(usize, &'static ServiceInfo), ReferenceError> {
     let mut listed = SERVICES.iter().enumerate();
     listed
-        .find(|(_, known)| known.service == service.name)
+        .find(|(_, info)| info.service == service.name)
         .ok_or_else(|| ReferenceError::UnknownService(service.name.clone()))
 }
 
-fn contents(files: &[File], text: &mut String) -> Result<(), ReferenceError> {
-    text.push_str("\n## Services\n\n| service | served by | for | calls |\n|---|---|---|---|\n");
+fn append_index(files: &[File], text: &mut String) -> Result<(), ReferenceError> {
+    text.push_str(
+        "\n## Services\n\n| service | served by | used by | calls |\n|---|---|---|---|\n",
+    );
     for service in files.iter().flat_map(|file| &file.services) {
-        let (_, known) = find(service)?;
+        let (_, info) = find(service)?;
         let calls = service.calls.iter().map(|call| {
             let anchor = slug(&call_heading(service, call));
             format!("[{}](#{anchor})", call.name)
@@ -127,17 +141,17 @@ fn contents(files: &[File], text: &mut String) -> Result<(), ReferenceError> {
             "| [{}](#{}) | {} | {} | {} |",
             service.name,
             slug(&service_heading(service)),
-            known.by,
-            known.whom,
+            info.served_by,
+            info.used_by,
             calls.join(", ")
         );
     }
     Ok(())
 }
 
-fn one_file(file: &File, text: &mut String) -> Result<(), ReferenceError> {
+fn append_file(file: &File, text: &mut String) -> Result<(), ReferenceError> {
     let _ = write!(text, "\n## {}\n", file.name);
-    said(&file.about, text);
+    append_comment(&file.about, text);
     let names = file.types.iter().map(|one| {
         let anchor = slug(&type_heading(one));
         format!("[{}](#{anchor})", one.name)
@@ -145,28 +159,28 @@ fn one_file(file: &File, text: &mut String) -> Result<(), ReferenceError> {
     let names: Vec<String> = names.collect();
     let _ = write!(text, "\nMessages and enums: {}.\n", names.join(", "));
     for service in &file.services {
-        one_service(service, text)?;
+        append_service(service, text)?;
     }
     for one in &file.types {
-        one_type(one, text);
+        append_type(one, text);
     }
     Ok(())
 }
 
-fn one_service(service: &Service, text: &mut String) -> Result<(), ReferenceError> {
-    let (_, known) = find(service)?;
+fn append_service(service: &Service, text: &mut String) -> Result<(), ReferenceError> {
+    let (_, info) = find(service)?;
     let _ = write!(
         text,
-        "\n### {}\n\nServed by the {}. For {}.\n",
+        "\n### {}\n\nServed by the {}. Used by {}.\n",
         service_heading(service),
-        known.by,
-        if known.is_internal {
-            "lock servers among themselves only: **internal**, and other in another version"
+        info.served_by,
+        if info.is_internal {
+            "other lock servers only. It is **internal**, and may change between versions"
         } else {
-            known.whom
+            info.used_by
         }
     );
-    said(&service.about, text);
+    append_comment(&service.about, text);
     for call in &service.calls {
         let _ = write!(
             text,
@@ -175,20 +189,20 @@ fn one_service(service: &Service, text: &mut String) -> Result<(), ReferenceErro
             payload(&call.request),
             payload(&call.reply)
         );
-        said(&call.about, text);
+        append_comment(&call.about, text);
     }
     Ok(())
 }
 
-fn one_type(one: &Type, text: &mut String) {
+fn append_type(one: &Type, text: &mut String) {
     let _ = write!(text, "\n### {}\n", type_heading(one));
-    said(&one.about, text);
+    append_comment(&one.about, text);
     match &one.content {
         Content::Message(fields) if fields.is_empty() => text.push_str("\nNo fields.\n"),
         Content::Message(fields) => {
             text.push_str("\n| field | number | type | |\n|---|---|---|---|\n");
             for field in fields {
-                one_field(field, text);
+                append_field(field, text);
             }
         }
         Content::Enum(values) => {
@@ -201,7 +215,7 @@ fn one_type(one: &Type, text: &mut String) {
     }
 }
 
-fn one_field(field: &Field, text: &mut String) {
+fn append_field(field: &Field, text: &mut String) {
     let kind = match &field.kind {
         FieldKind::Scalar(name) => name.clone(),
         FieldKind::Message(name) => format!("[{name}](#{})", slug(&format!("message {name}"))),
@@ -225,7 +239,7 @@ fn one_field(field: &Field, text: &mut String) {
 }
 
 /// Appends a comment as paragraphs, unless it is empty.
-fn said(about: &str, text: &mut String) {
+fn append_comment(about: &str, text: &mut String) {
     if !about.is_empty() {
         let _ = write!(text, "\n{}\n", paragraphs(about));
     }

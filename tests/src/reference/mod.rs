@@ -32,7 +32,7 @@ pub fn pages() -> Result<Vec<Page>, ReferenceError> {
 pub fn write(pages: &[Page]) -> Result<(), ReferenceError> {
     let directory = directory();
     fs::create_dir_all(&directory).map_err(|source| file_error("", source))?;
-    for name in strangers(pages)? {
+    for name in extra_files(pages)? {
         fs::remove_file(directory.join(&name)).map_err(|source| file_error(&name, source))?;
     }
     for page in pages {
@@ -52,10 +52,8 @@ pub fn difference(pages: &[Page]) -> Result<Option<String>, ReferenceError> {
         match fs::read_to_string(directory().join(&page.name)) {
             Ok(there) if there == page.text => {}
             Ok(there) => {
-                let line = first_line_apart(&there, &page.text);
-                return Ok(Some(format!(
-                    "{path} is not what would be written, from line {line} on"
-                )));
+                let line = first_different_line(&there, &page.text);
+                return Ok(Some(format!("{path} is stale from line {line} on")));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Some(format!("{path} is missing")));
@@ -63,18 +61,18 @@ pub fn difference(pages: &[Page]) -> Result<Option<String>, ReferenceError> {
             Err(error) => return Err(file_error(&page.name, error)),
         }
     }
-    let stranger = strangers(pages)?.into_iter().next();
-    Ok(stranger.map(|name| format!("{DIRECTORY}/{name} is no page")))
+    let extra = extra_files(pages)?.into_iter().next();
+    Ok(extra.map(|name| format!("{DIRECTORY}/{name} is not a generated page")))
 }
 
 /// Returns the number, from 1, of the first line in which two texts differ.
-fn first_line_apart(one: &str, other: &str) -> usize {
+fn first_different_line(one: &str, other: &str) -> usize {
     let same = one.lines().zip(other.lines()).take_while(|(a, b)| a == b);
     same.count() + 1
 }
 
 /// Returns the names of the files in the directory that are not pages.
-fn strangers(pages: &[Page]) -> Result<BTreeSet<String>, ReferenceError> {
+fn extra_files(pages: &[Page]) -> Result<BTreeSet<String>, ReferenceError> {
     let entries = match fs::read_dir(directory()) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),

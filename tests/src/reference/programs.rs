@@ -19,7 +19,7 @@ pub(super) struct Program {
 pub(super) const PROGRAMS: [Program; 3] = [
     Program {
         name: "dlm",
-        what: "the command of users and operators: locks, views, orders, faults",
+        what: "the command for users and operators: take and inspect locks, control nodes, inject faults",
     },
     Program {
         name: "dlm-server",
@@ -49,7 +49,7 @@ pub(super) fn page(path: &Path, program: &Program) -> Result<Page, ReferenceErro
     let mut helps = Vec::new();
     collect(path, program.name, &[], &mut helps)?;
     let mut text = format!(
-        "# Commands of {}\n\n{}\nWhat `--help` prints, for every command. [Other pages](README.md).\n\n",
+        "# Commands of {}\n\n{}\nThe `--help` text of every command. [Other pages](README.md).\n\n",
         program.name,
         sentence(program.what)
     );
@@ -155,7 +155,7 @@ pub(super) fn index() -> Page {
     }
     text.push_str(
         "| [gRPC](grpc.md) | services, calls, messages and enums of lock servers, nodes and fence agents; how to \
-         ask without a `.proto` file |\n\n\
+         call them without a `.proto` file |\n\n\
          The [README](../../README.md#documentation) lists the other pages.\n\n\
          ## Regenerating these pages\n\n\
          They come from `--help` and from the comments in [proto/proto](../../proto/proto): change those, and \

@@ -101,7 +101,7 @@ fn file(described: &FileDescriptorProto) -> Result<File, ReferenceError> {
     let info = described.source_code_info.as_ref();
     let info = info.ok_or_else(|| {
         let name = described.name();
-        ReferenceError::Descriptors(format!("{name} is there without its comments"))
+        ReferenceError::Descriptors(format!("the descriptor of {name} has no comments"))
     })?;
     let source = Source::of(info);
     let mut types = Vec::new();
