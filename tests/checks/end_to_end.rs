@@ -105,7 +105,9 @@ async fn the_demo_deadlocks_only_without_a_policy() {
     let mut demo = Command::new(program("fs-node"));
     demo.args(["demo", "--json", "--seconds", "2", "--seed", "5"]);
     let output = demo.current_dir(&directory).kill_on_drop(true).output();
-    let output = within(LIMIT, "the demo", output).await.expect("it starts");
+    let output = within(LIMIT, "the demo", output)
+        .await
+        .expect("the demo starts");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {errors}", output.status);
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");

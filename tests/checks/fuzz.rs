@@ -8,15 +8,15 @@ use glockwork_testing::effort::is_long;
 use tests::fuzz::{corpus, frames, input, operations};
 
 fn run(target: &str, inputs: u64, body: fn(&[u8])) {
-    let kept = corpus(target).expect("the inputs that are kept");
-    assert!(!kept.is_empty(), "there are some");
+    let kept = corpus(target).expect("the corpus is readable");
+    assert!(!kept.is_empty(), "the corpus is empty");
     if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
         let seed = seed.parse().expect("GLOCKWORK_SEED is a number");
         return body(&input(seed, &kept));
     }
     for (number, bytes) in kept.iter().enumerate() {
         let ended = catch_unwind(|| body(bytes));
-        assert!(ended.is_ok(), "the {number}th input in the order of names");
+        assert!(ended.is_ok(), "corpus input {number}, sorted by name");
     }
     for seed in 0..if is_long() { 100 * inputs } else { inputs } {
         let ended = catch_unwind(|| body(&input(seed, &kept)));

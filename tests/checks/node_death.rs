@@ -57,7 +57,7 @@ impl Cluster {
         let here = ["R1", "R2", "R8"].map(slot);
         assert!(
             here.iter().all(|slot| !lost.contains(slot)),
-            "slots of their own"
+            "the survivor's slots are not lost"
         );
         let mut cluster = Self {
             now: Tick(0),
@@ -255,7 +255,7 @@ fn kept(events: &[Event]) -> Vec<Event> {
         if let tests::oracle::What::Completion { value, .. } = &mut event.what
             && matches!(event.tag.as_str(), "a5" | "rR5")
         {
-            assert_eq!(value.as_deref(), Some(""), "the kernel lost it");
+            assert_eq!(value.as_deref(), Some(""), "the kernel lost the value");
             *value = Some("INIT2".to_owned());
         }
     }
@@ -273,7 +273,7 @@ fn a_node_death_matches_the_kernels_recording() {
     play(&mut survivor, &node1, 1..=6);
     play(&mut dead, &node2, 1..=8);
     let text = std::fs::read_to_string(repository(DATA).join("node_death.node2.scenarios.txt"));
-    let text = text.expect("the list of what the node did");
+    let text = text.expect("the dead node's operations are readable");
     for line in text.lines().skip(1 + 8) {
         let operation = Operation::parse(line).expect("an operation");
         let (_, events) = dead.step(&operation);

@@ -63,7 +63,7 @@ fn assert_pass<K: Kernel>(stride: usize, fresh: impl Fn() -> K) {
         assert_eq!(first.map(ToString::to_string), None, "{}", path.display());
         assert_eq!(outcome.passed, scenarios.len());
     }
-    assert_eq!(recorded, 1903, "all recordings are there");
+    assert_eq!(recorded, 1903, "the number of recorded scenarios");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn seeds(normally: u64) -> std::ops::Range<u64> {
 /// Asserts that both lock managers return the same result for each step.
 fn assert_agree(seed: u64, lines: &[String], mut ours: impl Kernel, mut expected: impl Kernel) {
     for (step, line) in lines.iter().enumerate() {
-        let operation = Operation::parse(line).expect("of the language");
+        let operation = Operation::parse(line).expect("a valid operation");
         let (ours, expected) = (ours.step(&operation), expected.step(&operation));
         assert_eq!(
             ComparedReply::new(ours.0, &ours.1),
@@ -149,7 +149,7 @@ fn random_scenarios_use_the_whole_language() {
         let mut table = Table::desk();
         for line in scenario(&mut Random::new(seed)) {
             missing.retain(|word| !line.contains(word.as_str()));
-            let (ret, events) = table.step(&Operation::parse(&line).expect("of the language"));
+            let (ret, events) = table.step(&Operation::parse(&line).expect("a valid operation"));
             *seen.entry(ret.to_owned()).or_default() += 1;
             for event in events {
                 let text = event.what.to_string();
@@ -219,7 +219,7 @@ fn a_malformed_recording_is_reported_with_its_line() {
     let good = r#"{"s":"x","i":1,"op":"wait 0","ret":"0","ev":[]}"#;
     for (line, what) in [
         (r#"{"s":"x"}"#, "op is not a string"),
-        ("[]", "it is no object"),
+        ("[]", "it is not an object"),
         ("{", "EOF while parsing"),
         (
             r#"{"s":"x","i":1,"op":"lokc 1 a R EX"}"#,
@@ -286,7 +286,7 @@ fn the_program_prints_a_summary_and_sets_its_exit_status() {
             .args(arguments)
             .current_dir(directory.path())
             .output()
-            .expect("it runs");
+            .expect("the program runs");
         let (said, complaint) = (output.stdout, String::from_utf8_lossy(&output.stderr));
         assert_eq!(
             output.status.code(),

@@ -6,7 +6,7 @@ use glockwork_testing::repository;
 use tests::reference::{COMMAND, DIRECTORY, Page, difference, pages};
 
 fn made() -> Vec<Page> {
-    pages().expect("the programs and the descriptors say what they are")
+    pages().expect("the help texts and descriptors are readable")
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn anchors(page: &Page) -> BTreeSet<String> {
 fn examples_name_existing_rpcs_and_messages() {
     let pages = made();
     let page = pages.iter().find(|page| page.name == "grpc.md");
-    let text = &page.expect("the page of the services").text;
+    let text = &page.expect("the gRPC page exists").text;
     let examples = text.lines().filter(|line| line.starts_with("$ "));
     let named: Vec<String> = examples
         .filter_map(|line| line.split("glockwork.v1.").nth(1))

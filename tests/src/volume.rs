@@ -55,11 +55,11 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
             create(tx, root, name.as_bytes(), &new)
         });
         let made = made.expect("a file").inum.address;
-        assert_eq!(made, file(number), "the first inode that is free has moved");
+        assert_eq!(made, file(number), "the first free inode has moved");
     }
     for number in 1..=files {
         let placed = image.run(Time::default(), |tx| fill(tx, file(number), bytes));
-        placed.expect("places for a file");
+        placed.expect("the file's blocks are allocated");
     }
     count(&mut image, layout.superblock());
     write(path, &image);
@@ -94,7 +94,7 @@ fn fill(tx: &mut Transaction<'_>, number: u64, bytes: u64) -> Result<(), Error> 
     let mut dinode = inode(tx, number)?;
     let blocks = bytes.div_ceil(tx.geometry().block_bytes() as u64);
     let placed = data::allocate(tx, &mut dinode, 0..blocks)?;
-    assert_eq!(placed.end, blocks, "a file that takes one transaction");
+    assert_eq!(placed.end, blocks, "the file fits one transaction");
     dinode.size = bytes;
     tx.put_inode(&dinode)
 }

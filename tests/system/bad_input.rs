@@ -71,7 +71,7 @@ fn unreachable_server_is_named_with_a_remedy() {
     let text = run(&volume);
     assert!(
         text.contains(NOBODY) && text.contains("dlm-server"),
-        "what, and what to do: {text}"
+        "the cause and the remedy: {text}"
     );
 }
 
@@ -92,7 +92,7 @@ fn missing_foreign_or_truncated_volume_is_refused() {
     }
 
     let cut = volume(&dir);
-    let bytes = fs::metadata(&cut).expect("there").len();
+    let bytes = fs::metadata(&cut).expect("the file exists").len();
     fs::OpenOptions::new()
         .write(true)
         .open(&cut)
@@ -112,7 +112,7 @@ fn existing_data_is_not_overwritten_without_a_flag() {
     let text = refusal(&["demo", "--volume", &path, "--seconds", "1"], 1);
     assert!(text.contains("mine"), "{text}");
     assert_eq!(
-        fs::read(Path::new(&path)).expect("there"),
+        fs::read(Path::new(&path)).expect("the file exists"),
         vec![7; 65536],
         "untouched"
     );

@@ -138,7 +138,8 @@ async fn missing_services_are_skipped() {
     let programs = tempfile::tempdir().expect("a directory");
     let fails = programs.path().join("redis-server");
     std::fs::write(&fails, "#!/bin/sh\necho there is no room; exit 1\n").expect("a program");
-    std::fs::set_permissions(&fails, PermissionsExt::from_mode(0o755)).expect("it can be run");
+    std::fs::set_permissions(&fails, PermissionsExt::from_mode(0o755))
+        .expect("the script is executable");
     let arguments = ["--start=1", "--peers=redis,etcd", "seq"];
     let ran = dlm()
         .args(arguments)
@@ -171,7 +172,7 @@ async fn all_end(arguments: &[&str], processes: usize) {
         .stdout(Stdio::null())
         .spawn()
         .expect("dlm runs");
-    let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
+    let mut said = BufReader::new(running.stderr.take().expect("stderr is piped")).lines();
     read_until(&mut said, "turn 1").await;
     let code = end_with_children(&mut running, processes, Signal::TERM).await;
     assert_eq!(code, Some(128 + 15));
@@ -185,7 +186,7 @@ pub(crate) async fn read_until(said: &mut Lines<BufReader<ChildStderr>>, words: 
                 return;
             }
         }
-        panic!("it ended before it said {words:?}");
+        panic!("the benchmark ended before it printed {words:?}");
     };
     within(PATIENCE, words, reading).await;
 }
@@ -196,17 +197,17 @@ pub(crate) async fn end_with_children(
     count: usize,
     signal: Signal,
 ) -> Option<i32> {
-    let id = running.id().expect("it runs");
+    let id = running.id().expect("the process runs");
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
-    let children = children.expect("its children");
+    let children = children.expect("the list of child processes");
     assert_eq!(children.split_whitespace().count(), count, "{children}");
     let pid = Pid::from_raw(id.cast_signed()).expect("a process");
-    kill_process(pid, signal).expect("told to end");
-    let ended = within(PATIENCE, "its end", running.wait()).await;
+    kill_process(pid, signal).expect("the signal is sent");
+    let ended = within(PATIENCE, "the process ends", running.wait()).await;
     for child in children.split_whitespace() {
         // A killed process stays in `/proc` until it is reaped.
         let path = Path::new("/proc").join(child);
         until("the end of its servers", async || !path.exists()).await;
     }
-    ended.expect("it ended").code()
+    ended.expect("an exit status").code()
 }

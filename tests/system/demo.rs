@@ -178,8 +178,8 @@ fn an_interrupt_leaves_nothing_behind() {
     let (mut child, progress) = running(&dir);
     kill_process(Pid::from_child(&child), Signal::INT).expect("interrupted");
     std::thread::spawn(move || progress.for_each(drop));
-    let status = child.wait().expect("it ends");
-    assert_eq!(status.code(), Some(130), "as a shell tells an interrupt");
+    let status = child.wait().expect("the demo ends");
+    assert_eq!(status.code(), Some(130), "a shell's exit code for SIGINT");
     assert_nothing_left(&dir);
 }
 
@@ -191,7 +191,7 @@ fn a_demo_that_is_killed_leaves_no_process() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut child, _progress) = running(&dir);
     child.kill().expect("killed");
-    child.wait().expect("it ends");
+    child.wait().expect("the demo ends");
     let _ = fs::remove_dir_all(scratch(&dir));
     assert_nothing_left(&dir);
 }

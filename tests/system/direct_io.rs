@@ -55,7 +55,7 @@ fn whole(result: Result<Outcome, IoError>, bytes: usize) -> Outcome {
     outcome
 }
 
-/// Real gfs2 never returns from this one.
+/// The kernel's gfs2 never returns from this read.
 #[test]
 fn a_read_into_a_mapping_of_the_range_that_is_read() {
     under(&Policy::ALL, |node, task| {
@@ -196,7 +196,7 @@ fn a_list_over_shared_private_and_plain_memory() {
         assert_eq!(
             file.load_u64(PAGE_BYTES),
             0,
-            "what was read into a private mapping stays private"
+            "data read into a private mapping stays private"
         );
     });
 }

@@ -41,10 +41,13 @@ async fn a_line_names_lockspace_resource_node_session_token_and_request() {
         let one = connect(&servers.endpoints(), "node1").await;
         let two = connect(&servers.endpoints(), "node2").await;
         let jobs = one.lockspace("jobs").await.expect("a lockspace");
-        let held = jobs.lock(NAME, Mode::Ex).await.expect("it is free");
+        let held = jobs.lock(NAME, Mode::Ex).await.expect("the lock is free");
         let others = two.lockspace("jobs").await.expect("a lockspace");
         let tried = others.try_lock(NAME, Mode::Pr).await;
-        assert!(matches!(tried, Err(LockError::TryFailed)), "it is held");
+        assert!(
+            matches!(tried, Err(LockError::TryFailed)),
+            "the lock is held"
+        );
 
         let about = |message: &'static str| {
             move |line: &Value| line["message"] == message && line["resource"] == RESOURCE
@@ -97,7 +100,7 @@ async fn a_text_log_quotes_names_and_has_no_password() {
         let _held = jobs
             .lock("b\" mode=NL", Mode::Ex)
             .await
-            .expect("it is free");
+            .expect("the lock is free");
         let evicted = servers.dlm(&servers.endpoint(1), &["evict", name]).await;
         assert!(evicted.is_some_and(|output| output.status.success()));
         let said = loop {

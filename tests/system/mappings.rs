@@ -144,7 +144,11 @@ fn stores_to_a_private_mapping_persist_and_stay_private() {
             "a page that was not copied is the file's"
         );
         shared.store_u64(PAGE_BYTES, 8);
-        assert_eq!(private.load_u64(PAGE_BYTES), 8, "and follows it");
+        assert_eq!(
+            private.load_u64(PAGE_BYTES),
+            8,
+            "and follows the file's changes"
+        );
     });
 }
 
@@ -200,7 +204,7 @@ fn unavailable_page_gives_an_error_instead_of_zeros() {
     // Mapping the file took its glock, which is still cached.
     node.forget(file(2));
     cluster.stop_server();
-    let error = other.try_load_u64(0).expect_err("no lock can be had");
+    let error = other.try_load_u64(0).expect_err("no lock server is left");
     assert!(error.to_string().starts_with("SIGBUS"));
     let task = node.task("after the server");
     let mut plain = AlignedBuf::new(PAGE_BYTES);

@@ -354,7 +354,7 @@ async fn node_metrics_are_documented_and_served() {
 }
 
 async fn get(at: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(at).await.expect("it listens");
+    let mut stream = TcpStream::connect(at).await.expect("the node listens");
     let request = format!("GET {path} HTTP/1.1\r\nHost: {at}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut text = String::new();

@@ -145,7 +145,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         assert!(second > first);
         assert!(
             !servers.process(1).said().contains(WAITS),
-            "nobody held anything"
+            "no client held a lock"
         );
 
         // The kernel's lock on a file shows whether the first command still runs.
@@ -161,7 +161,10 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
             "echo held; sleep 1000",
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
-        until("it holds the lock", async || holder.said().contains("held")).await;
+        until("the command holds the lock", async || {
+            holder.said().contains("held")
+        })
+        .await;
         // The holder does not notice the restarts; its watchdog ends the command when the lease expires.
         holder.stop();
         for waits in 1..=2 {

@@ -31,7 +31,7 @@ fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
     // The script must not inherit the endpoints of another cluster.
     smoke.env_remove("GLOCKWORK_ENDPOINTS").process_group(0);
     let mut smoke = Ended(smoke.spawn().expect("deploy/cluster"));
-    let status = smoke.within(LIMIT).expect("it ends in time");
+    let status = smoke.within(LIMIT).expect("the script ends in time");
     assert!(status.success(), "{status}");
 }
 
@@ -82,7 +82,7 @@ fn compose_alone_builds_a_missing_image() {
         .current_dir(repository(""))
         .process_group(0);
     let mut script = Ended(script.spawn().expect("a shell"));
-    let status = script.within(LIMIT).expect("it ends in time");
+    let status = script.within(LIMIT).expect("the script ends in time");
     assert!(status.success(), "{status}");
 }
 

@@ -44,16 +44,16 @@ async fn a_page_fault_is_an_ancestor_of_the_servers_grant() {
     .await;
 }
 
-/// Waits for a chain of spans between a page fault and a grant that satisfies `so`, then stops the nodes and returns
-/// it.
+/// Waits for a chain of spans between a page fault and a grant that satisfies `accepts`. Then stops the nodes and
+/// returns the chain.
 async fn until(
     collector: &Collector,
     nodes: &mut Nodes,
-    so: impl Fn(&[Span]) -> bool,
+    accepts: impl Fn(&[Span]) -> bool,
 ) -> Vec<Span> {
     loop {
         let ways = collector.below(("dlm-server", "grant"), ("fs-node", "fault"));
-        if let Some(way) = ways.into_iter().find(|way| so(way)) {
+        if let Some(way) = ways.into_iter().find(|way| accepts(way)) {
             for node in 1..=2 {
                 nodes.process(node).terminate().await;
             }

@@ -169,8 +169,8 @@ impl Shell {
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit());
         let mut child = command.spawn().expect("bash");
-        let input = child.stdin.take().expect("it is piped");
-        let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+        let input = child.stdin.take().expect("stdin is piped");
+        let lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
         let (sender, output) = channel();
         let mut lines = lines.map_while(Result::ok);
         thread::spawn(move || lines.try_for_each(|line| sender.send(line)));

@@ -58,7 +58,7 @@ impl Stage {
     }
 
     fn origin(&self) -> String {
-        let server = self.server.as_ref().expect("it runs");
+        let server = self.server.as_ref().expect("the server runs");
         format!("http://{}/", server.http_addr().expect("a page"))
     }
 
@@ -70,7 +70,7 @@ impl Stage {
             .zip(resources)
             .map(|(lockspace, resource)| {
                 let lock = lockspace.lock(resource, Mode::Ex);
-                self.runtime.block_on(lock).expect("it is free")
+                self.runtime.block_on(lock).expect("the lock is free")
             })
             .collect();
         let wanted = resources.into_iter().rev();
@@ -117,7 +117,7 @@ fn deadlock_is_shown_in_red_until_it_ends() {
     assert_eq!(
         browser.value("document.images.length"),
         0,
-        "a name is a name"
+        "the name is shown as text"
     );
 
     browser.until("document.getElementById('recent').textContent.includes('jobs \"left\"')");
@@ -137,7 +137,7 @@ fn deadlock_is_shown_in_red_until_it_ends() {
     assert_eq!(
         browser.value("window.loadedOnce"),
         true,
-        "it was not loaded again"
+        "the page was not reloaded"
     );
 
     let requests = browser.requests();
@@ -179,7 +179,7 @@ fn page_works_without_scripts_and_reports_a_lost_server() {
     for wait in waits {
         wait.abort();
     }
-    let server = stage.server.take().expect("it runs");
+    let server = stage.server.take().expect("the server runs");
     stage.runtime.block_on(server.stop());
     browser.until("document.getElementById('live').className === 'lost'");
 }
@@ -209,7 +209,12 @@ fn no_path_shows_a_token() {
     let held = stage
         .runtime
         .block_on(stage.lockspaces[0].lock("r", Mode::Ex));
-    let token = held.as_ref().expect("it is free").token().0.to_string();
+    let token = held
+        .as_ref()
+        .expect("the lock is free")
+        .token()
+        .0
+        .to_string();
     let get = |path| {
         let at = stage.server.as_ref().and_then(Server::http_addr);
         let mut stream = TcpStream::connect(at.expect("a page")).unwrap();

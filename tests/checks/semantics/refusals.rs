@@ -44,7 +44,7 @@ impl Locks {
                 Output::Done { op: of, status, .. } if of == op => Some(status),
                 _ => None,
             });
-        done.expect("it is answered at once")
+        done.expect("the table answers at once")
     }
 
     fn lock(&mut self, of: (u64, u64), name: &str, mode: Mode, flags: F) -> Status {
@@ -155,7 +155,11 @@ fn each_table_limit_has_its_own_refusal() {
     let queue = locks.lock((2, 2), "r", Mode::Ex, F::empty());
     assert_eq!(queue, refused(Refusal::QueueLength));
     let fails = locks.lock((2, 2), "r", Mode::Ex, F::NOQUEUE);
-    assert_eq!(fails, Status::TryFailed, "what does not wait takes no room");
+    assert_eq!(
+        fails,
+        Status::TryFailed,
+        "a failed try does not count against the limit"
+    );
     locks.lock((1, 2), "s", Mode::Ex, F::empty());
     let resource = locks.lock((1, 3), "t", Mode::Ex, F::empty());
     assert_eq!(resource, refused(Refusal::Resources));

@@ -28,7 +28,7 @@ pub(crate) fn play(script: &str) {
 
 /// Runs one operation and formats its result.
 pub(crate) fn answer(kernel: &mut impl Kernel, operation: &str) -> String {
-    let operation = Operation::parse(operation).expect("of the language");
+    let operation = Operation::parse(operation).expect("a valid operation");
     let (ret, events) = kernel.step(&operation);
     let mut answer = ret.to_owned();
     for Event { tag, what, .. } in events {

@@ -1,4 +1,4 @@
-//! The lock table.
+//! Workloads for the lock table.
 
 use dlm_core::link::OperationKind;
 use dlm_core::operation::{Action, Operation};

@@ -51,13 +51,13 @@ fn from_server(bytes: &[u8]) {
 fn again<F: Frame + Clone>(frame: &F) -> F {
     let mut bytes = Vec::new();
     frame.clone().write(&mut bytes);
-    F::read(&bytes).expect("what was written")
+    F::read(&bytes).expect("a written frame parses")
 }
 
 fn from_peer(frame: PeerFrame) {
     if let Ok(parsed) = convert::peer_frame(frame) {
         let bytes = render::peer_frame(parsed.clone()).encode_to_vec();
-        let rendered = PeerFrame::decode(&bytes[..]).expect("what was written");
+        let rendered = PeerFrame::decode(&bytes[..]).expect("a written frame parses");
         let again = convert::peer_frame(rendered).expect("a frame");
         assert_eq!(again, parsed);
     }

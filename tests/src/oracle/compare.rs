@@ -23,14 +23,14 @@ pub struct Disagreement {
     pub got: String,
 }
 
-/// How the scenarios of a recording went.
+/// The results of a recording's scenarios.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// Scenarios in which every step agreed.
     pub passed: usize,
-    /// The others.
+    /// Scenarios in which a step disagreed.
     pub failed: usize,
-    /// Where these disagreed, in order.
+    /// The steps that disagreed, in order.
     pub disagreements: Vec<Disagreement>,
 }
 

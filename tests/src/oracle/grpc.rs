@@ -121,7 +121,7 @@ impl Grpc<'_> {
             }
             Input::Cancel { op, lock, .. } => (op, asts.cancel(lock)?),
             Input::OwnerEnded { op, owner, .. } => (op, asts.owner_ended(owner)?),
-            other => unreachable!("the desk does not ask for {other:?}"),
+            other => unreachable!("the desk never sends {other:?}"),
         })
     }
 

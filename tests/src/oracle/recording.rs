@@ -126,7 +126,7 @@ fn silent_steps(recording: &Path) -> Result<BTreeSet<(String, usize)>, ReadError
 fn step(line: &str) -> Result<(String, Step), String> {
     let json: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
     if !json.is_object() {
-        return Err("it is no object".to_owned());
+        return Err("it is not an object".to_owned());
     }
     let no_blocking_callbacks = match &json["nobast"] {
         Value::Null => false,

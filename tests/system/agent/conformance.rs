@@ -26,7 +26,7 @@ fn lines(text: &str) -> Vec<String> {
     text.lines().map(line).collect()
 }
 
-/// Runs the conformance program, and returns its lines with those of the real library.
+/// Runs the conformance program. Returns its output lines, and those recorded with the real library.
 async fn answers(library: &str, flags: &str) -> Option<[Vec<String>; 2]> {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let program = stage

@@ -1,6 +1,6 @@
 //! Tests that need a kernel's watchdog or device mapper. They run as shell scripts in an emulated machine.
 //!
-//! `GLOCKWORK_OLD_KERNEL` names its `vmlinuz`. The folder of that name with `.modules` at its end has `watchdog.ko`,
+//! `GLOCKWORK_OLD_KERNEL` names the machine's `vmlinuz`. The same path plus `.modules` is a folder with `watchdog.ko`,
 //! `softdog.ko` and `dm-mod.ko`.
 
 use std::os::unix::fs::symlink;
@@ -18,10 +18,10 @@ use super::stage::run;
 
 const RUN_MAX: Duration = Duration::from_secs(900);
 
-/// The guest's one processor runs unoptimized programs.
+/// Long leases, because the guest's one processor runs unoptimized programs.
 const LEASES: &str = "server-lease-ms = 5000\nsession-lease-ms = 30000\n";
 
-/// Makes a machine with a lock server. The test's own lines follow.
+/// The start of the guest's init script, which runs a lock server. Each test appends its own lines.
 const INIT: &str = r#"set -eu
 /bin/busybox mkdir -p /proc /sys /dev /run/lvm /run/lock/lvm /tmp /applets /data
 /bin/busybox mount -t proc proc /proc
@@ -37,7 +37,7 @@ dlm-server --listen 127.0.0.1:7170 --data /data --config /settings &
 await dlm health 127.0.0.1:7170
 "#;
 
-/// Takes the lock "volume" through the agent in its first argument, says so, and keeps it.
+/// A program that takes the lock "volume" through the agent in its first argument, prints a line, and keeps the lock.
 const HOLDER: &str = r#"#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>

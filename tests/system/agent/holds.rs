@@ -1,4 +1,4 @@
-//! Python and Go programs on the stream `Hold`.
+//! Tests Python and Go programs that hold locks through the agent's `Hold` stream.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -67,7 +67,7 @@ impl Worker {
     /// Waits until the program has held the lock for this many more seconds.
     async fn works_for(&self, seconds: f64) {
         let known = self.checks().len();
-        until("it works", async || {
+        until("the program works", async || {
             assert!(!self.0.said().contains("is lost"), "{}", self.0.said());
             matches!(self.checks()[known..], [(first, _), .., (last, _)] if last - first > seconds)
         })
@@ -78,7 +78,7 @@ impl Worker {
     async fn loses_to(mut self, next: &Self) -> String {
         next.works_for(0.0).await;
         self.0.signal(Signal::CONT);
-        until("it has ended", async || self.0.ended().is_some()).await;
+        until("the program has ended", async || self.0.ended().is_some()).await;
         let (last, first) = (*self.checks().last().unwrap(), next.checks()[0]);
         assert!(
             last.0 < first.0 && last.1 < first.1,

@@ -1,4 +1,4 @@
-//! An agent that stops, or loses its session.
+//! Tests an agent that stops, or loses its session.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
     unlock(&here, try_lock(&here, "volume").unwrap()).unwrap();
     assert!(
         written().contains('.'),
-        "it runs before the program has a lock"
+        "the watchdog runs before the program gets a lock"
     );
     until("the watchdog is stopped", async || written().ends_with('V')).await;
     try_lock(&here, "volume").unwrap();
@@ -56,7 +56,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
     .await;
     assert!(
         fed.ends_with('.') && written() == fed,
-        "it is neither fed nor stopped"
+        "the watchdog is neither fed nor stopped"
     );
 
     let local = async |what| output(stage.dlm(what).env("GLOCKWORK_AGENT", &one.directory)).await;
@@ -64,7 +64,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
     assert!(status.status.code() == Some(1) && text(&status).contains("LOST"));
     assert!(
         !local("agent leave idle").await.status.success(),
-        "it has a lock"
+        "the lockspace still has a lock"
     );
     assert!(local("agent leave disk").await.status.success());
     assert!(local("agent status --json").await.status.success());
@@ -110,7 +110,7 @@ async fn a_machine_without_locks_needs_no_fence() {
     agent.process.kill().await;
     stage.until_dead("one").await;
     agent.start_again().await;
-    // The new session vouches for the old one.
+    // The new session attests that the old one has stopped, so no fence is needed.
     stage.until_dlm_says("status", "1 live, 0 dead").await;
 }
 

@@ -1,4 +1,4 @@
-//! The distribution's lvmlockd, twice: two hosts share a volume group on a loop device.
+//! Tests the distribution's lvmlockd on two hosts that share a volume group on a loop device.
 //!
 //! Each host has its own mount namespace. LVM takes all its locks but activates nothing, so the test needs no device
 //! mapper. A host counts as active from a successful `lvchange -aey` until it deactivates or is fenced.
@@ -18,8 +18,8 @@ use super::stage::{Agent, Stage, output, run, text};
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 5000;
 
-/// Gives the host its own `/run`, and the agent's files in place of configfs. A copy of another test's mount would
-/// keep its daemon from ending.
+/// Gives the host its own `/run`, and the agent's files in place of configfs. It first unmounts the copies of other
+/// tests' mounts, which would keep their daemons from ending.
 const HOST: &str = "umount -acil -t fuse.glockwork || true
     mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
     mount -t tmpfs kernel /sys/kernel; mkdir /sys/kernel/config
@@ -235,7 +235,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     let _ = two.tries(&stage, DEACTIVATE).await;
     two.does(&stage, "lvmlockctl --drop shared").await;
     two.does(&stage, "lvmlockctl -S -w 1").await;
-    until("it has started anew", async || {
+    until("the host has rejoined", async || {
         let _ = two.tries(&stage, "vgchange --lockstart").await;
         two.tries(&stage, ACTIVATE)
             .await
@@ -270,9 +270,12 @@ async fn a_group_starts_by_itself_once_a_lock_server_answers() {
     command.arg(format!("PATH={}:{path}", programs.display()));
     command.arg(repository("deploy/systemd/glockwork-lockstart"));
     let mut starting = stage.start("lockstart", &mut command);
-    until("it waits", async || starting.said().contains("no session")).await;
+    until("the start waits", async || {
+        starting.said().contains("no session")
+    })
+    .await;
     stage.servers.restart(1);
-    let status = within(5 * PATIENCE, "it ends", starting.wait()).await;
+    let status = within(5 * PATIENCE, "the start ends", starting.wait()).await;
     assert!(status.success(), "{}", starting.said());
     let started = run(&mut two.command(&stage, "lvmlockctl --info")).await;
     assert!(started.contains("LS dlm lvm_shared"), "{started}");

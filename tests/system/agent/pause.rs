@@ -1,4 +1,4 @@
-//! An agent whose servers are away for longer than a lease, or whose machine boots.
+//! Tests an agent whose servers are unreachable for longer than a lease, or whose machine reboots.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -75,7 +75,7 @@ async fn only_a_later_boot_of_the_same_machine_vouches_for_an_agent() {
         ]);
         command.env("GLOCKWORK_AGENT", stage.path(run));
         let agent = stage.start(run, command.env("GLOCKWORK_SESSIONS", stage.path("disk")));
-        until("it has joined", async || {
+        until("the agent has joined", async || {
             agent.said().contains("has session")
         })
         .await;

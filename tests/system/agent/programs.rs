@@ -30,7 +30,7 @@ async fn holder(stage: &Stage, agent: &Agent, program: &Path, arguments: &[&str]
         arguments[0],
         stage.program(agent, program).arg("holds").args(arguments),
     );
-    until("it holds its locks", async || {
+    until("the program holds its locks", async || {
         holder.said().contains("holds")
     })
     .await;
@@ -140,7 +140,7 @@ async fn orphans_stay_until_they_are_adopted_or_purged() {
     assert_eq!(
         adopt(&there, "orphan0"),
         Err(Errno::NOENT),
-        "it is the other machine's"
+        "the orphan belongs to the other machine"
     );
     unlock(&here, adopt(&here, "orphan0").unwrap()).unwrap();
     try_lock(&there, "orphan0").unwrap();
@@ -168,7 +168,7 @@ async fn orphans_stay_until_they_are_adopted_or_purged() {
     assert_eq!(one.release("test", 0), Err(Errno::BUSY));
     run(&mut stage.dlm("purge --lockspace test --session one")).await;
     try_lock(&there, "left0").unwrap();
-    until("the agent has forgotten it", async || {
+    until("the agent has forgotten the orphan", async || {
         one.release("test", 0).is_ok()
     })
     .await;

@@ -15,7 +15,7 @@ use super::stage::{Agent, LONG_LEASE_MS, Stage, try_lock};
 /// A scenario's clients, in a lockspace of their own.
 struct Clients<'a> {
     agent: &'a Agent,
-    /// Has a lock on "taken" in another lockspace.
+    /// Holds a lock on "taken" in another lockspace. A failing try on it is a round trip to the server.
     barrier: &'a Handle,
     lockspace: String,
     handles: BTreeMap<u64, Handle>,
@@ -220,5 +220,5 @@ async fn the_socket_answers_as_the_kernels_device_did() {
         );
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert_eq!(count.get(), 1903, "all recordings are there");
+    assert_eq!(count.get(), 1903, "the number of recorded scenarios");
 }

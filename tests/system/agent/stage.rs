@@ -181,7 +181,7 @@ impl Stage {
         found.unwrap()
     }
 
-    /// Waits until the session is dead, and vouches for its machine.
+    /// Waits until the session is dead, and confirms that its machine is fenced.
     pub(crate) async fn fence(&self, name: &str) {
         let session = self.until_dead(name).await;
         run(&mut self.dlm(&format!("fence confirm {session}"))).await;

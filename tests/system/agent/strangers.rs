@@ -1,4 +1,4 @@
-//! Containers, and users without rights.
+//! Tests what containers and unprivileged users can do through an agent's sockets.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;

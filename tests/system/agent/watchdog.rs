@@ -12,7 +12,7 @@ async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
     let mut command = stage.dlm(&format!("agent {flags}"));
     command.env("GLOCKWORK_AGENT", stage.path(name));
     let mut agent = stage.start(name, &mut command);
-    until("it has ended", async || agent.ended().is_some()).await;
+    until("the agent has ended", async || agent.ended().is_some()).await;
     let said = agent.said();
     assert!(
         agent.wait().await.code() == Some(1) && said.lines().count() == 1,
@@ -54,7 +54,7 @@ async fn no_later_agent_feeds_or_stops_the_watchdog_of_lost_locks() {
     let fed = fs::read_to_string(&file).unwrap();
     agent.crash().await;
     assert!(agent.process.terminate().await.success());
-    // This one lacks the journal, as after `rm -r /run/glockwork`.
+    // This agent lacks the journal, as after `rm -r /run/glockwork`.
     let said = refusal(&stage, "fresh", &flags.join(" ")).await;
     assert!(said.contains("it is running"), "{said}");
     assert!(fed.ends_with('.'));

@@ -1,4 +1,4 @@
-//! Certificates that are renewed under running programs, and SIGHUP.
+//! Tests the renewal of certificates under running programs, and SIGHUP.
 
 use dlm_client::{Servers, health};
 use rustix::process::Signal;

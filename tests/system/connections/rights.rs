@@ -1,4 +1,5 @@
-//! The rules of the manual's example with real programs: names and fences, limits, and how a denial arrives.
+//! Tests the manual's example of access rules with real programs: names and fences, limits, and how a client sees a
+//! denial.
 
 use dlm_client::{
     Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, inspect,

@@ -42,7 +42,7 @@ const KINDS: [&str; 7] = [
     "tester",
 ];
 
-/// Returns who has a right, and the words by which a denial names it.
+/// Returns the kinds of certificate that have a right, and the words by which a denial names it.
 fn holders(right: &str, is_about_vol1: bool) -> (&'static [&'static str], &'static str) {
     match right {
         "none" => (&KINDS, ""),
@@ -229,7 +229,7 @@ async fn denial(channel: &Channel, path: &str, request: Vec<u8>) -> Option<Strin
     (status.code() == Code::PermissionDenied).then(|| status.message().into())
 }
 
-/// Says whether a denial, or the lack of one, is what the table promises.
+/// Returns whether a denial, or the lack of one, matches the table.
 fn is_right(denial: Option<&str>, kind: &str, (holders, words): (&[&str], &str)) -> bool {
     let is_clear = |said: &str| {
         said.contains(words) && said.contains(&format!("{kind:?}")) && said.lines().count() == 1
@@ -275,7 +275,7 @@ async fn every_method_needs_the_right_that_the_manual_says() {
     for name in table.keys() {
         assert!(
             found.contains(name) || name.starts_with("Node.") && programs.len() < 3,
-            "nobody serves {name}"
+            "no program serves {name}"
         );
     }
 }

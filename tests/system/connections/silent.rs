@@ -1,4 +1,4 @@
-//! A user or host that opens silent connections to every port of every program.
+//! Tests that idle connections from one user or host block no port of any program.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -64,7 +64,7 @@ fn hears(mut socket: &TcpStream, words: &[u8]) -> bool {
 fn check(program: &Process, at: &str, opening: &'static [u8], (request, answer): Exchange) {
     let ours = IpAddr::from([127, 0, 0, 1]);
     let many = (1..=CROWD).map(|n| IpAddr::from([127, 72, (n / 200) as u8, (n % 200) as u8]));
-    // Root counts by its address, as a host does.
+    // Root's connections are counted by source address, like those of a remote host.
     let crowds = [
         (
             65534,

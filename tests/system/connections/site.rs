@@ -149,7 +149,7 @@ impl Site {
         Tls::read(&ca, Some((&cert, &key))).unwrap()
     }
 
-    /// Runs a command, and returns what it said if it failed.
+    /// Runs a command, and returns its error message if it fails.
     pub(crate) async fn run(&self, line: &str) -> Result<(), String> {
         let output = timeout(PATIENCE, self.command(line).output()).await;
         let output = output.expect(line).unwrap();
@@ -177,7 +177,7 @@ impl Site {
     }
 }
 
-/// Waits until a process has said `words`, and returns the word after them.
+/// Waits until a process has printed `words`, and returns the word after them.
 pub(crate) async fn says(process: &mut Process, words: &str) -> String {
     let begun = Instant::now();
     loop {

@@ -37,7 +37,8 @@ fn expand(words: &str) -> BTreeSet<String> {
     calls
 }
 
-/// Decides as systemd.exec(5) says: the first line sets the default, and the last line that has the name wins.
+/// Evaluates a unit's filter by the rules of systemd.exec(5): the first line sets the default, and the last line that
+/// has the name wins.
 fn filter(unit: &str, setting: &str) -> impl Fn(&str) -> bool + use<> {
     let lines = unit.lines().filter_map(|line| line.strip_prefix(setting));
     let rules: Vec<_> = lines
@@ -160,7 +161,7 @@ async fn every_unit_allows_the_calls_of_its_program() {
         let unit = fs::read_to_string(&path).unwrap_or_default();
         if unit.contains("\nSystemCallFilter=") || unit.contains("\nRestrictAddressFamilies=") {
             let name = path.file_stem().unwrap().to_str().unwrap();
-            assert!(site.path(name).exists(), "no run stands for {name}");
+            assert!(site.path(name).exists(), "no traced run covers {name}");
             let found = forbidden(&unit, &site.read(name));
             assert!(found.is_empty(), "the unit {name} forbids {found:?}");
             checked += 1;

@@ -43,7 +43,10 @@ fn each_alert_fires_after_its_event() {
     }
     let mut promtool = Command::new("promtool");
     promtool.args(["test", "rules", "alerts.test.yml"]);
-    let tested = promtool.current_dir(DEPLOY).output().expect("it runs");
+    let tested = promtool
+        .current_dir(DEPLOY)
+        .output()
+        .expect("promtool runs");
     assert!(tested.status.success(), "{tested:?}");
 }
 

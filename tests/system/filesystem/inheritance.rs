@@ -41,7 +41,7 @@ impl Death {
             until("the stranger waits", || cluster.status().waiting == 1);
             let fails = victim.fail_store(StoreFault::Fail, None);
             fails.expect("faults are allowed");
-            victim.stop().expect_err("it cannot write");
+            victim.stop().expect_err("the victim cannot write");
             waits.join().expect("no panic").expect("the journal")
         });
         until("the survivor has tried both journals", || {

@@ -200,7 +200,7 @@ fn direct_read_during_a_truncation_stops_at_the_end_of_the_file() {
                     let mut buf = AlignedBuf::new(BYTES);
                     while !done.load(Ordering::Relaxed) {
                         let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
-                        let bytes = read.expect("there is always something to say").bytes;
+                        let bytes = read.expect("the read succeeds").bytes;
                         assert!([0, 700, BYTES].contains(&bytes), "{bytes}");
                     }
                 });

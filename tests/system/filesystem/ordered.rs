@@ -13,7 +13,8 @@ const BYTES: usize = 8192;
 /// How long each access to the device takes during the commit. A late truncation only makes the test easier.
 const DELAY: Duration = Duration::from_millis(200);
 
-/// Truncates or punches a file while a commit of its new blocks writes another file's, and crashes after that commit.
+/// Truncates or punches a file while a commit that includes its new blocks is still writing another file's data.
+/// Crashes the node after that commit.
 fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     let Some(cluster) = new_cluster(2) else {
         return;
@@ -36,13 +37,16 @@ fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     });
     fault(StoreFault::Fail);
     drop(task);
-    nodes.remove(0).stop().expect_err("it cannot write");
+    nodes.remove(0).stop().expect_err("the victim cannot write");
 
     let (reader, mut found) = (nodes[0].task("reads"), [0; BYTES]);
-    let size = reader.attributes(files[1]).expect("it is durable").size;
+    let size = reader
+        .attributes(files[1])
+        .expect("the file is durable")
+        .size;
     if size > 0 {
         assert_eq!(read_at(&reader, files[1], 0, &mut found), BYTES);
-        let is_hole = reader.attributes(files[1]).expect("it is there").blocks == 1;
+        let is_hole = reader.attributes(files[1]).expect("the file exists").blocks == 1;
         assert!(found == [if is_hole { 0 } else { 7 }; BYTES]);
     }
     drop(reader);

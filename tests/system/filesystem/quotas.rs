@@ -39,7 +39,7 @@ fn fill(task: &Task, file: u64) -> u64 {
             Err(IoError::Filesystem(Error::QuotaExceeded)) => return offset,
             Err(error) => panic!("{error}"),
         }
-        assert!(offset <= 2 * LIMIT, "nobody is in its way");
+        assert!(offset <= 2 * LIMIT, "the quota was not enforced");
     }
 }
 
@@ -199,7 +199,7 @@ fn duplicate_quota_entries_are_reported_and_erased_except_the_first() {
         return;
     };
     let device = Device::open(&cluster.volume(), Access::Read).expect("a volume");
-    let changes = device.system().expect("its files").journals[0].quota;
+    let changes = device.system().expect("the system files").journals[0].quota;
     let changes = gfs2::inode(&device, changes).expect("an inode");
     let extents: Vec<_> = gfs2::file::extents(&device, &changes, 0..changes.size / 4096).collect();
     drop(device);

@@ -35,7 +35,7 @@ fn files_are_locked_as_a_whole() {
     on_nodes(2, |nodes| {
         let file = a_file(&nodes[0], "file");
         let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
-        let shared = one.flock(file, Shared, Wait).expect("nobody has it");
+        let shared = one.flock(file, Shared, Wait).expect("the file is unlocked");
         let same = one.flock(file, Shared, Fail).expect("shared on the node");
         let across = other.flock(file, Shared, Wait).expect("shared");
         refused(one.flock(file, Exclusive, Fail));
@@ -43,7 +43,9 @@ fn files_are_locked_as_a_whole() {
         // A conversion releases the old lock even if it fails.
         refused(same.convert(Exclusive, Fail));
         drop(shared);
-        let across = across.convert(Exclusive, Wait).expect("the only one");
+        let across = across
+            .convert(Exclusive, Wait)
+            .expect("no other holder is left");
         assert_eq!(across.kind(), Exclusive);
         refused(one.flock(file, Shared, Fail));
         let (tell, told) = channel();
@@ -51,7 +53,7 @@ fn files_are_locked_as_a_whole() {
             let waits = || {
                 let task = nodes[0].task("waits");
                 let lock = task.flock(file, Exclusive, Wait).expect("free at last");
-                tell.send(lock.kind()).expect("somebody listens");
+                tell.send(lock.kind()).expect("the receiver exists");
             };
             threads.spawn(waits);
             assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
@@ -74,7 +76,7 @@ fn ranges_are_locked_split_and_shown() {
 
         refused(other.lock_range(file, 70..71, Shared, Fail));
         let found = other.range_in_the_way(file, 70..71, Shared).expect("seen");
-        let found = found.expect("somebody has it");
+        let found = found.expect("a task holds the range");
         assert_eq!((found.range, found.kind), (0..END, Exclusive));
         assert_eq!(found.session, nodes[0].session().0);
         assert_eq!(found.node, "node1");
@@ -102,7 +104,7 @@ fn ranges_are_locked_split_and_shown() {
                 let task = nodes[1].task("waits");
                 task.lock_range(file, 5..0x1005, Exclusive, Wait)
                     .expect("free at last");
-                tell.send(()).expect("somebody listens");
+                tell.send(()).expect("the receiver exists");
             });
             assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
             // A waiting request does not block other requests.
@@ -131,7 +133,7 @@ fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
         };
         let outcomes = scope(|threads| {
             let other = threads.spawn(|| waits(1));
-            [waits(0), other.join().expect("it ends")]
+            [waits(0), other.join().expect("the thread ends")]
         });
         let deadlocks = outcomes.iter();
         let deadlocks = deadlocks.filter(|outcome| matches!(outcome, Err(IoError::Deadlock)));
@@ -227,7 +229,8 @@ fn random_range_locks_of_four_tasks_match_the_model() {
             if round % 300 == 299 {
                 model = Model::default();
                 for task in &tasks {
-                    task.unlock_range(file, 0..END).expect("it unlocks");
+                    task.unlock_range(file, 0..END)
+                        .expect("the unlock succeeds");
                 }
             }
         }
@@ -241,8 +244,8 @@ type Table = [AtomicI32; PLACES.len() - 1];
 fn enter(table: &Table, places: Range<usize>, kind: LockKind) {
     for byte in &table[places] {
         match kind {
-            Shared => assert!(byte.fetch_add(1, SeqCst) >= 0, "shared with one alone"),
-            Exclusive => assert_eq!(byte.fetch_sub(1, SeqCst), 0, "alone with others"),
+            Shared => assert!(byte.fetch_add(1, SeqCst) >= 0, "shared beside exclusive"),
+            Exclusive => assert_eq!(byte.fetch_sub(1, SeqCst), 0, "exclusive beside others"),
         }
     }
 }
@@ -311,12 +314,12 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
     // The node grants the last of these by itself.
     let read = a_file(&nodes[0], "read");
     for _ in 0..20 {
-        one.unlock_range(read, 0..END).expect("its own");
+        one.unlock_range(read, 0..END).expect("the unlock succeeds");
         one.lock_range(read, 3..9, Shared, Fail).expect("free");
     }
     // The node cannot write any more, and withdraws.
     let failed = nodes[0].fail_store(StoreFault::Fail, None);
-    failed.expect("it may");
+    failed.expect("faults are allowed");
     one.create_file(one.root(), "never").map(drop).ok();
     nodes[0].sync().expect_err("the volume fails");
     while !whole.is_lost() {

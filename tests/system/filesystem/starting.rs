@@ -74,7 +74,7 @@ fn a_node_whose_start_fails_leaves_at_once() {
         return;
     };
     let device = Device::open(&cluster.volume(), Access::Read).expect("a volume");
-    let changes = device.system().expect("its files").journals[0].quota;
+    let changes = device.system().expect("the system files").journals[0].quota;
     drop(device);
     image(&cluster)
         .write_all_at(&[0; 4096], changes * 4096)

@@ -1,4 +1,4 @@
-//! Offline commands on a volume that is mounted.
+//! Tests offline commands on a volume that is mounted.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -34,7 +34,7 @@ fn assert_refused(command: &mut Command, why: &str) {
     );
 }
 
-/// Reads the volume without the sector in which a running node beats.
+/// Reads the volume, except for the heartbeat sector that a running node keeps changing.
 fn contents(path: &Path) -> Vec<u8> {
     let mut bytes = fs::read(path).expect("the volume");
     bytes[BEAT_OFFSET as usize..][..SECTOR_BYTES].fill(0);
@@ -54,7 +54,7 @@ fn assert_left_alone(cluster: &Cluster, path: &Path, why: &str) {
         );
     }
     ends(&mut cluster.command("mkfs --if-missing", path), 0);
-    assert!(contents(path) == before, "it was written");
+    assert!(contents(path) == before, "the volume was changed");
 }
 
 /// Returns the volume as another machine sees it: the same bytes, and no trace of its nodes in the kernel.

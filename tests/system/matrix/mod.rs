@@ -64,6 +64,6 @@ fn every_io_ends_as_on_the_kernels_gfs2() {
     let there = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         there == page,
-        "{PATH} is not what would be written; write it again with: GLOCKWORK_WRITE=1 cargo test --test system matrix::"
+        "{PATH} is stale; write it again with: GLOCKWORK_WRITE=1 cargo test --test system matrix::"
     );
 }

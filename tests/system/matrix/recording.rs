@@ -120,7 +120,7 @@ fn line(line: &str) -> Recorded {
         _time,
     ] = words[..]
     else {
-        panic!("no line of a recording: {line}")
+        panic!("malformed line in a recording: {line}")
     };
     let memory = Memory::ALL.into_iter().find(|one| one.name() == memory);
     let answer = match (bytes.parse::<usize>(), error) {

@@ -140,7 +140,7 @@ impl Stage {
         }
     }
 
-    /// Makes the file that is mapped, and returns what the mapping shows.
+    /// Makes the file that is mapped, and returns the mapping's expected contents.
     fn fill(&self, case: Case, inode: u64) -> Vec<u8> {
         let len = case.len;
         let other = self.other.task("before");

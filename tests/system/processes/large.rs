@@ -146,7 +146,7 @@ impl Scene {
         client.close().await;
     }
 
-    /// Tries locks in all slots, the newest first, as soon as the master has heard of the end.
+    /// Tries locks in all slots, the newest first, as soon as the master has learned of the session's end.
     async fn try_some(&self, way: Way, session: u64) {
         let master = self.master();
         let is_over = !matches!(way, Way::Leave | Way::Orphans | Way::Failover);

@@ -52,7 +52,9 @@ async fn a_holder_stops_before_the_next_begins_after_the_lease_was_shortened() {
             restart(&mut servers, number).await;
         }
         let status = servers.status(1).await.expect("a status");
-        let name = status["sessions"][0]["name"].as_str().expect("it lives");
+        let name = status["sessions"][0]["name"]
+            .as_str()
+            .expect("the session is listed");
         for number in servers.numbers() {
             let link = format!("{name},{number}");
             servers.fault(1, &["partition", &link], true).await;

@@ -223,7 +223,9 @@ impl Run {
         let metrics = self.servers.metrics(server).await;
         let lines = metrics.lines().filter(|line| line.starts_with(prefix));
         let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
-        values.reduce(|sum, one| sum + one).expect("such a metric")
+        values
+            .reduce(|sum, one| sum + one)
+            .expect("the server has this metric")
     }
 
     /// Returns the processor time of each server, and of this process.
