@@ -133,7 +133,7 @@ fn a_grantable_headque_request_waits_for_the_next_change() {
 
 /// This holds even if the request for that mode is far back in the queue.
 #[test]
-fn a_holder_is_told_of_the_strongest_mode_that_waits() {
+fn a_blocking_callback_names_the_strongest_waiting_mode() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)
@@ -158,7 +158,7 @@ fn blocking_callbacks_compare_modes_by_number() {
 }
 
 #[test]
-fn a_conversion_that_waits_for_itself_is_told_of_its_own_mode() {
+fn a_conversion_that_waits_for_itself_gets_a_callback_for_its_own_mode() {
     play(
         r#"
         lock 1 x R PR        > lkid x(0)

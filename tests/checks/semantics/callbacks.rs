@@ -18,7 +18,7 @@ fn blocking_holders_get_callbacks_newest_first() {
 }
 
 #[test]
-fn a_holder_is_told_again_of_a_stronger_mode_only() {
+fn a_holder_gets_another_callback_only_for_a_stronger_mode() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)
@@ -56,7 +56,7 @@ fn a_new_holder_gets_a_callback_for_existing_waiters() {
 }
 
 #[test]
-fn a_converting_lock_is_not_told() {
+fn a_converting_lock_gets_no_blocking_callback() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)
@@ -81,7 +81,7 @@ fn noqueue_sends_no_callback_without_noqueuebast() {
 }
 
 #[test]
-fn noqueuebast_tells_converting_locks_too() {
+fn noqueuebast_sends_callbacks_to_converting_locks_too() {
     play(
         r#"
         lock 1 a R PR                     > lkid a(0)
@@ -93,7 +93,7 @@ fn noqueuebast_tells_converting_locks_too() {
 }
 
 #[test]
-fn pr_and_cw_are_told_of_each_other_until_ex() {
+fn pr_and_cw_cause_callbacks_for_each_other_until_ex() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)

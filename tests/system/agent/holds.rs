@@ -94,7 +94,7 @@ async fn is_queued(stage: &Stage) {
 }
 
 /// Passes the lock between two machines while a server, the network and the agents fail in turn.
-async fn none_believes_in_anothers_lock(mut stage: Stage, line: &[PathBuf]) {
+async fn assert_exclusion_under_faults(mut stage: Stage, line: &[PathBuf]) {
     let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
     let first = Worker::start(&stage, &one, line, "first");
     first.works_for(0.0).await;
@@ -126,7 +126,7 @@ async fn none_believes_in_anothers_lock(mut stage: Stage, line: &[PathBuf]) {
 }
 
 /// Restarts the agent under a program that does not take its lock over.
-async fn a_new_agent_keeps_the_old_ones_promise(stage: Stage, line: &[PathBuf]) {
+async fn assert_exclusion_after_an_agent_restart(stage: Stage, line: &[PathBuf]) {
     let (mut one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
     let first = Worker::start(&stage, &one, line, "first");
     first.works_for(0.0).await;
@@ -142,8 +142,8 @@ async fn the_python_example_never_reports_a_lock_that_another_holds() {
         return;
     };
     tokio::join!(
-        none_believes_in_anothers_lock(Stage::new(3, LEASE_MS).await, &line),
-        a_new_agent_keeps_the_old_ones_promise(Stage::new(1, LEASE_MS).await, &line),
+        assert_exclusion_under_faults(Stage::new(3, LEASE_MS).await, &line),
+        assert_exclusion_after_an_agent_restart(Stage::new(1, LEASE_MS).await, &line),
     );
 }
 
@@ -151,7 +151,7 @@ async fn the_python_example_never_reports_a_lock_that_another_holds() {
 async fn the_go_example_never_reports_a_lock_that_another_holds() {
     let stage = Stage::new(3, LEASE_MS).await;
     let Some(line) = go(&stage).await else { return };
-    none_believes_in_anothers_lock(stage, &line).await;
+    assert_exclusion_under_faults(stage, &line).await;
 }
 
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn a_newcomer_follows_the_manual_without_root() {
 }
 
 #[tokio::test]
-async fn the_manual_has_the_examples_and_the_package_todays_messages() {
+async fn the_manuals_examples_and_the_packages_messages_are_up_to_date() {
     let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
     let [python_example, go_example] = ["py", "go"]
         .map(|end| fs::read_to_string(repository(format!("client/examples/hold.{end}"))).unwrap());

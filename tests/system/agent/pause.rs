@@ -14,7 +14,7 @@ use tokio::process::Command;
 use super::stage::{SHORT_LEASE_MS, Stage, output, run, try_lock};
 
 #[tokio::test]
-async fn libdlm_keeps_its_locks_through_an_outage_and_hold_is_told_at_the_leases_end() {
+async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_the_lease() {
     let mut stage = Stage::new(3, SHORT_LEASE_MS).await;
     let watchdog = stage.path("watchdog");
     fs::write(&watchdog, "").unwrap();

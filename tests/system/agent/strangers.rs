@@ -51,7 +51,7 @@ async fn hold(
 }
 
 #[tokio::test]
-async fn a_containers_root_gets_hold_and_nothing_else() {
+async fn a_containers_root_may_only_use_the_hold_stream() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let (mut one, two) = (
         stage.agent("one", &["--allow", "*=open"]).await,
@@ -156,7 +156,7 @@ fn connections(path: &Path, kind: SocketType, user: u32, count: usize) -> Vec<Ow
 }
 
 #[tokio::test]
-async fn silent_connections_take_nothing_from_the_agent_or_from_root() {
+async fn idle_connections_block_neither_the_agent_nor_root() {
     if !has_program("root", "test $(id -u) = 0") {
         return;
     }

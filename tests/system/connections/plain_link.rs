@@ -28,7 +28,7 @@ async fn ends(mut link: impl AsyncRead + AsyncWrite + Unpin, record: &[u8]) -> (
 }
 
 #[tokio::test]
-async fn a_server_answers_the_preface_and_names_what_is_wrong_with_a_record() {
+async fn a_server_answers_the_preface_and_names_the_error_in_a_bad_record() {
     let site = Site::new();
     let mut server = site.start(SERVER);
     let at = says(&mut server, "serving on ").await;

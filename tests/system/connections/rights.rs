@@ -194,7 +194,7 @@ async fn the_limit_of_sessions_holds_in_a_rush_and_under_a_new_leader() {
 }
 
 #[tokio::test]
-async fn value_blocks_are_for_those_who_may_lock_and_for_admins() {
+async fn value_blocks_need_the_right_to_lock_or_admin() {
     let site = example("");
     let (at, _server) = site.tls_server().await;
     let client = join(servers(&site, &at, "node1"), "node1").await.unwrap();

@@ -21,7 +21,7 @@ async fn every_command_says(site: &Site, options: &str, at: &str, cause: &str) {
 }
 
 #[tokio::test]
-async fn both_sides_say_what_is_wrong_with_a_certificate() {
+async fn both_sides_report_why_a_certificate_is_refused() {
     let (site, ours) = (Site::new(), authority());
     site.issue(&ours, &["server"]);
     site.issue_until(&ours, "old", 2020);

@@ -93,7 +93,7 @@ fn node_loses_data_fires_when_the_volume_fails_under_a_node() {
 }
 
 #[test]
-fn a_node_whose_volume_hangs_says_for_how_long() {
+fn a_node_reports_how_long_its_volume_has_hung() {
     let Some(cluster) = new_cluster(1) else {
         return;
     };

@@ -423,7 +423,7 @@ fn journaled_write_does_not_undo_a_store_to_the_same_block() {
 }
 
 #[test]
-fn no_write_of_the_library_passes_once_the_session_has_ended() {
+fn library_writes_fail_after_the_session_has_ended() {
     let Some(cluster) = new_cluster(1) else {
         return;
     };

@@ -288,7 +288,7 @@ async fn deadlock(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_does_not_show_what_a_fence_command_said() {
+async fn the_page_does_not_show_a_fence_commands_output() {
     let body = async {
         let crowd = Crowd::start(1, &["--fence-command", "sh -c 'echo hunter2 >&2; exit 1'"]).await;
         let space = crowd.join("victim").await.lockspace("jobs").await.unwrap();

@@ -65,7 +65,7 @@ async fn a_holder_stops_before_the_next_begins_after_the_lease_was_shortened() {
 }
 
 #[tokio::test]
-async fn servers_that_disagree_say_so() {
+async fn servers_report_settings_that_differ() {
     alone(LIMIT, "different settings", async {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut servers = configured(file.path(), "session-lease-ms = 5000").await;

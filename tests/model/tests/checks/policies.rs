@@ -103,7 +103,7 @@ fn try_cycle_without_its_bound_need_not_end() {
 /// Shows that without a hold time, nodes take a page from each other before any has stored to it. After a slow fault
 /// the time counts from the page's arrival, or no store would succeed on a slow volume.
 #[test]
-fn the_minimum_hold_time_is_what_lets_stores_end() {
+fn stores_end_only_with_a_minimum_hold_time() {
     for nodes in [2, 3] {
         let mut setup = named("stores", Policy::Ordered, nodes);
         assert_clean(&World::new(setup.clone()));

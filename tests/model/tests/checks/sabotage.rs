@@ -52,7 +52,7 @@ fn resident_pages_that_are_pinned_without_a_hold() {
 /// Finds the deadlock of lock sets that read a page and then want to write it: two wait for each other's hold, or one
 /// for its own.
 #[test]
-fn a_conversion_inside_a_record() {
+fn a_conversion_inside_a_lock_set() {
     let setup = named("weak", Policy::Ordered, 2);
     assert_found(setup, Sabotage::Converts, &[ENDS]);
 }

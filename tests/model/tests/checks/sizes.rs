@@ -176,7 +176,7 @@ fn a_size_that_travels_only_in_answers_is_lost() {
 
 /// The kernel sends no request before it raises SIGBUS, so no driver can prevent this.
 #[test]
-fn a_load_without_any_call_before_it_meets_the_old_size() {
+fn a_load_without_an_earlier_system_call_uses_the_old_size() {
     assert_found(scene(1, &[&[Load(1)]], &[Write(1)]), None, Fault::Sigbus);
 }
 

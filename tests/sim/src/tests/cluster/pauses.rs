@@ -9,7 +9,8 @@ use crate::report::SEED;
 use crate::{Fault, Gate, Kind, ProcessId};
 
 const OUTAGE: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
-const ALONE: &str = "tests::cluster::pauses::a_client_that_is_away_resumes_or_hears_of_its_death";
+const ALONE: &str =
+    "tests::cluster::pauses::a_cut_off_client_resumes_or_learns_that_it_was_declared_dead";
 const LOST: &str = "tests::cluster::pauses::nothing_is_lost";
 
 /// Runs `count` seeds with each mix of operations, and checks that they reach these points.
@@ -44,7 +45,7 @@ fn every_session_outlasts_a_general_outage() {
 }
 
 #[test]
-fn a_client_that_is_away_resumes_or_hears_of_its_death() {
+fn a_cut_off_client_resumes_or_learns_that_it_was_declared_dead() {
     let count = pick(1, 6, SEEDS_LONG / 30);
     reach(
         Some(Course::Alone),
