@@ -33,9 +33,9 @@ LEASE_SECONDS = 5
 PATIENCE_SECONDS = 60
 
 
-def until(is_so: Callable[[], object]) -> None:
+def until(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while not is_so():
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)
 
@@ -177,7 +177,7 @@ def test_a_limit_or_a_right_that_refuses_is_named(cluster: Cluster) -> None:
     with contextlib.ExitStack() as stack, pytest.raises(locks.LockError, match="uses 16 lockspaces"):
         for number in range(17):
             stack.enter_context(locks.hold("a", lockspace=f"space {number}", directory=containers))
-    # Unused ones make room.
+    # The agent leaves unused lockspaces to make room.
     for number in range(70):
         take(lockspace=f"other {number}")
 

@@ -13,7 +13,7 @@ from typing import Any
 Hold = Callable[[], Any]
 
 
-def _iterating(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_generator(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     def wrapper(*arguments: object, **keywords: object) -> Generator[object, object, object]:
         with hold():
             return (yield from function(*arguments, **keywords))
@@ -21,11 +21,12 @@ def _iterating(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def _streaming(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_async_generator(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     async def wrapper(*arguments: object, **keywords: object) -> AsyncGenerator[object, object]:
         async with hold():
             inner = function(*arguments, **keywords)
-            # An event loop that ends closes all generators that it knows at once. This one must end before the lock.
+            # At shutdown, an event loop closes all generators that it knows concurrently. Hide the inner one from it,
+            # because that must end before the lock is released.
             hooks = sys.get_asyncgen_hooks()
             sys.set_asyncgen_hooks(None, lambda _: None)
             try:
@@ -48,7 +49,7 @@ def _streaming(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def _entering(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_manager(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     @contextlib.contextmanager
     def wrapper(*arguments: object, **keywords: object) -> Iterator[object]:
         with hold(), function(*arguments, **keywords) as value:
@@ -57,7 +58,7 @@ def _entering(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def _entering_async(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_async_manager(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     @contextlib.asynccontextmanager
     async def wrapper(*arguments: object, **keywords: object) -> AsyncIterator[object]:
         async with hold(), function(*arguments, **keywords) as value:
@@ -66,18 +67,18 @@ def _entering_async(hold: Hold, function: Callable[..., Any]) -> Callable[..., A
     return wrapper
 
 
-def _awaiting(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_coroutine(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     async def wrapper(*arguments: object, **keywords: object) -> object:
         async with hold():
-            return _cover(hold, await function(*arguments, **keywords))
+            return _wrap_result(hold, await function(*arguments, **keywords))
 
     return wrapper
 
 
-def _blocking(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_function(hold: Hold, function: Callable[..., Any]) -> Callable[..., Any]:
     def wrapper(*arguments: object, **keywords: object) -> object:
         with hold():
-            return _cover(hold, function(*arguments, **keywords))
+            return _wrap_result(hold, function(*arguments, **keywords))
 
     return wrapper
 
@@ -101,7 +102,7 @@ class _Manager:
 
     def __enter__(self) -> object:
         hold, manager, entered = self._glockwork
-        both = _entering(hold, lambda: manager)()
+        both = _wrap_manager(hold, lambda: manager)()
         value = both.__enter__()
         entered.append(both)
         return value
@@ -111,7 +112,7 @@ class _Manager:
 
     async def __aenter__(self) -> object:
         hold, manager, entered = self._glockwork
-        both = _entering_async(hold, lambda: manager)()
+        both = _wrap_async_manager(hold, lambda: manager)()
         value = await both.__aenter__()
         entered.append(both)
         return value
@@ -124,22 +125,22 @@ def _is_manager(kind: type) -> bool:
     return hasattr(kind, "__enter__") or hasattr(kind, "__aenter__")
 
 
-def _cover(hold: Hold, result: object) -> object:
-    """Returns a call's result such that the code which it has yet to run takes the lock again."""
+def _wrap_result(hold: Hold, result: object) -> object:
+    """Wraps a coroutine, generator or context manager that a call has returned, so that it takes the lock again."""
     if inspect.iscoroutine(result):
-        return _awaiting(hold, lambda: result)()
+        return _wrap_coroutine(hold, lambda: result)()
     if inspect.isgenerator(result):
-        return (_awaiting if inspect.isawaitable(result) else _iterating)(hold, lambda: result)()
+        return (_wrap_coroutine if inspect.isawaitable(result) else _wrap_generator)(hold, lambda: result)()
     if inspect.isasyncgen(result):
-        return _streaming(hold, lambda: result)()
+        return _wrap_async_generator(hold, lambda: result)()
     # A file or a connection is a context manager too, but its caller needs the object itself.
     if _is_manager(type(result)) and all(name.startswith("_") for name in dir(type(result))):
         return _Manager(hold, result)
     return result
 
 
-# contextlib gives all its functions of one kind the same code.
-_BY_CODE = {wrap(object, object).__code__: wrap for wrap in (_entering, _entering_async)}
+# All functions that one of contextlib's decorators returns share a code object, which identifies them.
+_BY_CODE = {wrap(object, object).__code__: wrap for wrap in (_wrap_manager, _wrap_async_manager)}
 
 
 def _wrapper_for(function: Any) -> Callable[[Hold, Callable[..., Any]], Callable[..., Any]]:
@@ -147,14 +148,14 @@ def _wrapper_for(function: Any) -> Callable[[Hold, Callable[..., Any]], Callable
         function = function.func
     for code in (function, type(function).__call__):
         if inspect.iscoroutinefunction(code):
-            return _awaiting
+            return _wrap_coroutine
         if inspect.isasyncgenfunction(code):
-            return _streaming
+            return _wrap_async_generator
         if inspect.isgeneratorfunction(code):
-            return _iterating
+            return _wrap_generator
         if inspect.isroutine(code) and (known := getattr(code, "__code__", None)) in _BY_CODE:
             return _BY_CODE[known]
-    return _blocking
+    return _wrap_function
 
 
 def decorate(hold: Hold, function: Any) -> Any:

@@ -37,10 +37,10 @@ _EXCLUDES = {"NL": "", "CR": "EX", "CW": "PR PW EX", "PR": "CW PW EX", "PW": "CW
 _RETRY_SECONDS = 0.05
 # How long a request without a timeout waits for an agent that has gone, or has no servers.
 _RESTART_SECONDS = 20.0
-# The time that the agent gets for its answer, however short the timeout is.
+# The minimum time that the agent gets to answer, however short the timeout is.
 _ANSWER_SECONDS = 1.5
-# The longest sleep of a lock's thread. The clock of a sleep stops during suspend.
-_LOOK_SECONDS = 0.25
+# The longest sleep of a lock's thread. It is short because a sleep's clock stops during suspend.
+_POLL_SECONDS = 0.25
 # How long a process that was stalled past its lease waits for a message from the agent.
 _CATCH_UP_SECONDS = 1.0
 
@@ -157,8 +157,8 @@ class Lock:
         self._changed = threading.Condition()
         self._wake: Callable[[], object] | None = None
         self._connection: socket.socket | None = None
-        self._began = self._looked = _now()
-        self._until = self._catch_up_until = 0.0
+        self._began = self._last_poll = _now()
+        self._ends_at = self._catch_up_until = 0.0
         self._wanted = 0
         self._ticket: list[int] = []
         self._stored: list[int] | None = None
@@ -176,9 +176,9 @@ class Lock:
             return 0.0
         with self._changed:
             # If the process was stalled, the lock's thread has yet to read the renewals.
-            if not self._changed.wait_for(lambda: self._is_over() or self._until > _now(), 2 * _CATCH_UP_SECONDS):
+            if not self._changed.wait_for(lambda: self._is_over() or self._ends_at > _now(), 2 * _CATCH_UP_SECONDS):
                 self._fail(self._lost("its lease was not renewed in time"))
-            left = self._until - _now()
+            left = self._ends_at - _now()
             if self._is_over():
                 return 0.0
         return left if left > 0 else self.remaining()
@@ -223,11 +223,11 @@ class Lock:
             self._error = self._error or error
             self._notify()
 
-    async def _await(self, is_so: Callable[[], bool]) -> None:
+    async def _await(self, predicate: Callable[[], bool]) -> None:
         changed = asyncio.Event()
         self._wake = functools.partial(asyncio.get_running_loop().call_soon_threadsafe, changed.set)
         try:
-            while not is_so():
+            while not predicate():
                 await changed.wait()
                 changed.clear()
         finally:
@@ -245,8 +245,8 @@ class Lock:
         threading.Thread(target=self._run, name="glockwork", daemon=True).start()
 
     def _end(self) -> bool:
-        """Starts to give the lock back, or to leave its queue. Returns whether to wait for the agent's answer."""
-        # At the interpreter's end, the lock's thread may have been stopped while it held the condition.
+        """Starts to release the lock, or to leave its queue. Returns whether to wait for the agent's answer."""
+        # At interpreter shutdown, the lock's thread may have been stopped while it held the condition.
         with contextlib.nullcontext() if sys.is_finalizing() else self._changed:
             _locks.discard(self)
             self._is_ending = True
@@ -260,12 +260,12 @@ class Lock:
 
     def _send(self, message: dict[str, object]) -> None:
         if self._connection:
-            with contextlib.suppress(OSError):  # the lock's thread finds out why
+            with contextlib.suppress(OSError):  # the lock's thread sees the error when it reads
                 self._connection.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
 
     def _run(self) -> None:
         try:
-            self._repeat_call()
+            self._call_with_retries()
         except Exception as error:  # noqa: BLE001 - the caller's thread raises it
             self._fail(error)
         finally:
@@ -273,7 +273,7 @@ class Lock:
                 self._has_ended = True
                 self._notify()
 
-    def _repeat_call(self) -> None:
+    def _call_with_retries(self) -> None:
         """Retries the request while the agent restarts or has no servers."""
         # Without its directory, no agent has run here since the machine started.
         give_up = self._began + (_RESTART_SECONDS if os.path.isdir(os.path.dirname(self._path)) else 0)
@@ -289,22 +289,22 @@ class Lock:
             elif self._is_queued:
                 give_up = _now() + _RESTART_SECONDS
             self._is_queued = False
-            if self._has_lapsed() if self._is_granted else _now() >= give_up:
+            if self._has_expired() if self._is_granted else _now() >= give_up:
                 raise self._failure(AgentUnavailable, why)
             time.sleep(_RETRY_SECONDS)
 
-    def _has_lapsed(self) -> bool:
-        """Returns whether the lease is over, given that the agent has sent no renewal."""
-        now, looked, self._looked = _now(), self._looked, _now()
-        if now - looked > 2 * _LOOK_SECONDS:
+    def _has_expired(self) -> bool:
+        """Returns whether the lease is over. After a stall of this process, allows time to read pending renewals."""
+        now, last_poll, self._last_poll = _now(), self._last_poll, _now()
+        if now - last_poll > 2 * _POLL_SECONDS:
             self._catch_up_until = now + _CATCH_UP_SECONDS
-        return now >= max(self._until, self._catch_up_until)
+        return now >= max(self._ends_at, self._catch_up_until)
 
     def _call(self) -> None:
         connection = _new_socket()
         try:
             started = _now()
-            connection.settimeout(_LOOK_SECONDS)
+            connection.settimeout(_POLL_SECONDS)
             connection.connect(self._path)
             left = None if self._timeout is None else max(self._began + self._timeout - started, 0)
             request: dict[str, object] = {
@@ -336,12 +336,12 @@ class Lock:
         """Handles the agent's replies up to the final one."""
         rest = b""
         while True:
-            left = self._until - _now()
-            connection.settimeout(min(left, _LOOK_SECONDS) if left > 0 else _RETRY_SECONDS)
+            left = self._ends_at - _now()
+            connection.settimeout(min(left, _POLL_SECONDS) if left > 0 else _RETRY_SECONDS)
             try:
                 more = connection.recv(65536)
             except socket.timeout:
-                self._bear_silence()
+                self._check_deadlines()
                 continue
             if not more:
                 raise ConnectionResetError
@@ -350,25 +350,26 @@ class Lock:
             *lines, rest = (rest + more).split(b"\n")
             for reply in map(json.loads, lines):
                 if "end" in reply:
-                    return self._conclude(reply["end"], reply["why"])
-                self._hear(reply, started)
-            # This notes a stall, after which the replies may have been old ones.
-            self._has_lapsed()
+                    return self._handle_final_reply(reply["end"], reply["why"])
+                self._handle_reply(reply, started)
+            # Called only to record a stall, after which these replies may have been old ones.
+            self._has_expired()
 
-    def _bear_silence(self) -> None:
-        if self._has_lapsed() and self._is_granted:
+    def _check_deadlines(self) -> None:
+        """Fails the lock if its lease or its timeout has run out while the agent sent nothing."""
+        if self._has_expired() and self._is_granted:
             # The connection stays until the block ends, since the agent may still keep others out.
             self._fail(self._lost("its lease was not renewed in time"))
             if self._is_ending:
                 raise ConnectionAbortedError
         elif not self._is_granted and self._timeout is not None:
-            patience = self._timeout + _LOOK_SECONDS
+            patience = self._timeout + _POLL_SECONDS
             if self._is_queued and _now() > self._began + patience:
                 raise self._failure(LockBusy, "the lock is held by others; try again later, or wait longer")
             if _now() > self._began + max(patience, _ANSWER_SECONDS):
                 raise self._failure(AgentUnavailable, "the agent or its servers do not answer; see dlm status")
 
-    def _hear(self, reply: dict[str, Any], started: float) -> None:
+    def _handle_reply(self, reply: dict[str, Any], started: float) -> None:
         with self._changed:
             self._is_queued = True
             if not reply["granted"]:
@@ -377,11 +378,11 @@ class Lock:
                 self.token = reply["token"]
                 self.value = None if reply["value"] is None else bytes(reply["value"])
                 self._ticket = reply["ticket"]
-            self._until = max(self._until, started + reply["believe_ms"] / 1000)
+            self._ends_at = max(self._ends_at, started + reply["believe_ms"] / 1000)
             self._wanted, self._is_granted = reply["wanted"], True
             self._notify()
 
-    def _conclude(self, end: str, why: str) -> None:
+    def _handle_final_reply(self, end: str, why: str) -> None:
         if end == "unavailable" or (end == "lost" and not self._is_granted):
             raise _Broken(why)
         if end == "invalid":
@@ -397,7 +398,7 @@ class hold:
         name: The lock's name, 1 to 64 bytes.
         mode: "EX" excludes all others and "PR" only writers. NL, CR, CW and PW are as in fs/dlm.
         timeout: Seconds to wait for the agent, its servers and the lock. 0 only tries; None has no limit.
-        on_lost: Is called on another thread as soon as the lock is lost.
+        on_lost: Called on another thread as soon as the lock is lost.
         directory: The agent's directory. The default is $GLOCKWORK_AGENT, or /run/glockwork.
 
     Raises:
@@ -473,7 +474,7 @@ class hold:
         self._raise_refusal(kind)
 
     def _raise_refusal(self, kind: type[BaseException] | None) -> None:
-        # The agent refuses a value that is too long only when it is to store it.
+        # The agent refuses a value that is too long only at the release, when it would store it.
         if kind is None and isinstance(self._lock._error, ValueError):
             raise self._lock._error
 
