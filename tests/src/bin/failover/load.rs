@@ -27,7 +27,8 @@ enum Load {
     Flooded,
 }
 
-/// Runs each load and prints the results. Returns whether no lock was lost and the witness saw no violation.
+/// Runs each load and prints the results. Returns whether all ended without a false failover, a lost session or lock,
+/// or a violation.
 pub(super) async fn run(seconds: u64, as_json: bool) -> bool {
     let lasts = Duration::from_secs(seconds);
     let mut good = true;
@@ -118,7 +119,18 @@ async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
         gap,
     };
     seen.say(load, &verdict, as_json);
-    verdict.locks_lost == 0 && verdict.violation.is_none()
+    let failures = [
+        (seen.counts.false_failovers > 0, "a false failover"),
+        (seen.sessions_over > 0, "a lost session"),
+        (verdict.locks_lost > 0, "a lost lock"),
+        (verdict.violation.is_some(), "a violation"),
+    ];
+    let mut good = true;
+    for (_, failure) in failures.iter().filter(|(happened, _)| *happened) {
+        eprintln!("failover: the load \"{}\" caused {failure}", load.name());
+        good = false;
+    }
+    good
 }
 
 /// The results of one load.
