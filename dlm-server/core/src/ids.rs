@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_up_to_64_bytes_of_anything() {
+    fn a_name_has_up_to_64_arbitrary_bytes() {
         assert_eq!(ResourceName::new(b"").unwrap().as_bytes(), b"");
         assert_eq!(ResourceName::new(&[b'x'; 65]), Err(Refusal::NameLength));
         let name = ResourceName::new(&[0, b'a', b'\\', 0xff]).unwrap();

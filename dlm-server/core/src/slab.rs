@@ -203,7 +203,7 @@ const fn position(number: NonZeroU32) -> (usize, usize) {
 fn free_chunk<T>() -> Chunk<T> {
     let places: Vec<SlabEntry<T>> = (0..CHUNK_PLACES).map(|_| SlabEntry::Free(None)).collect();
     let places = places.into_boxed_slice().try_into();
-    places.unwrap_or_else(|_| unreachable!("it has as many places as a chunk"))
+    places.unwrap_or_else(|_| unreachable!("the vector has a chunk's length"))
 }
 
 impl<K: Key, T> Index<K> for Slab<K, T> {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn values_stay_where_they_are_while_it_grows() {
+    fn values_do_not_move_while_the_slab_grows() {
         let mut slab: Slab<Number, usize> = Slab::new();
         let first = slab.insert(0);
         let address: *const usize = &raw const slab[first];
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "outlive")]
-    fn a_stale_key_is_a_fault() {
+    fn a_stale_key_panics() {
         let mut slab: Slab<Number, char> = Slab::new();
         let a = slab.insert('a');
         slab.remove(a);

@@ -403,7 +403,7 @@ impl LockTable {
         result
     }
 
-    /// Checks a resource, unless callbacks are owed. That counts as no work: a release build does not do it.
+    /// Checks a resource, unless callbacks are pending. The check does not count as work: release builds skip it.
     #[cfg(debug_assertions)]
     fn check_in_full(&self, place: ResourceKey) {
         let touched = self.locks.touched.get();
@@ -414,7 +414,7 @@ impl LockTable {
         self.locks.touched.set(touched);
     }
 
-    /// Acts on a resource, lending it what else it needs of the table.
+    /// Acts on a resource, and lends it the other parts of the table that it needs.
     fn lend<T>(
         &mut self,
         now: Tick,

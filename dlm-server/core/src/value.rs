@@ -143,10 +143,10 @@ mod tests {
     }
 
     #[test]
-    fn a_short_value_is_filled_and_a_long_one_refused() {
+    fn a_short_value_is_padded_and_a_long_one_refused() {
         let length = ValueLength::new(8).expect("a length");
         let value = ValueBlock::new(b"ab").expect("a value").fitted(length);
-        assert_eq!(value.expect("it fits").as_bytes(), b"ab\0\0\0\0\0\0");
+        assert_eq!(value.expect("a short value").as_bytes(), b"ab\0\0\0\0\0\0");
         let long = ValueBlock::new(&[1; 9]).expect("a value");
         assert_eq!(long.fitted(length), None);
     }

@@ -132,7 +132,7 @@ impl World {
                 },
                 ..,
             ] => token,
-            _ => panic!("it is granted at once: {out:?}"),
+            _ => panic!("not granted at once: {out:?}"),
         }
     }
 
@@ -197,7 +197,7 @@ proptest! {
                 }
                 Step::Snapshot => {
                     let parts = world.state.parts();
-                    world.state = ClusterState::from_parts(parts).expect("a good state");
+                    world.state = ClusterState::from_parts(parts).expect("a valid state");
                 }
             }
         }

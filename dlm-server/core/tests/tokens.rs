@@ -81,7 +81,7 @@ fn granted(out: &[Output]) -> u64 {
             token,
             ..
         }) => token.0,
-        other => panic!("it is granted at once: {other:?}"),
+        other => panic!("not granted at once: {other:?}"),
     }
 }
 

@@ -1,5 +1,5 @@
-//! How long each lease is. A holder keeps the length that it began with, so the leader takes that from the log and not
-//! from its own settings, which may have changed since.
+//! The length of each lease. A session or server keeps the length that it began with, so the leader reads it from the
+//! log and not from its own settings, which may have changed since.
 //!
 //! - A session's lease is in the entry of its `Join`.
 //! - A server process's lease is in its announcement.
@@ -104,7 +104,7 @@ impl ClusterState {
         Some(LeaseSettings::in_nonce(process.nonce)?.server_us)
     }
 
-    /// Returns what a snapshot stores of a session's lease, beside the [`Parts`](super::Parts).
+    /// Returns a session's lease as a snapshot stores it, beside the [`Parts`](super::Parts).
     #[must_use]
     pub fn stored_lease(&self, session: SessionId) -> Option<SessionLease> {
         self.leases.get(&session).copied()

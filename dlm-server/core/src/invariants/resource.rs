@@ -129,7 +129,7 @@ fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
             return broken(
                 "blockers-called",
                 resource,
-                format!("{session:?} {id:?} was not told"),
+                format!("{session:?} {id:?} got no callback"),
             );
         }
     }
@@ -183,7 +183,7 @@ fn queues_in_shape(table: &LockTable, place: ResourceKey) -> Checked {
             return broken(
                 "queues-in-shape",
                 resource,
-                format!("{queue:?} has not its length"),
+                format!("{queue:?} has a wrong length"),
             );
         }
         for key in keys {
@@ -215,14 +215,14 @@ fn queues_in_order(table: &LockTable, resource: &Resource) -> Checked {
             let lock = &table.locks[key];
             let headed = lock.flags.contains(RequestFlags::HEADQUE);
             if headed && queue == Queue::Waiting && before > 0 {
-                let detail = format!("behind one that came without HEADQUE: {lock:?}");
+                let detail = format!("behind a lock without HEADQUE: {lock:?}");
                 return broken(property, resource, detail);
             }
             if headed || lock.marks.contains(LockFlags::OUT_OF_TURN) {
                 continue;
             }
             if lock.serial <= before {
-                let detail = format!("behind one that came later: {lock:?}");
+                let detail = format!("behind a later lock: {lock:?}");
                 return broken(property, resource, detail);
             }
             before = lock.serial;
@@ -256,7 +256,7 @@ fn tokens_grow(table: &LockTable, place: ResourceKey) -> Checked {
             return broken(
                 "tokens-grow",
                 resource,
-                format!("not the others' token: {lock:?}"),
+                format!("the token is not shared: {lock:?}"),
             );
         }
     }

@@ -329,7 +329,7 @@ impl SlotMaster {
                     recovering.claims.leave(session, lockspace);
                 }
                 self.sweep(session, Scope::Lockspace(lockspace));
-                // Its purge may wait for a replay, and the replayer for a lock here.
+                // The session's purge may wait for a replay, and the replayer may wait for a lock here.
                 if self.unknown.leave(session, lockspace)
                     && matches!(self.phase, MasterPhase::Serving)
                 {

@@ -143,7 +143,7 @@ impl Resource {
             return;
         }
         if held.compatible(wanted) {
-            // It is noted and not sent (`dlm_rem_lkb_callback`).
+            // Record the callback, but do not send it (`dlm_rem_lkb_callback`).
             step.locks[key].told = wanted;
         } else {
             step.call(key, wanted, wanted);

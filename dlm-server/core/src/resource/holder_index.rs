@@ -239,12 +239,16 @@ mod tests {
         let (_, resource) = table.resources.iter().next().expect("the resource");
         assert_eq!(resource.held.of(Mode::Cr), FEW_MAX);
         let asked = Cell::new(0);
-        let holder_index = resource.holder_index().expect("there are many");
+        let holder_index = resource.holder_index().expect("the holders are indexed");
         let told = holder_index.select(|held, told| {
             asked.set(asked.get() + 1);
             told < Mode::Ex && !held.compatible(Mode::Ex)
         });
-        assert_eq!((told.len(), asked.get()), (0, 1), "all are of one kind");
+        assert_eq!(
+            (told.len(), asked.get()),
+            (0, 1),
+            "the holders form one group"
+        );
         let mut out = Vec::new();
         for lock in 0..HOLDERS {
             out.clear();
@@ -257,9 +261,9 @@ mod tests {
             };
             table.step(Tick(1), unlock, &mut out);
             let expected = if lock + 1 < HOLDERS { 1 } else { 2 };
-            assert_eq!(out.len(), expected, "the last one lets EX in");
+            assert_eq!(out.len(), expected, "the last unlock grants EX");
         }
         let (_, resource) = table.resources.iter().next().expect("the resource");
-        assert!(resource.queues.is_none(), "nothing is left of the crowd");
+        assert!(resource.queues.is_none(), "the holder index is freed");
     }
 }

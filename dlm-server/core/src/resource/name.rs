@@ -38,7 +38,7 @@ impl Name {
     }
 
     pub(crate) fn to_name(&self) -> ResourceName {
-        ResourceName::new(self.as_bytes()).expect("it was one")
+        ResourceName::new(self.as_bytes()).expect("a stored name is valid")
     }
 }
 

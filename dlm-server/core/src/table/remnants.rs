@@ -83,7 +83,7 @@ mod tests {
         assert!(remnants.take(Tick(KEPT_US), space, &name(0)));
         assert!(
             !remnants.take(Tick(KEPT_US), space, &name(0)),
-            "it was taken"
+            "a mark can be taken only once"
         );
         remnants.insert(Tick(0), (space, name(0)));
         assert!(!remnants.take(Tick(KEPT_US + 1), space, &name(0)));
@@ -107,7 +107,10 @@ mod tests {
             remnants.insert(Tick(0), (space, name(number)));
         }
         assert_eq!(remnants.order.len(), REMNANTS_MAX);
-        assert!(!remnants.take(Tick(0), space, &name(0)), "the oldest went");
+        assert!(
+            !remnants.take(Tick(0), space, &name(0)),
+            "the oldest is dropped"
+        );
         assert!(remnants.take(Tick(0), space, &name(1)));
     }
 }

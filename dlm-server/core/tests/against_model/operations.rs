@@ -123,7 +123,7 @@ fn value() -> impl Strategy<Value = Option<ValueBlock>> {
         // Too long for the first lockspace.
         1 => Just(Some(vec![1; 9])),
     ];
-    bytes.prop_map(|bytes| Some(ValueBlock::new(&bytes?).expect("it is short")))
+    bytes.prop_map(|bytes| Some(ValueBlock::new(&bytes?).expect("a valid value")))
 }
 
 fn request() -> impl Strategy<Value = Input> {

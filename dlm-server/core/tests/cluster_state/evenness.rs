@@ -85,7 +85,7 @@ impl Servers {
             if due.is_empty() {
                 return Ok(moved);
             }
-            prop_assert!(due.len() <= MOVES_MAX && moved <= 512, "it comes to an end");
+            prop_assert!(due.len() <= MOVES_MAX && moved <= 512, "too many moves");
             moved += due.len();
             for command in due {
                 prop_assert_eq!(self.apply(command), Reply::Done);
@@ -169,7 +169,7 @@ fn come_and_go(changes: &[Change]) -> Result<(), TestCaseError> {
                     servers.apply(command);
                 }
                 let least = servers.moves_least();
-                prop_assert_eq!(servers.settle()?, least, "no move that is not needed");
+                prop_assert_eq!(servers.settle()?, least, "no needless moves");
                 let counts = servers.counts();
                 let (min, max) = (counts.iter().min(), counts.iter().max());
                 prop_assert!(

@@ -18,7 +18,7 @@ use steps::{Step, commands, setup, step_or_force};
 
 /// Checks that a purge comes only after the fence and the replay of every journal. `before` is the state to which the
 /// command was applied.
-fn purges_are_due(
+fn check_purges(
     before: &ClusterState,
     command: &Command,
     effects: &[Effect],
@@ -49,12 +49,12 @@ fn purges_are_due(
 }
 
 /// Checks that each slot that moved has exactly one `SlotMoved` effect.
-fn moves_are_told(
+fn check_move_effects(
     before: &ClusterState,
     after: &ClusterState,
     effects: &[Effect],
 ) -> Result<(), TestCaseError> {
-    let told: Vec<SlotId> = effects
+    let reported: Vec<SlotId> = effects
         .iter()
         .filter_map(|effect| match effect {
             Effect::SlotMoved { slot, .. } => Some(*slot),
@@ -64,10 +64,10 @@ fn moves_are_told(
     for (id, slot) in after.slots() {
         let was = before.slot(id);
         let moved = was.epoch != slot.epoch || was.master != slot.master;
-        let times = told.iter().filter(|&&told| told == id).count();
+        let times = reported.iter().filter(|&&other| other == id).count();
         prop_assert!(
             times == usize::from(moved) || !moved,
-            "{id} was told {times} times"
+            "{id} has {times} `SlotMoved` effects"
         );
         prop_assert!(!moved || slot.since == after.applied());
     }
@@ -96,11 +96,11 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                 parts.applied = state.applied();
                 prop_assert_eq!(parts, state.parts());
             }
-            purges_are_due(&before, &command, &effects)?;
-            moves_are_told(&before, &state, &effects)?;
+            check_purges(&before, &command, &effects)?;
+            check_move_effects(&before, &state, &effects)?;
         }
         if number % 7 == 3 {
-            second = ClusterState::from_parts(second.parts()).expect("a good state");
+            second = ClusterState::from_parts(second.parts()).expect("a valid state");
         }
         prop_assert_eq!(&state, &second);
     }

@@ -307,7 +307,7 @@ fn early_operations_wait_in_order_up_to_a_limit() {
     assert_eq!(
         (mode, under),
         (Some(Mode::Pr), token(1)),
-        "it holds what it held"
+        "the lock keeps its mode and token"
     );
     let out = step(&mut master, claims(B, vec![]));
     let expected: Vec<_> = (2..2 + max).map(|op| (op, Status::Granted)).collect();
@@ -318,7 +318,7 @@ fn early_operations_wait_in_order_up_to_a_limit() {
 fn another_epoch_is_not_served() {
     let mut master = recovering();
     let SlotInput::Operation { operation, .. } = request(A, 1, Mode::Pr, F::empty()) else {
-        unreachable!("it is one")
+        unreachable!("`request` builds an operation")
     };
     let epoch = Epoch(4);
     let out = step(&mut master, SlotInput::Operation { epoch, operation });
@@ -361,7 +361,7 @@ fn a_purge_during_a_move_is_applied_after_the_move() {
     let out = step(&mut old, request(B, 2, Mode::Nl, F::empty()));
     assert!(
         matches!(out[..], [SlotOutput::NotMaster { .. }]),
-        "it has stopped"
+        "the old master has stopped"
     );
     let purged = SlotInput::Purged {
         session: A,
@@ -372,7 +372,7 @@ fn a_purge_during_a_move_is_applied_after_the_move() {
     assert_eq!(out[0], SlotOutput::HandedOver { streams });
     assert_eq!(answers(&out), [(1, Status::Granted)]);
     assert_eq!(out.last(), Some(&SlotOutput::Serving));
-    let (_, under) = next.table().held(B, LockId(1)).expect("it holds it");
+    let (_, under) = next.table().held(B, LockId(1)).expect("B holds the lock");
     assert!(under > Token(6 << 40), "a token of the new epoch");
 }
 

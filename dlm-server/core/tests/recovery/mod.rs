@@ -167,7 +167,7 @@ impl World {
             Op::Unlock(session, pick, value) => self.unlock(session, pick, value),
             Op::Cut(session, sends) => {
                 let session = self.session(session);
-                let client = self.clients.get_mut(&session).expect("it lives");
+                let client = self.clients.get_mut(&session).expect("a live client");
                 if sends {
                     client.sends = false;
                 } else {
@@ -265,9 +265,9 @@ impl World {
         | Input::Convert { session, .. }
         | Input::Unlock { session, .. }) = input
         else {
-            unreachable!("what is sent here")
+            unreachable!("clients only request, convert and unlock")
         };
-        let client = self.clients.get_mut(&session).expect("it lives");
+        let client = self.clients.get_mut(&session).expect("a live client");
         client.sent(&input);
         if !client.sends {
             return Ok(());
@@ -367,7 +367,7 @@ impl World {
                 out.extend(self.step(SlotInput::Died { session }));
                 continue;
             }
-            let client = self.clients.get_mut(&session).expect("it lives");
+            let client = self.clients.get_mut(&session).expect("a live client");
             (client.sends, client.hears) = (true, true);
             let (claims, tries) = client.claims();
             again.extend(tries);
@@ -520,7 +520,7 @@ impl World {
             let Some(value) = now.value else {
                 // If no client claims a lock on the resource, none can expect a value.
                 let lost = was_value.is_some() && is_claimed;
-                prop_assert!(!lost, "lost in silence: {:?}, {:?}", was, claimed);
+                prop_assert!(!lost, "value lost silently: {:?}, {:?}", was, claimed);
                 continue;
             };
             let kept = was.is_some_and(|it| it.value_valid) && was_value.as_ref() == Some(&value);

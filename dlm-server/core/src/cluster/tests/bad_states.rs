@@ -127,7 +127,7 @@ fn numbers() {
     let first = |parts: &mut Parts| parts.numbers.generation_first = u32::MAX;
     assert_eq!(broken_by(first), property);
     let never = |parts: &mut Parts| ended(parts, 2, "old", 1);
-    assert_eq!(broken_by(never), property, "no lockspace had its base");
+    assert_eq!(broken_by(never), property, "the base was never allocated");
     assert_eq!(broken_by(|parts| parts.applied = LogIndex(1)), property);
     assert_eq!(
         broken_by(|parts| parts.slots[9].epoch = Epoch(1 << 24)),
@@ -183,10 +183,14 @@ fn replays_under_way() {
     let property = "replays-in-shape";
     assert_eq!(broken_by(|parts| replays(parts).clear()), property);
     let named = |by| move |parts: &mut Parts| _ = replays(parts).insert(FS, by);
-    assert_eq!(broken_by(named(Some(DEAD))), "none", "it is not fenced yet");
+    assert_eq!(
+        broken_by(named(Some(DEAD))),
+        "none",
+        "a dead replayer is valid"
+    );
     assert_eq!(broken_by(named(Some(FENCED))), property);
     assert_eq!(broken_by(named(Some(SessionId(99)))), property);
-    assert_eq!(broken_by(named(None)), property, "somebody is there");
+    assert_eq!(broken_by(named(None)), property, "a replayer is available");
     let elsewhere = |parts: &mut Parts| _ = members(parts, LOCKS).insert(FENCED);
     assert_eq!(broken_by(elsewhere), property);
     let unwanted = |parts: &mut Parts| {
@@ -236,7 +240,7 @@ fn counts() {
 /// Each state here is valid by itself, so only `check_step` can find the violation.
 #[test]
 fn steps_backwards() {
-    let state = |parts| ClusterState::from_parts(parts).expect("a good state");
+    let state = |parts| ClusterState::from_parts(parts).expect("a valid state");
     let step = |change: fn(&mut Parts)| {
         let before = good();
         let mut after = before.clone();
@@ -261,7 +265,7 @@ fn steps_backwards() {
         let one = parts.lockspaces.remove(&LOCKS).unwrap();
         parts.lockspaces.insert(LockspaceId(LOCKS.0 - 1), one);
     };
-    assert!(!step(again), "its number was given out before");
+    assert!(!step(again), "the lockspace id is not new");
     let mut later = good();
     generations(&mut later).insert(LOCKS.base(), 9);
     assert!(invariants::check_step(&state(later), &state(good())).is_err());

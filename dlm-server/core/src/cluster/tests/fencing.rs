@@ -105,7 +105,7 @@ fn a_replayer_that_dies_is_fenced_before_another_is_named() {
     assert_eq!(
         cluster.named(),
         [named(Some(second))],
-        "not before its fence"
+        "the replayer keeps the assignment until it is fenced"
     );
     // Its report comes too late: the replay may have been interrupted.
     assert_eq!(
@@ -138,7 +138,11 @@ fn without_survivors_the_next_session_to_open_replays() {
     };
     assert_eq!(cluster.effects, [Effect::ReplayWanted(replay(None))]);
     let next = cluster.join(2);
-    assert_eq!(cluster.named(), [replay(None)], "it has not opened it");
+    assert_eq!(
+        cluster.named(),
+        [replay(None)],
+        "the lockspace is not open yet"
+    );
     assert_eq!(cluster.open(next, "fs", true), (lockspace, vec![dead]));
     assert!(
         cluster
@@ -172,7 +176,7 @@ fn a_client_that_ended_itself_attests_and_is_not_fenced() {
     assert_eq!(
         cluster.named().len(),
         1,
-        "its journal is replayed all the same"
+        "an attested session's journal is still replayed"
     );
     let back = cluster.join(11);
     assert_eq!(cluster.open(back, "fs", true), (lockspace, vec![one]));
@@ -188,7 +192,7 @@ fn a_client_that_ended_itself_attests_and_is_not_fenced() {
 
 /// Servers of different releases apply the same log, so the choice must follow the rule exactly.
 #[test]
-fn while_hundreds_die_each_journal_goes_to_the_oldest_survivor_with_the_fewest() {
+fn each_journal_goes_to_the_oldest_survivor_with_the_fewest_replays() {
     let mut cluster = Cluster::new(1);
     for number in 1..=200 {
         let session = cluster.join(number);

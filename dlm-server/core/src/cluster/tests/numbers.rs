@@ -35,7 +35,7 @@ impl Cluster {
     fn change(&mut self, change: impl FnOnce(&mut LockspaceNumbers)) {
         let mut parts = self.state.parts();
         change(&mut parts.numbers);
-        self.state = ClusterState::from_parts(parts).expect("a good state");
+        self.state = ClusterState::from_parts(parts).expect("a valid state");
     }
 }
 

@@ -45,7 +45,7 @@ fn a_restarted_server_takes_its_slots_again_and_recovers_them() {
     let mut cluster = Cluster::new(3);
     cluster.settle();
     let Reply::Started { incarnation } = cluster.start(2, 22) else {
-        panic!("it starts");
+        panic!("the server did not start");
     };
     assert_eq!(
         cluster.counts(),

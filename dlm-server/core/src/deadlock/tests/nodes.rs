@@ -142,7 +142,7 @@ fn a_waiter_has_no_edge_before_its_node_sends_the_request() {
     ];
     assert!(
         drawn(&build(&views, &reports)).is_empty(),
-        "its node has not asked yet"
+        "the node has not sent the request yet"
     );
 
     let no_lock = [resource("b", vec![held(2, 0, PR)])];

@@ -28,7 +28,7 @@ fn two_locks_in_opposite_orders_are_a_cycle() {
     assert_eq!(
         build(&opposite_orders(), &[]).edges[0].waited_us,
         0,
-        "it is not known to be longer"
+        "without a time, a wait counts up to the latest change"
     );
 }
 
@@ -81,7 +81,7 @@ fn a_ring_of_five_is_one_cycle_of_five() {
     assert_eq!(
         cycles(&graph)[0][0],
         "0.1>4.1 r4 Holds",
-        "it begins with its smallest task"
+        "a cycle begins with its smallest task"
     );
 
     let broken = build(&[on(0), on(1), on(2), on(3)], &[]);
@@ -143,7 +143,7 @@ fn a_long_queue_has_a_bounded_number_of_edges() {
     assert_eq!(
         graph.edges.iter().filter(to_next).count(),
         100,
-        "each waits for the one before it"
+        "each lock waits for its predecessor"
     );
 }
 
@@ -169,7 +169,7 @@ fn a_self_edge_of_a_session_without_tasks_is_not_a_cycle() {
         &[],
     );
     assert_eq!(drawn(&graph), ["1.0>1.0 a Holds"]);
-    assert!(graph.cycles.is_empty(), "it may be two tasks of it");
+    assert!(graph.cycles.is_empty(), "the ends may be different tasks");
 }
 
 #[test]

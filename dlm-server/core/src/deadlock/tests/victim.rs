@@ -83,7 +83,7 @@ fn a_stale_victim_does_not_end_a_later_wait() {
     let mut out = Vec::new();
     table.step(Tick(202), end_wait(old), &mut out);
     assert_eq!(out, []);
-    assert_eq!(victims(&table).len(), 1, "it still is a deadlock");
+    assert_eq!(victims(&table).len(), 1, "the deadlock remains");
 }
 
 #[test]

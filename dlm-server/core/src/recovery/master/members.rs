@@ -144,7 +144,10 @@ impl Unknown {
     pub(super) fn remove(&mut self, session: SessionId) -> BTreeSet<LockspaceId> {
         let mut open = self.sessions.remove(&session).unwrap_or_default();
         open.retain(|lockspace| {
-            let count = self.counts.get_mut(lockspace).expect("it was counted");
+            let count = self
+                .counts
+                .get_mut(lockspace)
+                .expect("lockspace has a count");
             *count -= 1;
             *count == 0 && self.counts.remove(lockspace).is_some()
         });

@@ -164,7 +164,7 @@ impl Resource {
     }
 
     fn can(&self, lock: &Lock, arrives: bool) -> Can {
-        let wanted = lock.requested.expect("it wants something");
+        let wanted = lock.requested.expect("a requested mode");
         if self.can_in(lock, wanted, arrives) {
             return Can::Grant(wanted);
         }
@@ -238,7 +238,7 @@ impl Resource {
     }
 
     fn call_list(list: &mut [Lock], step: &mut Step<'_>, asking: &Lock) {
-        let wanted = asking.requested.expect("it wants something");
+        let wanted = asking.requested.expect("a requested mode");
         for lock in list.iter_mut().filter(|lock| lock.id != asking.id) {
             let Some(held) = lock.granted else { continue };
             let is_news = match (held, wanted) {
@@ -285,7 +285,7 @@ impl Resource {
         let may_queue = !lock.flags.contains(F::NOQUEUE);
         let fails = matches!(can, Can::Deadlock) && !lock.flags.contains(F::NODLCKWT);
         if !matches!(can, Can::Grant(_)) && may_queue && !fails && self.is_full(step) {
-            let (_, old) = self.find(lock.id).expect("it is granted");
+            let (_, old) = self.find(lock.id).expect("a granted lock");
             let mut old = old.clone();
             old.status = StatusFlags::empty();
             step.answer(&old, op, Status::Refused(Refusal::QueueLength), None);
@@ -296,13 +296,13 @@ impl Resource {
             given: None,
             ..lock.clone()
         };
-        *self.find_mut(lock.id).expect("it is granted") = kept;
+        *self.find_mut(lock.id).expect("a granted lock") = kept;
         if matches!(can, Can::Demote) {
             lock.granted = Some(Mode::Nl);
             lock.status |= StatusFlags::DEMOTED;
-            self.find_mut(lock.id).expect("it is granted").granted = Some(Mode::Nl);
+            self.find_mut(lock.id).expect("a granted lock").granted = Some(Mode::Nl);
             self.grant_converting(step, &mut false);
-            let wanted = lock.requested.expect("it wants something");
+            let wanted = lock.requested.expect("a requested mode");
             can = match self.can_in(&lock, wanted, true) {
                 true => Can::Grant(wanted),
                 false => Can::Not,
@@ -332,7 +332,7 @@ impl Resource {
             let (mut granted, mut demoted, mut strongest) = (false, false, None);
             let ids: Vec<Id> = self.converting.iter().map(|lock| lock.id).collect();
             for id in ids {
-                let lock = self.find(id).expect("it converts").1.clone();
+                let lock = self.find(id).expect("a converting lock").1.clone();
                 match self.can(&lock, false) {
                     Can::Grant(mode) => {
                         let (_, lock) = self.take(id);
@@ -340,14 +340,14 @@ impl Resource {
                         granted = true;
                     }
                     Can::Demote => {
-                        let lock = self.find_mut(id).expect("it converts");
+                        let lock = self.find_mut(id).expect("a converting lock");
                         lock.granted = Some(Mode::Nl);
                         lock.status |= StatusFlags::DEMOTED;
                         demoted = true;
                     }
                     Can::Deadlock => {
-                        let lock = self.find_mut(id).expect("it converts");
-                        let wanted = lock.requested.expect("it converts");
+                        let lock = self.find_mut(id).expect("a converting lock");
+                        let wanted = lock.requested.expect("a converting lock");
                         if lock.flags.contains(F::NODLCKWT) && lock.told < wanted {
                             step.call(lock, wanted, wanted);
                         }
@@ -374,7 +374,7 @@ impl Resource {
         let mut strongest = self.grant_converting(step, &mut cw);
         let ids: Vec<Id> = self.waiting.iter().map(|lock| lock.id).collect();
         for id in ids {
-            let lock = self.find(id).expect("it waits").1.clone();
+            let lock = self.find(id).expect("a waiting lock").1.clone();
             if let Can::Grant(mode) = self.can(&lock, false) {
                 let (_, lock) = self.take(id);
                 self.grant(step, lock, mode);

@@ -282,7 +282,7 @@ impl Model {
         self.act(&name, out, None, |resource, step| {
             resource.request(step, lock)
         });
-        let session = self.sessions.get_mut(&id.0).expect("it was found");
+        let session = self.sessions.get_mut(&id.0).expect("a known session");
         session.locks.push((id.1, name.clone()));
         self.tidy(now, id, &name);
         Ok(())
@@ -294,7 +294,7 @@ impl Model {
         let locks = its.iter().filter(|(_, on)| on == name);
         let locks = locks.map(|(id, _)| self.resources[name].find((session, *id)));
         let orphans: Vec<&Lock> = locks
-            .map(|found| found.expect("it exists").1)
+            .map(|found| found.expect("a known lock").1)
             .filter(|lock| lock.orphan)
             .collect();
         let fitting = orphans.iter().find(|lock| lock.granted == asking.requested);
@@ -305,7 +305,7 @@ impl Model {
         };
         self.move_last(id);
         self.act(name, out, None, |resource, step| {
-            let lock = resource.find_mut(id).expect("it exists");
+            let lock = resource.find_mut(id).expect("a known lock");
             lock.orphan = false;
             lock.owner = asking.owner;
             lock.flags = asking.flags;
@@ -323,11 +323,11 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let resource = self.resources.get_mut(&name).expect("it exists");
+        let resource = self.resources.get_mut(&name).expect("a known resource");
         if flags.contains(F::VALBLK) {
-            resource.find_mut(id).expect("it exists").values_seen = true;
+            resource.find_mut(id).expect("a known lock").values_seen = true;
         }
-        let (queue, lock) = resource.find(id).expect("it exists");
+        let (queue, lock) = resource.find(id).expect("a known lock");
         let mut lock = lock.clone();
         if flags.intersects(F::CANCEL | F::EXPEDITE) || flags.contains(F::CONVDEADLK | F::NOQUEUE) {
             return Err(Refusal::Flags);
@@ -335,7 +335,7 @@ impl Model {
         if queue != Queue::Granted {
             return Err(Refusal::Busy);
         }
-        let held = lock.granted.expect("it is granted");
+        let held = lock.granted.expect("a granted lock");
         let goes_up = matches!((held, mode), (Mode::Pr, Mode::Cw)) || mode > held;
         if flags.contains(F::QUECVT) && !goes_up {
             return Err(Refusal::Flags);
@@ -363,7 +363,7 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let (_, lock) = self.resources[&name].find(id).expect("it exists");
+        let (_, lock) = self.resources[&name].find(id).expect("a known lock");
         let forced = lock.flags.contains(F::FORCEUNLOCK) && flags.contains(F::FORCEUNLOCK);
         if forced || !(F::VALBLK | F::IVVALBLK | F::FORCEUNLOCK).contains(flags) {
             return Err(Refusal::Flags);
@@ -387,8 +387,8 @@ impl Model {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         let name = self.find(id)?;
-        let resource = self.resources.get_mut(&name).expect("it exists");
-        let (queue, lock) = resource.find(id).expect("it exists");
+        let resource = self.resources.get_mut(&name).expect("a known resource");
+        let (queue, lock) = resource.find(id).expect("a known lock");
         if !(F::CANCEL | F::VALBLK | F::IVVALBLK).contains(flags) {
             return Err(Refusal::Flags);
         }
@@ -402,7 +402,7 @@ impl Model {
             });
             return Ok(());
         }
-        resource.find_mut(id).expect("it exists").flags |= flags;
+        resource.find_mut(id).expect("a known lock").flags |= flags;
         self.act(&name, out, None, |resource, step| {
             resource.end_wait(step, id, Status::Cancelled, Some(op));
         });
@@ -469,14 +469,14 @@ impl Model {
         let (mut called, mut count) = (BTreeMap::new(), 0);
         for (id, name) in locks {
             let id = (session, id);
-            let resource = self.resources.get_mut(&name).expect("it exists");
-            let (queue, lock) = resource.find(id).expect("it exists");
+            let resource = self.resources.get_mut(&name).expect("a known resource");
+            let (queue, lock) = resource.find(id).expect("a known lock");
             if !wanted(&name, lock) {
                 continue;
             }
             let stays = lock.flags.contains(F::PERSISTENT) && !lock.orphan;
             if stays {
-                resource.find_mut(id).expect("it exists").orphan = true;
+                resource.find_mut(id).expect("a known lock").orphan = true;
             }
             self.act(&name, out, Some(&mut called), |resource, step| {
                 if !stays {
@@ -519,15 +519,19 @@ impl Model {
             queue_length_max: self.limits.queue_length_max,
         };
         act(
-            self.resources.get_mut(name).expect("it is there"),
+            self.resources.get_mut(name).expect("a known resource"),
             &mut step,
         );
     }
 
     fn move_last(&mut self, (session, id): Id) {
-        let locks = &mut self.sessions.get_mut(&session).expect("it lives").locks;
+        let locks = &mut self
+            .sessions
+            .get_mut(&session)
+            .expect("a known session")
+            .locks;
         let place = locks.iter().position(|(other, _)| *other == id);
-        let lock = locks.remove(place.expect("it is there"));
+        let lock = locks.remove(place.expect("a known lock"));
         locks.push(lock);
     }
 
@@ -543,7 +547,7 @@ impl Model {
 
     fn free_if_empty(&mut self, now: Tick, name: &Name) {
         if self.resources[name].all().next().is_none() {
-            let resource = self.resources.remove(name).expect("it is there");
+            let resource = self.resources.remove(name).expect("a known resource");
             if resource.invalid {
                 self.marked.insert(name.clone(), now);
             }
