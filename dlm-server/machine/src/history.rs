@@ -6,7 +6,7 @@
 //! | file | what |
 //! |---|---|
 //! | `entry.rs` | an event as it is kept |
-//! | `resources.rs` | the last events of each resource, the least recently used of which is forgotten |
+//! | `resources.rs` | the last events of the most recently used resources |
 //! | `names.rs` | the names of sessions and lockspaces that may have ended since |
 
 mod entry;
@@ -224,7 +224,7 @@ impl LockHistory {
 /// Creates the entry that records when service of a slot begins.
 #[must_use]
 pub fn service(at: Tick, (slot, epoch): (SlotId, Epoch), kind: EventKind) -> Entry {
-    let nothing = ResourceName::new(b"").expect("no bytes are a name");
+    let nothing = ResourceName::new(b"").expect("the empty name is valid");
     Entry {
         slot,
         epoch,

@@ -1,4 +1,4 @@
-//! The lock server's state machines. They take the time and their inputs as arguments, and return what to do.
+//! The lock server's state machines. They take the time and their inputs as arguments, and return actions.
 //!
 //! Read [`machine`] first: it serves sessions from the lock tables of [`dlm_core`], and keeps the cluster's state in a
 //! [`replica`] of the Raft log. Before that, [`founding`] forms a new cluster.

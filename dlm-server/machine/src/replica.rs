@@ -262,7 +262,7 @@ impl Replica {
     #[must_use]
     pub fn members(&self) -> &Members {
         let last = self.members.last_key_value();
-        last.expect("the snapshot's members are there").1
+        last.expect("the snapshot has members").1
     }
 
     /// Returns how many entries a member's log is behind the leader's, or `None` if this server does not lead. A

@@ -191,7 +191,7 @@ fn a_joining_server_waits_until_it_is_a_member() {
     assert_eq!(waiting(&founder), Waiting::Founded);
     hear(&mut founder, new(2));
     hear(&mut founder, new(3));
-    assert_eq!(waiting(&founder), Waiting::Founded, "it founds nothing");
+    assert_eq!(waiting(&founder), Waiting::Founded, "a joiner never founds");
     let mut unheard = member(2, 5, Standing::Stranger);
     unheard.you = None;
     hear(&mut founder, unheard);

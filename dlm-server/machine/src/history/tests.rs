@@ -22,7 +22,7 @@ fn numbers(entries: &[Entry]) -> Vec<u64> {
 }
 
 #[test]
-fn a_reader_gets_everything_once_and_is_told_what_it_missed() {
+fn a_reader_gets_each_event_once_and_a_count_of_missed_ones() {
     let mut history = LockHistory::default();
     assert_eq!((history.next(), history.read(1, 10).next), (1, 1));
     for at in 0..10 {

@@ -20,12 +20,12 @@ pub(super) struct Ages(BTreeMap<SessionId, Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// When this leader saw it first.
+    /// When this leader first saw the session.
     seen: Tick,
     /// Its known age at that time.
     before_us: u64,
     lease_us: u64,
-    /// When this leader saw it dead first.
+    /// When this leader first saw that it was dead.
     dead: Option<Tick>,
     /// Whether its lease had run out then.
     ran_out: bool,
@@ -56,8 +56,8 @@ impl Ages {
                 }
             };
             let lease = state.lease_of(session, timing);
-            // The lease expired at an earlier leader, so the session is at least one lease old. An older leader may
-            // have counted less than is assumed.
+            // The lease expired at an earlier leader, so the session is at least one lease old. A leader of an older
+            // version may have used a shorter lease than the assumed one.
             let before_us = match ran_out {
                 Some(true) if !lease.is_assumed => lease.us,
                 _ => 0,

@@ -2,7 +2,7 @@
 //!
 //! **Nothing is served or granted while the server's own lease does not hold, and no step is long enough to cost
 //! a lease.** All work for masters passes here, first in, first out for each slot. It waits while the lease does
-//! not hold, when the step has used its budget, and while its master has work on many locks left that could
+//! not hold, after the step has used its budget, and while its master has work on many locks left that could
 //! change the answer. So no client sees a half-ended session: a request for one of its locks waits for that
 //! slot, which then goes before the others.
 //!
@@ -195,7 +195,7 @@ impl ServerMachine {
         }
     }
 
-    /// Does the next thing for a master. Returns false if there is none.
+    /// Does a master's next piece of work. Returns false if there is none.
     fn advance(&mut self, key: Key, awaited: bool, out: &mut Vec<Output>) -> bool {
         let Some(Mastered {
             master, run_queue, ..

@@ -37,7 +37,7 @@ impl ServerMachine {
     /// Handles a call from a client, or one that another server has relayed.
     pub(super) fn call(&mut self, from: ReplyTo, asked: Call, out: &mut Vec<Output>) {
         if asked == Call::Map {
-            // This server's map does not show where its own slots have gone.
+            // If the disk lags, this server's map does not show where its own slots have gone.
             if self.replica.disk_lags() && self.coordinator.is_none() {
                 return self.call_elsewhere(from, asked, out);
             }
@@ -192,11 +192,11 @@ impl ServerMachine {
         self.answer(to, answer, out);
     }
 
-    /// Returns the lease to tell a client. A repeated `Join` may reach another leader than the one that admitted it.
+    /// Returns the lease to promise a client. A repeated `Join` may reach a leader that did not admit the session.
     fn promised_lease_us(&self, session: SessionId) -> u64 {
         let timing = &self.config.timing;
         match self.state.lease_of(session, timing) {
-            // An older leader would count less than was assumed.
+            // A leader of an older version would expire the session before the assumed lease ends.
             lease if lease.is_assumed => lease.us.min(timing.session_lease_us),
             lease => lease.us,
         }

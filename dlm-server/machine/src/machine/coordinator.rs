@@ -79,9 +79,9 @@ pub(super) struct Coordinator<R> {
     timing: Timing,
     /// The last reading of the clock.
     looked: Option<Tick>,
-    /// How long after it the leader may be asleep on purpose.
+    /// How long the leader may sleep on purpose after that reading.
     sleep_us_max: u64,
-    /// The time that was counted until then, from 0.
+    /// The time that counts against leases, from 0 up to that reading.
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
@@ -163,7 +163,7 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Notes what an entry changed.
+    /// Records the effects of an applied entry.
     pub(super) fn applied(&mut self, index: LogIndex, effects: &[Effect]) {
         for effect in effects {
             match *effect {

@@ -139,8 +139,8 @@ impl ServerMachine {
         self.events.push_back(Event::Propose { context, bytes });
     }
 
-    /// Returns the lease for a session that joins now. **It is longer than the default only if every member would count
-    /// that**: an older leader would give the locks away while the client still trusts them.
+    /// Returns the lease for a session that joins now. **It exceeds the default only if every member reads leases from
+    /// the log**: a leader of an older version would give the locks away while the client still trusts them.
     fn new_lease_us(&self) -> u64 {
         let default_us = self.config.timing.session_lease_us;
         if self.wanted_lease_us > default_us && self.all_read_leases() {
@@ -154,7 +154,7 @@ impl ServerMachine {
         members.all(|(server, _)| self.state.lease_readers().any(|one| one == server))
     }
 
-    /// Returns whether a `Join` that wants a longer lease should come again, because the cluster is new and the other
+    /// Returns whether a `Join` that wants a longer lease should be retried, because the cluster is new and the other
     /// servers are about to announce themselves.
     pub(super) fn lease_is_undecided(&self) -> bool {
         self.wanted_lease_us > self.config.timing.session_lease_us

@@ -66,7 +66,7 @@ pub(super) struct Cause {
     pub(super) lazy_reply: Option<OpId>,
 }
 
-/// Something for a master to do.
+/// A unit of work for a master.
 #[derive(Debug)]
 pub(super) enum Work {
     Operation(Operation),

@@ -4,14 +4,14 @@
 //! have addresses and slots. A call changes one list and leaves no other record. The next step follows from both
 //! lists, so any leader can continue the work of a lost one.
 //!
-//! | the members have it as | the state has it as | next |
+//! | role in Raft's members | role in the state | next step |
 //! |---|---|---|
-//! | nothing | nothing | asked to add it: a learner |
-//! | learner | nothing | asked to add it: [`Role::Learner`], with its address; or it announces itself |
-//! | learner | [`Role::Learner`] | it runs and has the log: it is given a vote |
-//! | voter | [`Role::Learner`] | [`Role::Voter`] |
-//! | either | [`Role::Leaving`] | it leads: another one is to; it has slots: they move; else it is removed |
-//! | nothing | anything | it is dropped from the state |
+//! | none | none | on `AddServer`, the leader makes it a Raft learner |
+//! | learner | none | on `AddServer` or its own announcement, it gets [`Role::Learner`] and its address is stored |
+//! | learner | [`Role::Learner`] | once it runs and has the log, the leader promotes it |
+//! | voter | [`Role::Learner`] | it gets [`Role::Voter`] |
+//! | either | [`Role::Leaving`] | it hands over the lead and its slots, if it has them; then the leader removes it |
+//! | none | any | the leader drops it from the state |
 //!
 //! A server becomes a member first, because the state drops non-members.
 //!
@@ -30,8 +30,8 @@ use super::message::{Notice, Output};
 use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
 use crate::replica::{Context, Dropped, Event};
 
-/// A server is announced, and gets a vote, once it lacks at most this many entries. It gets so few as entries
-/// and not as a snapshot. Slots that it got any earlier would have to wait for it.
+/// A server is announced, and gets a vote, once it lacks at most this many entries. It can catch up on so few
+/// without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
 pub(super) const LAG_MAX: u64 = 8;
 
 #[derive(Clone, Debug)]
@@ -225,7 +225,7 @@ impl ServerMachine {
                 };
                 self.propose(added, Some(whom));
             }
-            // It is about to be dropped.
+            // The server has left Raft's members, and is about to be dropped from the state.
             None if self.state.servers().contains_key(&server) => {
                 let why = CommandRefusal::Leaving;
                 self.answer(whom, CallAnswer::Refused(why), out);

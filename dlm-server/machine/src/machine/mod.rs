@@ -173,7 +173,7 @@ impl ServerMachine {
             member: None,
             contexts: 0,
             proposed: BTreeMap::new(),
-            // An answer to what another process of this server relayed must not be taken for one of ours.
+            // Start at random, so that answers to an earlier process's relayed calls match none of ours.
             relays: config.nonce as u64,
             relayed: BTreeMap::new(),
             replay_orders: (LogIndex(0), Vec::new()),
@@ -207,13 +207,13 @@ impl ServerMachine {
         self.lease_settings.are_inherited = true;
     }
 
-    /// Takes one input and appends what has to be done. `now` never goes back.
+    /// Takes one input and appends the outputs. `now` never goes back.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         self.step_all(now, [input], out);
     }
 
     /// Takes a call like [`step`](Self::step). If it is a `Join`, the session gets at least `lease_us`, unless the
-    /// cluster has a server that would not count that. The caller has checked the limit.
+    /// cluster has a server too old to honour that. The caller has checked the limit.
     pub fn step_wanting(&mut self, now: Tick, call: Input, lease_us: u64, out: &mut Vec<Output>) {
         self.wanted_lease_us = lease_us;
         self.step(now, call, out);

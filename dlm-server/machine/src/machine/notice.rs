@@ -152,6 +152,6 @@ mod tests {
         }
         texts.sort();
         texts.dedup();
-        assert_eq!(texts.len(), notices.len(), "each says something else");
+        assert_eq!(texts.len(), notices.len(), "all texts differ");
     }
 }

@@ -195,7 +195,13 @@ mod tests {
                 &mut out,
             );
             table.finish(now, &mut out);
-            record(&mut history, now, key, None, &out.traces.expect("it is on"));
+            record(
+                &mut history,
+                now,
+                key,
+                None,
+                &out.traces.expect("tracing is on"),
+            );
         }
         let line = |it: &Entry| {
             assert_eq!(it.name, name());

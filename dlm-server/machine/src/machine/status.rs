@@ -8,7 +8,7 @@ use super::ServerMachine;
 use super::streams::StreamStatus;
 use crate::history::LockHistory;
 
-/// The leases that a leader counts, and what is left of each, in microseconds.
+/// The leases that a leader counts, and the remaining time of each, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
     pub servers: Vec<(ServerId, u64)>,

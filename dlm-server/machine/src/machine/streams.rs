@@ -27,7 +27,7 @@ pub(super) struct Streams {
     streams: BTreeMap<StreamId, SessionId>,
     news: MapNews,
     /// The next session to get the map's changes, if any stream may still lack them.
-    untold: Option<SessionId>,
+    spread_from: Option<SessionId>,
 }
 
 /// The last change of each slot.
@@ -219,20 +219,20 @@ impl Streams {
         for place in map.slots {
             self.news.slots.insert(place.slot, (map.index, place));
         }
-        if self.untold.is_none() {
-            self.untold = Some(SessionId(0));
+        if self.spread_from.is_none() {
+            self.spread_from = Some(SessionId(0));
             self.spread_map(out);
         }
     }
 
     /// Returns whether some streams have not been sent the map's changes yet.
     pub(super) const fn spreads_map(&self) -> bool {
-        self.untold.is_some()
+        self.spread_from.is_some()
     }
 
     /// Sends the map's changes to the next streams. It goes round robin, so constant changes starve no stream.
     pub(super) fn spread_map(&mut self, out: &mut Vec<Output>) {
-        let Some(from) = self.untold.take() else {
+        let Some(from) = self.spread_from.take() else {
             return;
         };
         let full = out.len() + MAPS_AT_ONCE_MAX;
@@ -240,7 +240,7 @@ impl Streams {
             let links = self.sessions.range_mut(part);
             for (&session, link) in links.filter(|(_, link)| link.map_index < self.news.index) {
                 if out.len() == full {
-                    self.untold = Some(session);
+                    self.spread_from = Some(session);
                     return;
                 }
                 link.send_map_changes(&self.news, out);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_map_reaches_thousands_in_pieces_and_each_before_its_next_event() {
+    fn a_new_map_is_sent_in_batches_and_precedes_each_streams_next_event() {
         let (mut streams, mut out) = (Streams::default(), Vec::new());
         for number in 0..4096 {
             let link = streams.sessions.entry(SessionId(number)).or_default();
@@ -434,22 +434,22 @@ mod tests {
         }
         assert_eq!(out.len(), MAPS_AT_ONCE_MAX);
         streams.tell(SessionId(4000), None, event(), &mut out);
-        while streams.untold.is_some() {
+        while streams.spread_from.is_some() {
             let before = out.len();
             streams.spread_map(&mut out);
             assert!(out.len() - before <= MAPS_AT_ONCE_MAX);
         }
-        let mut heard = vec![0; 4096];
+        let mut received = vec![0; 4096];
         for output in out {
             let Output::StreamSend { stream, message } = output else {
                 panic!("{output:?}");
             };
             match message {
-                FromServer::Map(map) => heard[stream.0 as usize] += map.slots.len(),
-                _ => assert_eq!(heard[stream.0 as usize], 3),
+                FromServer::Map(map) => received[stream.0 as usize] += map.slots.len(),
+                _ => assert_eq!(received[stream.0 as usize], 3),
             }
         }
-        assert_eq!(heard, [3; 4096]);
+        assert_eq!(received, [3; 4096]);
     }
 
     #[test]

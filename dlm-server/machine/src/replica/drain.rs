@@ -42,7 +42,7 @@ impl Replica {
             });
             let snapshot = match ready.snapshot() {
                 snapshot if snapshot.is_empty() => None,
-                snapshot => Some(from_raft(snapshot).expect("it was read when it arrived")),
+                snapshot => Some(from_raft(snapshot).expect("snapshot checked on arrival")),
             };
             let write = Write {
                 number: 0,
@@ -132,7 +132,7 @@ impl Replica {
             if first.number > number {
                 break;
             }
-            let done = self.persisting.pop_front().expect("it is there");
+            let done = self.persisting.pop_front().expect("a pending write");
             self.term_on_disk = done.term.unwrap_or(self.term_on_disk);
             if let Some(ready) = done.ready {
                 self.raw.on_persist_ready(ready);
@@ -230,7 +230,7 @@ impl Replica {
         if let Some((raft, change)) = checked {
             self.raw
                 .apply_conf_change(&raft)
-                .expect("a change that was checked");
+                .expect("the change was checked");
             members.apply(change);
             self.members.insert(index.0, members.clone());
             let us = self.identity.server;

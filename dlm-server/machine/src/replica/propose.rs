@@ -113,7 +113,7 @@ impl Replica {
         let index = index.0;
         assert!(
             index <= self.applied,
-            "a snapshot of what was not given out"
+            "the snapshot is beyond the applied index"
         );
         self.snapshot_asked = false;
         let newest = self.raw.store().snapshot.index;

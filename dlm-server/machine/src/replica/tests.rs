@@ -48,14 +48,14 @@ fn storm(seed: u64, servers: u64) -> World {
 }
 
 #[test]
-fn logs_agree_and_what_was_committed_survives() {
+fn logs_agree_and_committed_entries_survive() {
     let committed = Cell::new(0);
     each_seed(|seed| {
         let servers = if seed % 2 == 0 { 3 } else { 5 };
         committed.set(committed.get() + storm(seed, servers).agreed.len());
     });
     let each = committed.get() / seeds().count();
-    assert!(each > 10, "the storm does not stop everything: {each}");
+    assert!(each > 10, "too few entries committed per seed: {each}");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn logs_agree_while_the_members_change() {
     });
     assert!(
         changed.get() * 2 > seeds().count(),
-        "most seeds change them"
+        "most seeds change the voters"
     );
 }
 
@@ -160,7 +160,11 @@ fn a_wiped_server_is_cut_off_under_its_old_number() {
     world.run(3_000_000);
     world.propose();
     world.run(1_000_000);
-    assert_eq!(world.agreed.len(), before, "two of three, one of them mute");
+    assert_eq!(
+        world.agreed.len(),
+        before,
+        "the wiped server must not count"
+    );
     world.start(0);
     let server = ServerId(2);
     world.change(MemberChange::Remove { server });
@@ -222,7 +226,7 @@ fn a_read_needs_a_quorum_round() {
 
 /// Measures how long a cluster of three takes to replace a crashed leader, in rounds of 10 ms.
 #[test]
-fn a_new_leader_comes_soon() {
+fn a_crashed_leader_is_replaced_quickly() {
     let rounds = RefCell::new(Vec::new());
     each_seed(|seed| {
         let mut world = World::new(seed, 3);

@@ -189,7 +189,7 @@ mod tests {
 
     /// The newest write wins, synced writes survive, and damage is detected.
     #[test]
-    fn a_disk_fails_only_in_the_ways_it_was_told_to() {
+    fn a_disk_has_only_the_injected_faults() {
         let identity = Identity {
             cluster: ClusterId(1),
             server: ServerId(1),

@@ -151,7 +151,7 @@ impl LogSummary {
         }
         if let Some(base) = write.compact.filter(|base| base.index > record.base.index) {
             for _ in record.base.index..base.index {
-                let (_, digest) = self.entries.pop_front().expect("what is dropped is there");
+                let (_, digest) = self.entries.pop_front().expect("compacted entries exist");
                 record.base_digest = digest;
             }
             record.base = base;

@@ -114,7 +114,7 @@ impl Client {
     /// Queues the call that opens a lockspace.
     pub(super) fn open(&mut self, name: Name, options: Option<ClusterOptions>) {
         self.ask(Call::OpenLockspace {
-            session: self.session().expect("it joined"),
+            session: self.session().expect("a session"),
             nonce: self.nonce,
             name,
             options,
@@ -321,7 +321,7 @@ impl Client {
     }
 
     /// Handles a server's message. `None` means that the stream broke.
-    pub(super) fn hears(
+    pub(super) fn receive(
         &mut self,
         stream: StreamId,
         message: Option<FromServer>,
@@ -545,7 +545,7 @@ impl Client {
                 }
                 (Some((op, OperationKind::Convert { mode, .. })), Some(held)) => {
                     let (op, wanted) = (*op, *mode);
-                    assert!(!held.is_down_to(wanted), "not in these tests");
+                    assert!(!held.is_down_to(wanted), "down-conversions are unsupported");
                     ClaimedState::Converting {
                         held,
                         wanted,

@@ -21,7 +21,9 @@ fn ask(world: &mut World, calls: impl Iterator<Item = Call>) -> Vec<CallAnswer> 
         let ours = world.answers.iter().filter(|(of, _)| *of == call);
         ours.map(|(_, answer)| answer.clone()).collect()
     };
-    world.until("all are answered", |world| answers(world).len() == count);
+    world.until("all calls are answered", |world| {
+        answers(world).len() == count
+    });
     answers(world)
 }
 
@@ -91,7 +93,7 @@ fn a_join_causes_no_map_fetches_and_no_records_at_masters() {
 }
 
 #[test]
-fn thousands_that_die_with_the_leader_are_purged_a_few_in_each_tick() {
+fn a_new_leader_purges_thousands_of_dead_sessions_a_few_per_tick() {
     let mut world = crowded();
     world.notices.clear();
     world.kill(world.leader().expect("a leader"));
@@ -104,7 +106,7 @@ fn thousands_that_die_with_the_leader_are_purged_a_few_in_each_tick() {
         assert!(world.now < until);
     }
     world.settle();
-    world.until("the masters have heard of all", |world| {
+    world.until("the masters have no backlog", |world| {
         !world.runs().any(|one| world.machine(one).is_behind())
     });
     let masters = world

@@ -19,7 +19,7 @@ pub(super) fn queue_up(world: &mut World) -> Vec<[OpId; 3]> {
         let mut waits = [held; 3];
         for client in [1, 2] {
             waits[client] = world.clients[client].lock(lock, &text, Mode::Ex);
-            world.until("it is told its position", |world| {
+            world.until("the waiter gets its position", |world| {
                 let lock = &world.clients[client].locks[&LockId(lock)];
                 lock.serial.is_some()
             });
@@ -39,7 +39,11 @@ pub(super) fn pass_on(world: &mut World, ops: &[[OpId; 3]]) {
         world.release(0, lock);
         world.until_status(1, *second, Status::Granted);
         world.run(20_000);
-        assert_eq!(world.clients[2].status(*third), None, "it was behind");
+        assert_eq!(
+            world.clients[2].status(*third),
+            None,
+            "client 2 still waits"
+        );
         assert!(tokens(world, 1) > first_token);
         world.release(1, lock);
         world.until_status(2, *third, Status::Granted);

@@ -14,7 +14,7 @@ use super::world::World;
 pub(super) fn name_at(world: &World, server: usize) -> String {
     let names = (0..).map(|number| format!("n{number}"));
     let mut its = names.filter(|text| world.master_of(SlotId::of(SPACE, &name(text))) == server);
-    its.next().expect("it has slots")
+    its.next().expect("the server has slots")
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_server_that_is_cut_off_serves_nothing_after_its_lease() {
         assert_ne!(world.master_of(SlotId::of(SPACE, &name(&text))), cut);
         assert!(
             world.masters(cut, PhaseName::Serving) > 0,
-            "it knows nothing"
+            "the isolated server has not learnt of the move"
         );
         assert!(!world.machine(cut).holds_lease(world.now));
         world.heal();
@@ -51,7 +51,10 @@ fn a_server_that_is_cut_off_serves_nothing_after_its_lease() {
         let lost = |(server, notice): &(usize, Notice)| {
             *server == cut && matches!(notice, Notice::Lost { .. })
         };
-        assert!(world.notices.iter().any(lost), "it begins again");
+        assert!(
+            world.notices.iter().any(lost),
+            "the server learns it was lost"
+        );
         world.release(0, 1);
     });
 }
@@ -61,18 +64,21 @@ fn a_deposed_leader_renews_nothing() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let deposed = world.leader().expect("a leader");
-        let incarnation = world.machine(deposed).incarnation().expect("it runs");
+        let incarnation = world
+            .machine(deposed)
+            .incarnation()
+            .expect("an incarnation");
         let before = world.now;
         world.cut(deposed);
         // The deposed server considers itself the leader until an election timeout passes without contact.
         world.run(20_000);
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         let nonce = world.clients[0].nonce;
         let (call, asked) = (CallId(7), Call::KeepAlive { session, nonce });
         world.input(deposed, Input::Call { call, asked });
         world.until_lease_ends(deposed);
         assert!(world.now.since(before) <= Timing::DEFAULT.server_lease_us);
-        world.until("another one leads and has given its slots away", |world| {
+        world.until("a new leader has reassigned the slots", |world| {
             world.leader().is_some_and(|leader| {
                 let state = world.machine(leader).state();
                 leader != deposed && state.server_of(incarnation).is_none()
@@ -100,8 +106,10 @@ fn a_server_that_gets_a_snapshot_starts_a_new_incarnation() {
             let name = Name::new(format!("other{number}")).expect("a name");
             world.clients[0].open(name, None);
         }
-        world.until("all are open", |world| world.clients[0].spaces.len() == 61);
-        world.until("it is lost", |world| {
+        world.until("all lockspaces are open", |world| {
+            world.clients[0].spaces.len() == 61
+        });
+        world.until("the server is declared lost", |world| {
             let leader = world.leader().expect("a leader");
             world.machine(leader).state().running().count() == 2
         });
@@ -133,7 +141,7 @@ fn a_leader_is_declared_lost_soon_after_its_lease_but_never_before() {
         for earlier_us in [0, 30_000, 120_000, 1_000_000] {
             let mut world = World::with_clients(seed, 0, ClusterOptions::default());
             let (old, early) = (world.leader().expect("a leader"), world.follower());
-            let incarnation = world.machine(old).incarnation().expect("it serves");
+            let incarnation = world.machine(old).incarnation().expect("an incarnation");
             world.cuts.extend([(old, early), (early, old)]);
             world.run(earlier_us);
             world.cut(old);
@@ -153,7 +161,7 @@ fn a_leader_is_declared_lost_soon_after_its_lease_but_never_before() {
                 }
             }
             assert!(world.now.since(held) >= timing.server_margin_us);
-            let elected = elected.expect("a leader has given it up");
+            let elected = elected.expect("a new leader was elected");
             assert!(world.now.since(elected) < timing.server_lease_us / 2);
         }
     });

@@ -61,20 +61,20 @@ impl World {
     fn ask(&mut self, asked: Call) {
         let done = self.clients[0].done;
         self.clients[0].ask(asked);
-        self.until("it is done", |world| world.clients[0].done > done);
+        self.until("the call succeeds", |world| world.clients[0].done > done);
     }
 
     /// Makes a call from the first client and expects a refusal.
-    fn ask_in_vain(&mut self, asked: Call) -> CommandRefusal {
+    fn refusal_of(&mut self, asked: Call) -> CommandRefusal {
         let refused = self.clients[0].refusals.len();
         self.clients[0].ask(asked);
-        self.until("it is refused", |world| {
+        self.until("the call is refused", |world| {
             world.clients[0].refusals.len() > refused
         });
         self.clients[0].refusals[refused].clone()
     }
 
-    fn was_told_that_it_is_removed(&self, server: usize) -> bool {
+    fn has_logged_removal(&self, server: usize) -> bool {
         let told = (server, Notice::Removed { said_by: None });
         self.notices.contains(&told)
     }
@@ -143,7 +143,7 @@ fn a_server_that_is_removed_hands_its_tables_over() {
             world.kill(victim);
             world.settle();
             assert_eq!(
-                world.ask_in_vain(remove(victim)),
+                world.refusal_of(remove(victim)),
                 CommandRefusal::NoSuchServer
             );
         }
@@ -157,8 +157,8 @@ fn a_server_reads_in_the_log_that_it_is_removed() {
         let victim = world.follower();
         world.ask(remove(victim));
         world.until_stands(victim, GONE);
-        world.until("it is told", |world| {
-            world.was_told_that_it_is_removed(victim)
+        world.until("the server logs its removal", |world| {
+            world.has_logged_removal(victim)
         });
         world.run(1_000_000);
         assert!(!world.machine(victim).holds_lease(world.now));
@@ -251,7 +251,7 @@ const REMOVED: [Moment; 5] = [
         let moved = |(_, slot): (SlotId, &dlm_core::cluster::Slot)| slot.serving && from(slot);
         stands(machine, server).0 == Some(Role::Leaving) && machine.state().slots().any(moved)
     }),
-    ("it has none", |machine, server| {
+    ("it has no slots", |machine, server| {
         stands(machine, server).0 == Some(Role::Leaving) && !masters_any(machine, server)
     }),
     ("it is no member", |machine, server| {
@@ -324,7 +324,7 @@ fn the_last_server_is_not_removed() {
         for server in 0..3 {
             world.clients[server].ask(remove(server));
         }
-        world.until("all are answered", |world| {
+        world.until("all calls are answered", |world| {
             let answered =
                 |client: &super::client::Client| client.refusals.len() + client.done as usize;
             world.clients.iter().map(answered).sum::<usize>() == 3
@@ -363,7 +363,7 @@ fn a_removal_waits_until_most_remaining_voters_run() {
         let led = world.led().expect("a leader");
         assert_eq!(stands(led, leaves), (Some(Role::Leaving), Some(true)));
         assert!(world.slots_of(leaves).is_empty());
-        assert_eq!(world.ask_in_vain(add_it(leaves)), CommandRefusal::Leaving);
+        assert_eq!(world.refusal_of(add_it(leaves)), CommandRefusal::Leaving);
         // A stopped server is removed at once, which unblocks the other removal.
         if seed % 2 == 0 {
             world.start(down);
@@ -386,7 +386,7 @@ fn another_storage_under_a_members_number_is_refused() {
         let new = ServerIdentity(77);
         world.wipe(victim, new);
         world.start(victim);
-        let refused = world.ask_in_vain(add(victim, new));
+        let refused = world.refusal_of(add(victim, new));
         assert_eq!(refused, CommandRefusal::OtherStorage);
         // After a removal, it can be added with its new storage.
         world.ask(remove(victim));
@@ -402,7 +402,7 @@ fn another_storage_under_a_members_number_is_refused() {
             peer_endpoint: Endpoint::new("nobody").expect("an address"),
             identity: 1,
         };
-        assert_eq!(world.ask_in_vain(nobody), CommandRefusal::NoSuchServer);
+        assert_eq!(world.refusal_of(nobody), CommandRefusal::NoSuchServer);
     });
 }
 
@@ -423,7 +423,7 @@ fn replies_missed_before_a_move_are_resent_after_it() {
             let text = format!("m{lock}");
             world.hold(0, lock, &text, Mode::Ex);
             waits.push(world.clients[1].lock(lock, &text, Mode::Pr));
-            world.until("the holder is asked", |world| {
+            world.until("the holder gets a callback", |world| {
                 world.clients[0].blocked.len() as u64 == lock + 1
             });
         }
@@ -442,7 +442,7 @@ fn replies_missed_before_a_move_are_resent_after_it() {
         world.start(2);
         world.settle();
         assert!(world.masters(2, PhaseName::Serving) >= 85);
-        world.until("what moved is dropped", |world| {
+        world.until("the old masters drop the moved tables", |world| {
             let leaving = |server| world.masters(server, PhaseName::Leaving);
             leaving(0) + leaving(1) == 0
         });

@@ -141,7 +141,7 @@ fn orphans_are_purged_in_all_slots_and_waiters_are_granted() {
             let op = world.clients[0].lock_with(lock, &text, Mode::Ex, RequestFlags::PERSISTENT);
             world.until_status(0, op, Status::Granted);
         }
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         for server in 0..3 {
             let none = world.purge(server, session, None);
             assert!(
@@ -183,7 +183,7 @@ fn orphans_are_purged_in_all_slots_and_waiters_are_granted() {
         }
         // The session got no reply to the operator's purge, but knows which locks it lost.
         assert_eq!(world.clients[0].purged.len(), answers);
-        world.until("the session has heard of it", |world| {
+        world.until("the session learns of the purge", |world| {
             world.clients[0].lost_orphans.len() as u64 == LOCKS
         });
     });
@@ -194,9 +194,11 @@ fn orphans_are_purged_in_all_slots_and_waiters_are_granted() {
 fn a_dead_session_keeps_its_orphans() {
     seeds(|seed| {
         let mut world = World::with_failing_fence(seed, 1);
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         world.clients[0].silent = true;
-        world.until("it is dead", |world| world.fenced.contains(&session));
+        world.until("the session is dead", |world| {
+            world.fenced.contains(&session)
+        });
         let leader = world.leader().expect("a leader");
         let dead = Ordered::Refused(OrderRefusal::SessionDead);
         assert_eq!(world.purge(leader, session, None), dead);

@@ -27,7 +27,7 @@ fn holding(seed: u64, timing: Timing) -> World {
     world
 }
 
-/// Cuts everybody off for `outage_us`. The client gets through two seconds after the servers, and must still live.
+/// Cuts all links for `outage_us`. The client reconnects two seconds after the servers, and its session must survive.
 fn survive(world: &mut World, outage_us: u64) {
     (0..3).for_each(|server| world.cut(server));
     world.clients[0].silent = true;

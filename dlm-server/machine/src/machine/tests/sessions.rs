@@ -51,7 +51,7 @@ fn locks_are_served_by_the_masters_of_their_slots() {
             masters.insert(world.master_of(SlotId::of(SPACE, &name(&text))));
             world.hold(0, lock, &text, Mode::Pr);
             let op = world.clients[1].lock(lock, &text, Mode::Ex);
-            world.until("the holder is asked", |world| {
+            world.until("the holder gets a callback", |world| {
                 world.clients[0].blocked.len() as u64 == lock + 1
             });
             assert_eq!(world.clients[1].status(op), None);
@@ -95,10 +95,10 @@ fn a_goodbye_leaves_nothing_behind() {
         let mut world = World::with_clients(seed, 2, ClusterOptions::default());
         world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
-        world.until("the holder is asked", |world| {
+        world.until("the holder gets a callback", |world| {
             !world.clients[0].blocked.is_empty()
         });
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         let nonce = world.clients[0].nonce;
         world.clients[0].ask(Call::Goodbye { session, nonce });
         world.until_status(1, waits, Status::Granted);
@@ -107,7 +107,9 @@ fn a_goodbye_leaves_nothing_behind() {
         let sessions = world.machine(leader).state().sessions();
         assert!(!sessions.contains_key(&session));
         world.clients[0].ask(Call::KeepAlive { session, nonce });
-        world.until("it is told", |world| !world.clients[0].refusals.is_empty());
+        world.until("the keepalive is refused", |world| {
+            !world.clients[0].refusals.is_empty()
+        });
         let refusal = &world.clients[0].refusals[0];
         assert_eq!(*refusal, CommandRefusal::NoSuchSession);
     });
@@ -128,10 +130,10 @@ fn a_session_that_expires_is_fenced_and_purged_and_its_waiters_are_granted() {
             world.open_space(2, options);
             world.hold(0, 1, "a", Mode::Ex);
             let waits = world.clients[1].lock(1, "a", Mode::Ex);
-            world.until("the holder is asked", |world| {
+            world.until("the holder gets a callback", |world| {
                 !world.clients[0].blocked.is_empty()
             });
-            let (before, session) = (world.now, world.clients[0].session().expect("it joined"));
+            let (before, session) = (world.now, world.clients[0].session().expect("a session"));
             world.clients[0].silent = true;
             world.until_status(1, waits, Status::Granted);
             let lease_us = dlm_core::cluster::Timing::DEFAULT.session_lease_us;
@@ -163,7 +165,7 @@ fn a_fenced_lockspace_without_a_fence_command_waits_for_an_operator() {
         let mut world = World::with_clients(seed, 2, options);
         world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         world.clients[0].silent = true;
         world.run(3 * dlm_core::cluster::Timing::DEFAULT.session_lease_us);
         let leader = world.leader().expect("a leader");
@@ -185,18 +187,18 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
         let mut world = World::with_clients(seed, 3, options);
         world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[2].lock(1, "a", Mode::Ex);
-        let dead = world.clients[0].session().expect("it joined");
+        let dead = world.clients[0].session().expect("a session");
         world.clients[0].silent = true;
         world.until("the session is fenced", |world| {
             let led = world.led();
             led.is_some_and(|led| led.state().replays_wanted().next().is_some())
         });
         let fenced = world.now;
-        world.until("the survivor hears of it", |world| {
+        world.until("the survivor gets the replay order", |world| {
             !world.clients[1].replays.is_empty()
         });
-        let heard_us = world.now.since(fenced);
-        assert!(heard_us < 200_000, "after {heard_us} us");
+        let delay_us = world.now.since(fenced);
+        assert!(delay_us < 200_000, "after {delay_us} us");
         let order = ReplayOrder {
             dead,
             name: Name::new("client0").expect("a name"),
@@ -207,12 +209,12 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
         let leader = world.leader().expect("a leader");
         world.kill(leader);
         world.clients[1].replays.clear();
-        world.until("the next leader says it, too", |world| {
+        world.until("the next leader repeats the order", |world| {
             world.clients[1].replays == [order.clone()]
         });
         assert_eq!(world.clients[2].status(waits), None);
         let (by, nonce) = (
-            world.clients[1].session().expect("it joined"),
+            world.clients[1].session().expect("a session"),
             world.clients[1].nonce,
         );
         let replay = NamedReplay {
@@ -235,7 +237,7 @@ fn a_session_whose_fence_fails_stays_dead() {
         let mut world = World::with_failing_fence(seed, 2);
         world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
-        let session = world.clients[0].session().expect("it joined");
+        let session = world.clients[0].session().expect("a session");
         world.clients[0].silent = true;
         world.until("its fence failed twice", |world| {
             world.fenced.iter().filter(|&&of| of == session).count() >= 2

@@ -32,7 +32,9 @@ fn holding(seed: u64, timing: Timing, fences: bool) -> World {
     for number in 0..40 {
         world.clients[0].open(Name::lossy(&format!("other{number}")), None);
     }
-    world.until("all are open", |world| world.clients[0].spaces.len() == 41);
+    world.until("all lockspaces are open", |world| {
+        world.clients[0].spaces.len() == 41
+    });
     world
 }
 
@@ -49,7 +51,7 @@ fn change(world: &mut World, seed: u64, timing: Timing) {
 }
 
 fn evict_holder(world: &mut World) {
-    let session = world.clients[0].session().expect("it joined");
+    let session = world.clients[0].session().expect("a session");
     world.clients[1].ask(Call::Evict { session });
 }
 
@@ -84,7 +86,7 @@ fn a_short_lease_ends_on_time_beside_a_long_one() {
     seeds(|seed| {
         let mut world = holding(seed, LONG, false);
         change(&mut world, seed, SHORT);
-        let session = world.clients[1].session().expect("it joined");
+        let session = world.clients[1].session().expect("a session");
         world.clients[1].silent = true;
         world.run(SHORT.session_lease_us + SLACK_US);
         let leader = world.machine(world.leader().expect("a leader"));
@@ -93,12 +95,12 @@ fn a_short_lease_ends_on_time_beside_a_long_one() {
 }
 
 #[test]
-fn the_fence_is_told_the_rest_of_the_sessions_own_lease() {
+fn the_fence_gets_the_rest_of_the_sessions_own_lease() {
     seeds(|seed| {
         let mut world = holding(seed, LONG, true);
         change(&mut world, seed, SHORT);
         evict_holder(&mut world);
-        world.until("it is fenced", |world| !world.fenced.is_empty());
+        world.until("the fence runs", |world| !world.fenced.is_empty());
         assert_eq!(world.fenced_age.lease_left_us, LONG.session_lease_us);
     });
 }
@@ -119,10 +121,10 @@ fn each_server_is_declared_lost_after_its_own_lease_and_not_before() {
             let is_bad = |(_, notice): &(usize, Notice)| notice.is_bad();
             assert!(!world.notices.iter().any(is_bad), "{:?}", world.notices);
 
-            let incarnation = world.machine(other).incarnation().expect("it serves");
+            let incarnation = world.machine(other).incarnation().expect("an incarnation");
             let cut = world.now;
             world.cut(other);
-            world.until("it is given up", |world| {
+            world.until("the server is declared lost", |world| {
                 let mut states = world.runs().map(|server| world.machine(server).state());
                 states.any(|state| state.server_of(incarnation).is_none())
             });
@@ -136,13 +138,13 @@ fn each_server_is_declared_lost_after_its_own_lease_and_not_before() {
 fn join_wanting(world: &mut World, lease_us: u64) -> u64 {
     world.wanted_lease_us = lease_us;
     let client = world.client();
-    let session = world.clients[client].session().expect("it joined");
+    let session = world.clients[client].session().expect("a session");
     let leader = world.machine(world.leader().expect("a leader"));
     leader.state().lease_of(session, &SHORT).us
 }
 
 #[test]
-fn a_session_gets_a_longer_lease_only_if_every_member_would_count_it() {
+fn a_session_gets_a_longer_lease_only_if_every_member_supports_it() {
     seeds(|seed| {
         let (usual_us, long_us) = (SHORT.session_lease_us, LONG.session_lease_us);
         let mut world = World::new(seed, &[0, 1]);

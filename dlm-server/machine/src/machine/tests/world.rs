@@ -16,10 +16,10 @@ use crate::members::{Member, Members, ServerIdentity};
 use crate::replica::{Config, Replica, Role};
 use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, Storage, Write};
 
-/// How long anything that is awaited may take, in microseconds of the world's time.
+/// The timeout for an expected event, in microseconds of simulated time.
 pub(super) const PATIENCE_US: u64 = 60_000_000;
 
-/// Snapshots often, so that they take part in everything.
+/// Takes snapshots often, so that every test exercises them.
 const REPLICA: Config = Config {
     snapshot_entries: 32,
     entries_kept: 8,
@@ -106,7 +106,7 @@ pub(super) struct World {
     /// Whether a fence command is configured.
     pub(super) fences: bool,
     pub(super) fenced: Vec<SessionId>,
-    /// What the last fence was told.
+    /// The session's age that the last fence got.
     pub(super) fenced_age: SessionAge,
     pub(super) fences_fail: bool,
     pub(super) notices: Vec<(usize, Notice)>,
@@ -196,7 +196,7 @@ impl World {
         server
     }
 
-    /// Returns how many servers there are, those that do not run or are no members included.
+    /// Counts the servers, including stopped ones and non-members.
     pub(super) fn count(&self) -> usize {
         self.servers.len()
     }
@@ -230,7 +230,7 @@ impl World {
         let seed = self.chance(u64::MAX);
         let nonce = u128::from(self.chance(u64::MAX));
         let one = &mut self.servers[server];
-        let stored = one.disk.open().expect("the disk is whole");
+        let stored = one.disk.open().expect("an intact disk");
         let mut actions = Vec::new();
         let replica = Replica::new(self.now, self.replica, stored, seed, &mut actions);
         let config = MachineConfig {
@@ -280,7 +280,11 @@ impl World {
     }
 
     pub(super) fn machine(&self, server: usize) -> &ServerMachine {
-        &self.servers[server].life.as_ref().expect("it runs").machine
+        &self.servers[server]
+            .life
+            .as_ref()
+            .expect("a running server")
+            .machine
     }
 
     pub(super) fn runs(&self) -> impl Iterator<Item = usize> {
@@ -320,7 +324,7 @@ impl World {
     pub(super) fn until_by(&mut self, micros: u64, name: &str, what: impl Fn(&Self) -> bool) {
         let until = self.now.plus(PATIENCE_US);
         while !what(self) {
-            assert!(self.now < until, "{name}: still not at {:?}", self.now);
+            assert!(self.now < until, "timed out at {:?}: {name}", self.now);
             self.run(micros);
         }
     }
@@ -367,7 +371,10 @@ impl World {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Tick { server, life } if self.is(server, life) => {
-                let life = self.servers[server].life.as_mut().expect("it lives");
+                let life = self.servers[server]
+                    .life
+                    .as_mut()
+                    .expect("a running server");
                 if life.ticks_at <= self.now {
                     life.ticks_at = Tick(u64::MAX);
                     self.ticks += 1;
@@ -376,9 +383,9 @@ impl World {
             }
             Due::Disk { server, life } if self.is(server, life) => {
                 let one = &mut self.servers[server];
-                let writes = &mut one.life.as_mut().expect("it lives").writes;
-                let write = writes.pop_front().expect("it was given out");
-                one.disk.write(&write).expect("the disk is whole");
+                let writes = &mut one.life.as_mut().expect("a running server").writes;
+                let write = writes.pop_front().expect("a pending write");
+                one.disk.write(&write).expect("an intact disk");
                 let number = write.number;
                 self.input(server, Input::Persisted { number });
             }
@@ -399,7 +406,7 @@ impl World {
                 if self.deaf.contains(&client) {
                     return;
                 }
-                self.with_client(client, |one, world| one.hears(stream, message, world));
+                self.with_client(client, |one, world| one.receive(stream, message, world));
             }
             Due::Client { client } => {
                 self.with_client(client, |one, world| one.tick(world));
@@ -412,7 +419,10 @@ impl World {
     pub(super) fn input(&mut self, server: usize, input: Input) {
         let now = self.now;
         let mut out = Vec::new();
-        let life = self.servers[server].life.as_mut().expect("it runs");
+        let life = self.servers[server]
+            .life
+            .as_mut()
+            .expect("a running server");
         life.machine
             .step_wanting(now, input, self.wanted_lease_us, &mut out);
         for &position in life.machine.lazy_replies() {
@@ -444,7 +454,10 @@ impl World {
         let life = self.servers[server].lives;
         match output {
             Output::Persist(write) => {
-                let one = self.servers[server].life.as_mut().expect("it lives");
+                let one = self.servers[server]
+                    .life
+                    .as_mut()
+                    .expect("a running server");
                 one.writes.push_back(*write);
                 let micros = 100 + self.chance(900);
                 let busy = self.disk_busy(server);

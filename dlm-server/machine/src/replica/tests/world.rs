@@ -153,7 +153,7 @@ impl World {
         if self.servers[server].life.is_some() {
             return;
         }
-        let stored = self.open(server).expect("the disk is whole");
+        let stored = self.open(server).expect("an intact disk");
         let seed = self.chance(u64::MAX);
         let mut out = Vec::new();
         let replica = Replica::new(self.now, CONFIG, stored, seed, &mut out).expect("a replica");
@@ -240,11 +240,15 @@ impl World {
 
     pub(super) fn replica(&mut self, server: usize) -> &mut Replica {
         let life = self.servers[server].life.as_mut();
-        &mut life.expect("it runs").replica
+        &mut life.expect("a running server").replica
     }
 
     pub(super) fn applied(&self, server: usize) -> &BTreeMap<u64, Vec<u8>> {
-        &self.servers[server].life.as_ref().expect("it runs").state
+        &self.servers[server]
+            .life
+            .as_ref()
+            .expect("a running server")
+            .state
     }
 
     /// Returns the running leader with the highest term.
@@ -306,7 +310,7 @@ impl World {
             }
             self.run(100_000);
         }
-        panic!("{change:?} is not made");
+        panic!("{change:?} was never applied");
     }
 
     pub(super) fn transfer(&mut self, to: ServerId) {
@@ -341,7 +345,7 @@ impl World {
                 return;
             }
         }
-        panic!("the servers do not come to agree");
+        panic!("the servers did not converge");
     }
 
     pub(super) fn run(&mut self, micros: u64) {
@@ -371,8 +375,8 @@ impl World {
             }
             Due::Disk { server, life } if lives(self, server, life) => {
                 let one = &mut self.servers[server];
-                let writes = &mut one.life.as_mut().expect("it lives").writes;
-                let write = writes.pop_front().expect("it was given out");
+                let writes = &mut one.life.as_mut().expect("a running server").writes;
+                let write = writes.pop_front().expect("a pending write");
                 match one.disk.write(&write) {
                     Ok(()) => {
                         let number = write.number;
@@ -409,10 +413,17 @@ impl World {
 
     fn act_one(&mut self, server: usize, action: Action) {
         let life = self.servers[server].lives;
-        let state = &mut self.servers[server].life.as_mut().expect("it lives").state;
+        let state = &mut self.servers[server]
+            .life
+            .as_mut()
+            .expect("a running server")
+            .state;
         match action {
             Action::Persist(write) => {
-                let one = self.servers[server].life.as_mut().expect("it lives");
+                let one = self.servers[server]
+                    .life
+                    .as_mut()
+                    .expect("a running server");
                 one.writes.push_back(write);
                 let micros = 100 + self.chance(3_000);
                 let after = self.disk_busy(server).max(self.now.plus(micros));
@@ -434,7 +445,7 @@ impl World {
                 let agreed: BTreeMap<_, _> = self.agreed.iter().take_while(part).collect();
                 assert!(
                     state.iter().eq(agreed),
-                    "a snapshot has all that was applied"
+                    "a snapshot has all applied entries"
                 );
             }
             Action::SnapshotWanted { index } => {
