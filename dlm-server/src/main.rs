@@ -115,7 +115,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
     }
 }
 
-/// Says which machines of the `[[fence]]` tables run servers, or returns a warning.
+/// Lists the machines of the `[[fence]]` tables that run servers, or returns a warning.
 fn layout(settings: &Settings) -> Result<Vec<String>, &'static str> {
     match &settings.fence {
         Some(fence) => Fencer::of(fence).layout(settings.server, &settings.peers),

@@ -187,7 +187,7 @@ impl Metrics {
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        encode(&mut text, &self.registry).expect("a text takes all that is written to it");
+        encode(&mut text, &self.registry).expect("writing to a string cannot fail");
         text
     }
 }

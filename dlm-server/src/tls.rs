@@ -140,7 +140,10 @@ pub(crate) fn check_among_servers(
     path: &Path,
     endpoint: &Endpoint,
 ) -> Result<(), Box<TlsError>> {
-    let (own, between) = material.chain.split_first().expect("read looked for one");
+    let (own, between) = material
+        .chain
+        .split_first()
+        .expect("the chain is not empty");
     let now = UnixTime::now();
     let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
     let refused = |as_what: String, why: rustls::Error| {
@@ -150,7 +153,7 @@ pub(crate) fn check_among_servers(
     let as_client =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&material.roots), provider.clone())
             .build()
-            .expect("read looked for an authority")
+            .expect("`read` checked that there is an authority")
             .verify_client_cert(own, between, now);
     as_client.map_err(|why| refused("of a client".into(), why))?;
 
@@ -163,7 +166,7 @@ pub(crate) fn check_among_servers(
     let as_server =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&material.roots), provider)
             .build()
-            .expect("read looked for an authority")
+            .expect("`read` checked that there is an authority")
             .verify_server_cert(own, between, &name, &[], now);
     as_server.map_err(|why| refused(as_what, why))?;
     Ok(())

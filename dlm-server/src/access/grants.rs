@@ -31,7 +31,8 @@ impl Caller {
         })
     }
 
-    /// Checks that the caller may order a fence. A lone server needs no `servers`, so the names in its `own` certificate count, too.
+    /// Checks that the caller may order a fence. A lone server needs no `servers`, so the names in its `own`
+    /// certificate count, too.
     pub(crate) fn fence(&self, own: &[String]) -> Result<(), Status> {
         if self.has(|known| !own.is_empty() && known.names == own) {
             return Ok(());

@@ -511,7 +511,11 @@ mod tests {
         );
         assert_eq!((both, input(&dir)), ((None, None), once.clone()));
         assert_eq!(fence(&fencer, "two", 0, true).await, None);
-        assert_eq!(input(&dir), once.repeat(2), "a successor needs its own");
+        assert_eq!(
+            input(&dir),
+            once.repeat(2),
+            "a later session needs a new run"
+        );
     }
 
     #[test]

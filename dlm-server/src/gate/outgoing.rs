@@ -39,7 +39,7 @@ enum Stay {
     /// Until its owner drops it.
     Owned,
     /// Until the faults let the peer see the close.
-    UntilHeard { _leave: OwnedSemaphorePermit },
+    UntilCloseVisible { _leave: OwnedSemaphorePermit },
     /// It can be closed now.
     Done,
 }
@@ -111,9 +111,11 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
 
     /// Records that the owner dropped the socket, and lets it linger if necessary.
     pub(super) fn leave(&mut self) {
-        let heard = self.late.is_empty() && self.may_be_heard();
-        let leave = if heard { None } else { self.link.leave() };
-        self.stay = leave.map_or(Stay::Done, |leave| Stay::UntilHeard { _leave: leave });
+        let may_close = self.late.is_empty() && self.is_close_visible();
+        let leave = if may_close { None } else { self.link.leave() };
+        self.stay = leave.map_or(Stay::Done, |leave| Stay::UntilCloseVisible {
+            _leave: leave,
+        });
         if let Some(pump) = self.pump.take() {
             pump.wake();
         }
@@ -134,7 +136,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
     }
 
     /// Returns whether the peer would see the connection close.
-    fn may_be_heard(&self) -> bool {
+    fn is_close_visible(&self) -> bool {
         matches!(self.link.outgoing(), Passage::Free | Passage::Late { .. })
     }
 

@@ -70,7 +70,7 @@ impl Cycles {
     }
 
     fn runs(&self) -> MutexGuard<'_, bool> {
-        self.runs.lock().expect("nothing panics while it has it")
+        self.runs.lock().expect("the mutex is not poisoned")
     }
 }
 

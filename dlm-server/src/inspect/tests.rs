@@ -63,7 +63,7 @@ impl Look for Way {
     ) -> Result<Ordered, LookError> {
         let mut world = self.world();
         world.input(self.server, order(OrderId(7)));
-        Ok(world.ordered.pop().expect("it is answered at once").1)
+        Ok(world.ordered.pop().expect("an immediate outcome").1)
     }
 
     async fn holders(&self, session: SessionId) -> Result<Option<HoldersReport>, LookError> {
@@ -186,7 +186,7 @@ fn deadlocked() -> (World, [String; 2], [dlm_core::OpId; 2]) {
         world.hold(client, 1, own, Mode::Ex);
     }
     let waits = [0, 1].map(|client| world.clients[client].lock(2, &names[1 - client], Mode::Ex));
-    world.until("the holders are asked", |world| {
+    world.until("the holders get callbacks", |world| {
         (0..2).all(|client| !world.clients[client].blocked.is_empty())
     });
     (world, names, waits)
@@ -207,7 +207,7 @@ async fn any_server_shows_the_cycle_that_goes_through_two_of_them() {
     let mut pages = client.locks(request).await.unwrap().into_inner();
     let (mut listed, mut coverage) = (Vec::new(), None);
     while let Some(page) = pages.message().await.unwrap() {
-        assert!(coverage.is_none(), "the last page has it");
+        assert!(coverage.is_none(), "only the last page has coverage");
         coverage = page.coverage.clone();
         listed.extend(convert::locks_page(page).unwrap());
     }
@@ -281,7 +281,11 @@ async fn a_server_that_is_not_reached_is_named_and_its_slots_are_missing() {
     let status = cluster_status(&stage.ways[asked], wire::ClusterStatusRequest::default());
     let status = status.await.unwrap();
     let reports: Vec<u64> = status.reports.iter().map(|one| one.server).collect();
-    assert_eq!(reports, [asked as u64 + 1], "Cluster is not served here");
+    assert_eq!(
+        reports,
+        [asked as u64 + 1],
+        "the other servers lack the Cluster service"
+    );
     let coverage = convert::coverage(status.coverage).unwrap();
     assert_eq!(coverage.unreachable.len(), 2);
 }
@@ -312,7 +316,7 @@ async fn a_server_fetches_a_sessions_glocks_through_another_server() {
 #[tokio::test]
 async fn a_purge_reports_unreachable_servers() {
     let (world, ..) = deadlocked();
-    let session = world.clients[0].session().expect("it joined");
+    let session = world.clients[0].session().expect("a session");
     let held = world.clients[0].locks[&LockId(1)].held;
     assert_eq!(held, Some(Mode::Ex));
     let stage = Stage::new(world).await;

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use filter::Filter;
-use others::{Heard, Others};
+use others::{Others, Update};
 use sum::Sum;
 
 use super::cycles::{CycleReceiver, missing};
@@ -163,7 +163,7 @@ impl<L: Look> Ours<L> {
 /// A watch of all servers, and of deadlocks.
 struct All<L> {
     others: Others<L>,
-    heard: mpsc::Receiver<Heard>,
+    updates: mpsc::Receiver<Update>,
     sum: Sum,
     cycles: CycleReceiver,
     shown: Arc<Vec<wire::Cycle>>,
@@ -171,10 +171,10 @@ struct All<L> {
 
 impl<L: Look> All<L> {
     fn begin(ours: &Ours<L>, request: &wire::WatchRequest, cycles: CycleReceiver) -> Self {
-        let (others, heard) = Others::new(ours.look.clone(), request);
+        let (others, updates) = Others::new(ours.look.clone(), request);
         Self {
             others,
-            heard,
+            updates,
             sum: Sum::default(),
             cycles,
             shown: Arc::default(),
@@ -204,7 +204,7 @@ impl<L: Look> All<L> {
             tokio::select! {
                 () = to.closed() => return Ok(()),
                 // `self.others` holds a sender, so the channel never closes.
-                Some(heard) = self.heard.recv() => self.hear(heard, &mut reply),
+                Some(update) = self.updates.recv() => self.on_update(update, &mut reply),
                 _ = self.cycles.changed() => {}
                 _ = every.tick() => {
                     let more;
@@ -229,25 +229,25 @@ impl<L: Look> All<L> {
         let until = Instant::now() + OTHERS_WAIT_MAX;
         while !self.sum.has_all(self.others.followed())
             && reply.events.len() < EVENTS_PER_REPLY_MAX
-            && let Ok(Some(heard)) = timeout_at(until, self.heard.recv()).await
+            && let Ok(Some(update)) = timeout_at(until, self.updates.recv()).await
         {
-            self.hear(heard, &mut reply);
+            self.on_update(update, &mut reply);
         }
         self.sum.late(self.others.followed());
         reply
     }
 
-    fn hear(&mut self, heard: Heard, reply: &mut wire::WatchReply) {
-        match heard {
-            Heard::Said(server, said) => {
+    fn on_update(&mut self, update: Update, reply: &mut wire::WatchReply) {
+        match update {
+            Update::Reply(server, said) => {
                 reply.events.extend(said.events);
                 reply.missed.extend(said.missed);
                 if let Some(coverage) = said.coverage {
-                    self.sum.heard(server, coverage);
+                    self.sum.theirs(server, coverage);
                 }
             }
-            Heard::Lost(server, why) => self.sum.lost(server, why),
-            Heard::Removed(server) => {
+            Update::Lost(server, why) => self.sum.lost(server, why),
+            Update::Removed(server) => {
                 self.others.removed(server);
                 self.sum.removed(server);
             }

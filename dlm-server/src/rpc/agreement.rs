@@ -24,7 +24,7 @@ use crate::tls::Tls;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl ServiceContext {
-    /// Gathers the cluster's status, and adds what the machine does not know to this server's report.
+    /// Gathers the cluster's status, and adds this server's settings, host name and warnings to its report.
     pub(super) async fn status(
         self: &Arc<Self>,
         request: wire::ClusterStatusRequest,

@@ -79,9 +79,11 @@ impl ClusterService {
         Ok(Response::new(render::plain_reply(answer)))
     }
 
-    async fn heard<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
+    async fn tie<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
         let sender = gate::Caller::of(request);
-        self.context.heard_from(&sender, SessionId(session)).await
+        self.context
+            .tie_to_session(&sender, SessionId(session))
+            .await
     }
 
     /// Asks a new server for its storage identity, to which its membership will be bound.
@@ -154,7 +156,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         request: Request<wire::KeepAliveRequest>,
     ) -> Result<Response<wire::KeepAliveReply>, Status> {
         let caller = self.context.member(&request)?;
-        self.heard(&request, request.get_ref().session).await?;
+        self.tie(&request, request.get_ref().session).await?;
         let asked = convert::call_keep_alive(request.into_inner());
         let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::keepalive_reply(answer)))
@@ -165,7 +167,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         request: Request<wire::GoodbyeRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
         let caller = self.context.member(&request)?;
-        self.heard(&request, request.get_ref().session).await?;
+        self.tie(&request, request.get_ref().session).await?;
         let asked = convert::call_goodbye(request.into_inner());
         self.plain_call(&caller, asked).await
     }
@@ -176,7 +178,7 @@ impl wire::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<wire::OpenLockspaceReply>, Status> {
         let caller = self.context.caller(&request)?;
         caller.lockspace(&request.get_ref().name)?;
-        self.heard(&request, request.get_ref().session).await?;
+        self.tie(&request, request.get_ref().session).await?;
         let asked = convert::call_open_lockspace(request.into_inner());
         let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::open_lockspace_reply(answer)))
@@ -187,7 +189,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         request: Request<wire::LeaveLockspaceRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
         let caller = self.context.member(&request)?;
-        self.heard(&request, request.get_ref().session).await?;
+        self.tie(&request, request.get_ref().session).await?;
         let asked = convert::call_leave_lockspace(request.into_inner());
         self.plain_call(&caller, asked).await
     }

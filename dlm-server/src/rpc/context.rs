@@ -31,7 +31,7 @@ pub(crate) struct ServiceContext {
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
     /// Notified when another server introduces itself.
-    heard: Notify,
+    introductions: Notify,
 }
 
 /// The progress of the server's startup.
@@ -88,7 +88,7 @@ impl ServiceContext {
             fencer: fence.map(Fencer::of).map(Arc::new),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
-            heard: Notify::const_new(),
+            introductions: Notify::const_new(),
         }
     }
 
@@ -106,7 +106,7 @@ impl ServiceContext {
 
     /// Ties a connection to the session that used it, so that the session's injected faults apply to the
     /// connection. Waits as long as those faults would have delayed the message.
-    pub(crate) async fn heard_from(
+    pub(crate) async fn tie_to_session(
         &self,
         sender: &gate::Caller,
         session: SessionId,
@@ -140,7 +140,11 @@ impl ServiceContext {
     }
 
     /// Records another server's reply to an introduction.
-    pub(crate) fn heard(&self, asked: ServerId, said: Introduction) -> Result<(), FoundingError> {
+    pub(crate) fn record_reply(
+        &self,
+        asked: ServerId,
+        said: Introduction,
+    ) -> Result<(), FoundingError> {
         match &mut *self.stage() {
             Stage::Founding(founder) => founder.hear(Some(asked), said),
             _ => Ok(()),
@@ -181,7 +185,7 @@ impl ServiceContext {
 
     /// Waits until another server introduced itself.
     pub(crate) async fn introduced(&self) {
-        self.heard.notified().await;
+        self.introductions.notified().await;
     }
 
     /// Marks the server as running.
@@ -199,9 +203,9 @@ impl ServiceContext {
                 ));
             }
             Stage::Founding(founder) => {
-                let heard = founder.hear(None, said);
-                self.heard.notify_one();
-                heard.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                let recorded = founder.hear(None, said);
+                self.introductions.notify_one();
+                recorded.map_err(|error| Status::failed_precondition(error.to_string()))?;
                 return Ok(founder.introduction());
             }
             Stage::Founded(identity, members) => {
@@ -229,13 +233,13 @@ impl ServiceContext {
     pub(super) fn owners(&self) -> MutexGuard<'_, Owners> {
         self.owners
             .lock()
-            .expect("nothing panics while it has the owners")
+            .expect("the owners' mutex is not poisoned")
     }
 
     fn stage(&self) -> MutexGuard<'_, Stage> {
         self.stage
             .lock()
-            .expect("nothing panics while it has the stage")
+            .expect("the stage's mutex is not poisoned")
     }
 }
 

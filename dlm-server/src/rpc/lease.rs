@@ -57,7 +57,7 @@ impl wire::lease_server::Lease for LeaseService {
             async move {
                 let ((context, caller, sender), request) = (&*shared, request?);
                 context
-                    .heard_from(sender, SessionId(request.session))
+                    .tie_to_session(sender, SessionId(request.session))
                     .await?;
                 let asked = convert::call_keep_alive(request).map_err(garbled)?;
                 let answer = Answer::try_from(context.call_as(caller, asked, 0).await?);

@@ -152,8 +152,11 @@ impl Reader {
             return Err(LinkError::HelloMissing);
         };
         hello.nonce = self.caller.nonce(hello.nonce);
-        let heard = self.context.heard_from(&self.sender, hello.session).await;
-        heard.map_err(|_| LinkError::Lost)?;
+        let tied = self
+            .context
+            .tie_to_session(&self.sender, hello.session)
+            .await;
+        tied.map_err(|_| LinkError::Lost)?;
         let outbox = Arc::clone(&self.outbox);
         Ok(self.handle.opened(*hello, outbox).await?)
     }

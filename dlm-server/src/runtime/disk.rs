@@ -31,7 +31,7 @@ pub(super) struct Found {
     pub(super) keeps_fences: bool,
 }
 
-/// Keeps the run's files ahead of the leases, tokens and lockspaces that the server gives out.
+/// Records leases, epochs and sessions to fence in the run's files, before any client can rely on them.
 #[derive(Debug)]
 pub(super) struct Promises {
     run: LastRun,

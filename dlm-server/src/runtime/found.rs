@@ -75,9 +75,9 @@ async fn found(
         join: settings.join,
     };
     context.founds(Founder::new(plan, draft.server_identity)?);
-    let (mut said, mut unheard) = (None, BTreeMap::new());
+    let (mut said, mut failures) = (None, BTreeMap::new());
     loop {
-        if ask_all(settings, context, &mut unheard).await? {
+        if ask_all(settings, context, &mut failures).await? {
             debug!("all peers answered");
         }
         let decision = context.decide(|decision| create(dir, decision))?;
@@ -110,12 +110,12 @@ fn create(dir: &Path, decision: &Decision) -> Result<Option<(Identity, Members)>
     Ok(Some((*identity, members)))
 }
 
-/// Introduces the server to all peers, and returns whether all answered. `unheard` holds the last failure logged for
+/// Introduces the server to all peers, and returns whether all answered. `failures` holds the last failure logged for
 /// each peer, to avoid repeating it.
 async fn ask_all(
     settings: &Settings,
     context: &ServiceContext,
-    unheard: &mut BTreeMap<ServerId, String>,
+    failures: &mut BTreeMap<ServerId, String>,
 ) -> Result<bool, FoundingError> {
     let Some(ours) = context.introduction() else {
         return Ok(false);
@@ -131,12 +131,12 @@ async fn ask_all(
     let mut all = true;
     while let Some(joined) = asked.join_next().await {
         match joined {
-            Ok((server, Ok(theirs))) => context.heard(server, theirs)?,
+            Ok((server, Ok(theirs))) => context.record_reply(server, theirs)?,
             Ok((server, Err(why))) => {
                 all = false;
-                if unheard.get(&server) != Some(&why) {
+                if failures.get(&server) != Some(&why) {
                     warn!(server = server.0, endpoint = %settings.peers[&server], "no connection to server: {why}");
-                    unheard.insert(server, why);
+                    failures.insert(server, why);
                 }
             }
             Err(_) => all = false,

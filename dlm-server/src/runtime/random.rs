@@ -4,10 +4,6 @@
 pub(crate) fn number() -> u128 {
     let mut bytes = [0; 16];
     let filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());
-    assert_eq!(
-        filled,
-        Ok(16),
-        "the kernel gives so few random bytes always"
-    );
+    assert_eq!(filled, Ok(16), "getrandom always fills a buffer this small");
     u128::from_le_bytes(bytes)
 }

@@ -333,7 +333,7 @@ async fn router(
     (health, router)
 }
 
-const DESCRIPTOR_IS_OURS: &str = "the descriptor was made by the compiler that made the code";
+const DESCRIPTOR_IS_OURS: &str = "generated descriptors are valid";
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {
     tonic_reflection::server::Builder::configure()

@@ -514,7 +514,7 @@ impl ServerLoop {
                             trace!(target: LOG_TARGET, %request, ?event, "answered");
                             self.spans.answered(request, event);
                         }
-                        // A closed stream takes no messages, so earlier positions may be left.
+                        // Skip the positions of earlier messages that a closed stream did not take.
                         while lazy.next_if(|&at| at < position).is_some() {}
                         let flush = flush(&message, lazy.peek() == Some(&position));
                         (message, flush)

@@ -43,8 +43,8 @@ impl Effective {
         given.map_or(LEASE_US_MAX_DEFAULT, |(us, _)| *us)
     }
 
-    /// Returns one JSON document: `settings` has a value and its source under each name; `access`, `fence` and `servers` are
-    /// as in the file.
+    /// Returns one JSON document: `settings` has a value and its source under each name; `access`, `fence` and
+    /// `servers` are as in the file.
     #[must_use]
     pub fn json(&self) -> Value {
         let with_source = |(key, value, source): &(Key, Option<Value>, Source)| {

@@ -19,7 +19,7 @@ struct Program {
 
 fn load(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded, Mistakes> {
     let arguments = std::iter::once(&"dlm-server").chain(arguments);
-    let program = Program::try_parse_from(arguments).expect("flags that there are");
+    let program = Program::try_parse_from(arguments).expect("known flags");
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     Settings::load(program.flags, &environment.iter().map(owned).collect())
 }

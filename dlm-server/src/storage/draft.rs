@@ -197,9 +197,9 @@ mod tests {
         assert!(matches!(refused, StorageError::Exists { .. }));
         fs::remove_file(dir.path().join("letter")).expect("removed");
         fs::write(dir.path().join(NEW), b"foun").expect("written");
-        let draft = draw(dir.path(), 1, 1).expect("drawn over what a crash left");
+        let draft = draw(dir.path(), 1, 1).expect("a crash's leftover is ignored");
         create(dir.path(), draft).expect("created");
-        let refused = draw(dir.path(), 1, 1).expect_err("a server's");
+        let refused = draw(dir.path(), 1, 1).expect_err("has a storage");
         assert!(matches!(refused, StorageError::Exists { .. }));
     }
 
@@ -227,7 +227,7 @@ mod tests {
         let draft = draw(dir, 1, 1).expect("drawn");
         let text = fs::read(dir.join(FILE)).expect("read");
         create(dir, draft).expect("created");
-        assert!(!dir.join(FILE).exists(), "it is not needed any more");
+        assert!(!dir.join(FILE).exists(), "creation removes the draft");
         // Simulate a crash before the identity file is in place.
         fs::write(dir.join(FILE), &text).expect("written");
         fs::rename(dir.join(identity::FILE), dir.join("identity.new")).expect("renamed");
@@ -255,7 +255,7 @@ mod tests {
             server_identity: ServerIdentity(5),
             ..draft
         };
-        let refused = create(dir.path(), other).expect_err("another's");
+        let refused = create(dir.path(), other).expect_err("wrong identity");
         assert!(matches!(refused, StorageError::Exists { .. }));
         create(dir.path(), draft).expect("created");
     }

@@ -198,7 +198,7 @@ mod tests {
             Action::Send { to, bytes } if to.0 == 1 => Some(bytes.clone()),
             _ => None,
         });
-        let bytes = sent.expect("it asks for votes");
+        let bytes = sent.expect("a vote request");
         server.step(Event::Message { from, bytes });
         let why = MessageRefusal::Cluster;
         assert!(server.seen.contains(&Action::MessageRefused { from, why }));

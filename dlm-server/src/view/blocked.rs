@@ -84,7 +84,7 @@ pub(super) fn blocked_with(
     }
     of_slots(state, &mut all);
     of_masters(state, awaited, &mut all);
-    of_the_dead(machine, &mut all);
+    add_fences_and_replays(machine, &mut all);
     all
 }
 
@@ -141,7 +141,7 @@ fn of_masters(state: &ClusterState, awaited: Awaited, all: &mut Vec<wire::Blocke
 }
 
 /// Adds the pending fences and replays.
-fn of_the_dead(machine: &ServerMachine, all: &mut Vec<wire::Blocked>) {
+fn add_fences_and_replays(machine: &ServerMachine, all: &mut Vec<wire::Blocked>) {
     let state = machine.state();
     let configured = machine.has_fence_command();
     for (session, need) in state.fences_wanted() {

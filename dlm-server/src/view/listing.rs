@@ -51,7 +51,7 @@ fn key_length(keys: &[u8]) -> Option<usize> {
 }
 
 fn name_in(key: &[u8]) -> ResourceName {
-    ResourceName::new(&key[KEY_HEAD..]).expect("a resource had this name")
+    ResourceName::new(&key[KEY_HEAD..]).expect("a key holds a valid name")
 }
 
 impl Listing<ResourceDetail> {

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_come_first_and_each_once() {
+    fn the_newest_events_come_first_and_none_is_repeated() {
         let granted = |sequence| event(sequence, EventKind::Granted);
         let mut recent = Recent::of([1, 2].map(granted).into());
         for sequence in [2, 3] {

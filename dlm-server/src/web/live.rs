@@ -187,7 +187,7 @@ impl Live {
 
     fn audience(&self) -> MutexGuard<'_, Audience> {
         let audience = self.audience.lock();
-        audience.expect("nothing panics while it has the audience")
+        audience.expect("the audience's mutex is not poisoned")
     }
 }
 

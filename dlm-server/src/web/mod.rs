@@ -1,4 +1,4 @@
-//! The server's HTTP port: a page with the cluster's status and its lock graph, the same for programs, and the
+//! The server's HTTP port: a page with the cluster's status and its lock graph, the same data as JSON, and the
 //! metrics. It is plain HTTP and read-only.
 //!
 //! | path | what |
@@ -8,7 +8,7 @@
 //! | `/graph.svg`, `/graph.json` | the lock graph, with `?lockspace=NAME` of one lockspace |
 //! | `/status.json` | the cluster's part of `dlm status --json` |
 //! | `/history` | the page with a resource's history: `?lockspace=NAME&name=NAME`; that part alone with `&part` |
-//! | `/events` | server-sent events: what changed, as parts of the page |
+//! | `/events` | server-sent events: the parts of the page that changed |
 //! | `/health` | whether the server belongs to a cluster and its loop answers |
 //! | `/metrics` | for Prometheus |
 //!

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_table_says_what_it_leaves_out() {
+    fn a_long_table_counts_its_omitted_rows() {
         let html = table("t", ["n"], (0..7_u32).map(|n| [n.into()]).collect(), 5);
         assert_eq!(html.matches("<td").count(), 5);
         assert!(html.contains("2 more are not shown"));

@@ -75,7 +75,7 @@ async fn list(client: &mut FaultClient<Channel>) -> Vec<ActiveFault> {
     let asking = client.list(wire::ListFaultsRequest {});
     let listed = timeout(PATIENCE, asking)
         .await
-        .expect("it answers")
+        .expect("a reply in time")
         .unwrap();
     convert::active_faults(listed.into_inner()).unwrap()
 }
@@ -131,7 +131,7 @@ async fn a_call_blocked_by_a_cut_completes_after_healing() {
     let mut call = Box::pin(peer.list(wire::ListFaultsRequest {}));
     assert!(timeout(SILENCE, &mut call).await.is_err());
     cluster.gates[0].heal(Healing::default());
-    let lost = timeout(PATIENCE, call).await.expect("it ends");
+    let lost = timeout(PATIENCE, call).await.expect("the call ends");
     assert!(lost.is_err());
     assert_eq!(list(&mut peer).await, []);
 }

@@ -67,7 +67,7 @@ impl Pair {
 async fn comes(socket: &mut Gated<TcpStream>, expected: &[u8]) {
     let mut got = vec![0; expected.len()];
     let read = timeout(PATIENCE, socket.read_exact(&mut got)).await;
-    read.expect("it comes").unwrap();
+    read.expect("the bytes arrive").unwrap();
     assert_eq!(got, expected);
 }
 
@@ -83,7 +83,9 @@ async fn passes(from: &mut Gated<TcpStream>, to: &mut Gated<TcpStream>, bytes: &
 }
 
 async fn is_reset(socket: &mut Gated<TcpStream>) {
-    let read = timeout(PATIENCE, socket.read_u8()).await.expect("it ends");
+    let read = timeout(PATIENCE, socket.read_u8())
+        .await
+        .expect("the read ends");
     let kind = read.unwrap_err().kind();
     let ends = [io::ErrorKind::ConnectionReset, io::ErrorKind::UnexpectedEof];
     assert!(ends.contains(&kind), "{kind:?}");

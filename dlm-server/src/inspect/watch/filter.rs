@@ -103,7 +103,7 @@ mod tests {
             (request("", "night", ""), false, false),
             (request("", "", "back"), false, false),
         ] {
-            let filter = Filter::read(&request).expect("it can be read");
+            let filter = Filter::read(&request).expect("a valid request");
             assert_eq!(
                 filter.passes(&event(EventKind::Granted)),
                 lock,

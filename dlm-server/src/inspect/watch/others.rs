@@ -19,9 +19,9 @@ use crate::view;
 
 /// A message from the task that follows another server.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum Update {
     /// The server sent a reply.
-    Said(ServerId, wire::WatchReply),
+    Reply(ServerId, wire::WatchReply),
     /// The server is unreachable for now.
     Lost(ServerId, Unreachable),
     /// The server is no longer in the cluster.
@@ -32,14 +32,14 @@ pub(super) enum Heard {
 pub(super) struct Others<L> {
     look: L,
     request: wire::WatchRequest,
-    heard: mpsc::Sender<Heard>,
+    updates: mpsc::Sender<Update>,
     followed: BTreeSet<ServerId>,
     tasks: JoinSet<()>,
 }
 
 impl<L: Look> Others<L> {
-    pub(super) fn new(look: L, request: &wire::WatchRequest) -> (Self, mpsc::Receiver<Heard>) {
-        let (heard, queue) = mpsc::channel(REPLIES_QUEUED_MAX);
+    pub(super) fn new(look: L, request: &wire::WatchRequest) -> (Self, mpsc::Receiver<Update>) {
+        let (updates, queue) = mpsc::channel(REPLIES_QUEUED_MAX);
         let request = wire::WatchRequest {
             local: true,
             ..request.clone()
@@ -47,7 +47,7 @@ impl<L: Look> Others<L> {
         let others = Self {
             look,
             request,
-            heard,
+            updates,
             followed: BTreeSet::new(),
             tasks: JoinSet::new(),
         };
@@ -63,7 +63,7 @@ impl<L: Look> Others<L> {
                     look: self.look.clone(),
                     server,
                     request: self.request.clone(),
-                    heard: self.heard.clone(),
+                    updates: self.updates.clone(),
                 };
                 self.tasks.spawn(follower.follow());
             }
@@ -87,7 +87,7 @@ struct Follower<L> {
     look: L,
     server: ServerId,
     request: wire::WatchRequest,
-    heard: mpsc::Sender<Heard>,
+    updates: mpsc::Sender<Update>,
 }
 
 impl<L: Look> Follower<L> {
@@ -101,13 +101,13 @@ impl<L: Look> Follower<L> {
                 Err(why) => why,
             };
             // The watcher may be gone by now.
-            let lost = Heard::Lost(self.server, why);
-            if self.heard.send(lost).await.is_err() {
+            let lost = Update::Lost(self.server, why);
+            if self.updates.send(lost).await.is_err() {
                 return;
             }
             sleep(WATCH_PULSE).await;
         }
-        let _ = self.heard.send(Heard::Removed(self.server)).await;
+        let _ = self.updates.send(Update::Removed(self.server)).await;
     }
 
     /// Looks up the server's current address. Returns `None` if it is no longer in the cluster.
@@ -140,8 +140,8 @@ impl<L: Look> Follower<L> {
                 Ok(Err(status)) => return said(&status),
                 Err(_) => return "it has stopped sending".to_owned(),
             };
-            let heard = Heard::Said(self.server, reply);
-            if self.heard.send(heard).await.is_err() {
+            let update = Update::Reply(self.server, reply);
+            if self.updates.send(update).await.is_err() {
                 return "the watcher has left".to_owned();
             }
         }

@@ -24,7 +24,7 @@ impl Sum {
     }
 
     /// Records the slots that another server serves.
-    pub(super) fn heard(&mut self, server: ServerId, coverage: wire::Coverage) {
+    pub(super) fn theirs(&mut self, server: ServerId, coverage: wire::Coverage) {
         let slots = convert::coverage(Some(coverage)).map(|coverage| coverage.slots);
         // Coverage that cannot be decoded comes from a newer server, which still counts as reachable.
         self.others.insert(server, Ok(slots.unwrap_or_default()));
@@ -85,7 +85,7 @@ mod tests {
         let mut sum = Sum::default();
         sum.ours(slots[..100].to_vec());
         let servers = BTreeSet::from([two, three]);
-        sum.heard(
+        sum.theirs(
             two,
             render::coverage(Coverage::of(slots[100..].iter().copied())),
         );
