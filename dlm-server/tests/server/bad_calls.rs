@@ -12,8 +12,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::raw::{
-    Raw, SessionCalls, VERSIONS, channel, connect, join_request, nonce, of_table, plain, says,
-    serve,
+    Raw, SessionCalls, VERSIONS, channel, connect, fails_with, join_request, nonce, of_table,
+    plain, serve,
 };
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn a_join_needs_a_valid_nonce_name_and_version_range() {
         (with(|it| it.name = "a\u{1b}[2J".into()), "name"),
         (with(|it| it.version_min = 3), "versions from 3 to 1"),
     ] {
-        says(client.join(request).await, Code::InvalidArgument, has);
+        fails_with(client.join(request).await, Code::InvalidArgument, has);
     }
     client.join(good()).await.unwrap();
 }
@@ -73,7 +73,7 @@ async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     assert_eq!(other.replayed(1, a.lockspace).await, refused);
     assert_eq!(other.goodbye().await, refused);
     let mut b = Raw::join(&server, "b").await;
-    assert!(!b.could_get("r", Mode::Ex).await, "it is still held");
+    assert!(!b.could_get("r", Mode::Ex).await, "the lock is held");
     a.goodbye().await;
 }
 
@@ -103,7 +103,7 @@ async fn invalid_lockspace_names_and_options_are_refused() {
             ..wire::ClusterOptions::default()
         };
         let reply = a.own().open(name, Some(options)).await;
-        says(reply, Code::InvalidArgument, has);
+        fails_with(reply, Code::InvalidArgument, has);
     }
     let fenced = ClusterOptions {
         fenced: true,
@@ -128,16 +128,16 @@ async fn invalid_membership_changes_are_refused() {
         ..wire::AddServerRequest::default()
     };
     let reply = client.add_server(add(2, "")).await;
-    says(reply, Code::InvalidArgument, "address");
+    fails_with(reply, Code::InvalidArgument, "address");
     let reply = client.add_server(add(2, &"x".repeat(261))).await;
-    says(reply, Code::InvalidArgument, "address");
+    fails_with(reply, Code::InvalidArgument, "address");
     // Nothing listens at the address, so the error says how to start the server.
     let reply = client.add_server(add(2, "127.0.0.1:1")).await;
-    says(reply, Code::FailedPrecondition, "--id 2 --join");
+    fails_with(reply, Code::FailedPrecondition, "--id 2 --join");
     // The server at the address has another id.
     let own = server.addr().to_string();
     let reply = client.add_server(add(2, &own)).await;
-    says(reply, Code::FailedPrecondition, "server 1 answers at");
+    fails_with(reply, Code::FailedPrecondition, "server 1 answers at");
     for (number, why) in [
         (1, CommandRefusal::LastServer),
         (7, CommandRefusal::NoSuchServer),
@@ -195,7 +195,7 @@ async fn greeted_with(channel: &Channel, versions: VersionRange) -> Result<u32, 
         ..wire::Introduction::default()
     };
     let theirs = founding.introduce(ours).await.unwrap().into_inner();
-    let cluster = theirs.cluster.expect("it has one");
+    let cluster = theirs.cluster.expect("a cluster id");
     let mut peer = PeerClient::new(channel.clone());
     let hello = PeerHello {
         cluster: u128::from_be_bytes(cluster[..].try_into().unwrap()),
@@ -221,10 +221,10 @@ async fn servers_of_a_rolling_upgrade_understand_each_other() {
     }
     let future = VersionRange { min: 7, max: 9 };
     let reply = greeted_with(&channel, future).await;
-    says(reply, Code::FailedPrecondition, "7 to 9");
+    fails_with(reply, Code::FailedPrecondition, "7 to 9");
     let backwards = VersionRange { min: 9, max: 7 };
     let reply = greeted_with(&channel, backwards).await;
-    says(reply, Code::InvalidArgument, "versions from 9 to 7");
+    fails_with(reply, Code::InvalidArgument, "versions from 9 to 7");
 }
 
 #[tokio::test]
@@ -247,9 +247,9 @@ async fn a_server_of_another_cluster_is_refused() {
         tokio_stream::iter([first])
     };
     let reply = peer.stream(greet(Some(hello.clone()))).await;
-    says(reply, Code::FailedPrecondition, "correct the address");
+    fails_with(reply, Code::FailedPrecondition, "correct the address");
     let reply = peer.stream(greet(None)).await;
-    says(reply, Code::InvalidArgument, "no hello");
+    fails_with(reply, Code::InvalidArgument, "no hello");
     let nobody = wire::PeerHello { server: 0, ..hello };
     let reply = peer.stream(greet(Some(nobody))).await;
     assert_eq!(reply.unwrap_err().code(), Code::InvalidArgument);

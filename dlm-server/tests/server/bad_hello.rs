@@ -6,7 +6,7 @@ use glockwork_proto::wire;
 use tonic::Code;
 
 use crate::raw::{
-    Ended, Link, Raw, Told, VERSIONS, channel, first_frame, frame, hello, nonce, serve,
+    Ended, Link, Raw, Received, VERSIONS, channel, first_frame, frame, hello, nonce, serve,
 };
 
 /// Opens a stream with the given first frame, and returns how it ended. Asserts that a live session is unaffected.
@@ -19,28 +19,34 @@ async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
         .ended()
         .await;
     other.unlock(1).await;
-    let unlocked = Told::Done(1, Status::Unlocked, None);
-    assert_eq!(other.told().await, unlocked, "on the stream that it had");
+    let unlocked = Received::Done(1, Status::Unlocked, None);
+    assert_eq!(
+        other.received().await,
+        unlocked,
+        "the old stream still works"
+    );
     ended
 }
 
 #[tokio::test]
 async fn the_first_frame_must_be_a_valid_hello_alone() {
     let empty = begins_with(|_| wire::ToServerFrame::default());
-    empty.await.says(Code::InvalidArgument, "no hello");
+    empty.await.fails_with(Code::InvalidArgument, "no hello");
     let early = begins_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
-    early.await.says(Code::InvalidArgument, "no hello");
+    early.await.fails_with(Code::InvalidArgument, "no hello");
     let with_more = begins_with(|of| wire::ToServerFrame {
         acknowledge: Some(0),
         ..first_frame(of.next_hello())
     });
-    with_more.await.says(Code::InvalidArgument, "hello alone");
+    with_more
+        .await
+        .fails_with(Code::InvalidArgument, "hello alone");
     let short = begins_with(|of| {
         let mut first = first_frame(of.next_hello());
         first.hello.as_mut().unwrap().nonce = vec![1; 15].into();
         first
     });
-    short.await.says(Code::InvalidArgument, "15 bytes");
+    short.await.fails_with(Code::InvalidArgument, "15 bytes");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
-use crate::raw::{Ended, Raw, Told, channel, first_frame, frame, resource, says, serve};
+use crate::raw::{Ended, Raw, Received, channel, fails_with, first_frame, frame, resource, serve};
 
 type Item = wire::to_server_item::Kind;
 
@@ -30,9 +30,9 @@ async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ende
     bad.link.send(sent).await;
     let ended = bad.link.ended().await;
 
-    assert!(!good.could_get("r", Mode::Cr).await, "it is still held");
+    assert!(!good.could_get("r", Mode::Cr).await, "the lock is held");
     let welcome = bad.link_again().await;
-    assert_eq!(welcome.last_number, taken, "nothing of the frame was taken");
+    assert_eq!(welcome.last_number, taken, "no message was accepted");
     bad.number = taken;
     bad.release(1).await;
     assert!(good.could_get("r", Mode::Ex).await);
@@ -85,14 +85,18 @@ async fn an_oversized_frame_ends_the_stream() {
         let request = wire::slot_operation::Kind::Request(request);
         items(bad, [operation(Some(request))])
     });
-    ended.await.says(Code::ResourceExhausted, "4194304 bytes");
+    ended
+        .await
+        .fails_with(Code::ResourceExhausted, "4194304 bytes");
 }
 
 #[tokio::test]
 async fn a_frame_with_too_many_items_ends_the_stream() {
     let many = OPERATIONS_PER_FRAME_MAX + 1;
     let ended = ends_stream(|bad| items(bad, vec![operation(cancel()); many]));
-    ended.await.says(Code::ResourceExhausted, "2049 operations");
+    ended
+        .await
+        .fails_with(Code::ResourceExhausted, "2049 operations");
 
     // Each claim counts as two.
     let ended = ends_stream(|bad| {
@@ -103,7 +107,9 @@ async fn a_frame_with_too_many_items_ends_the_stream() {
         };
         items(bad, [Some(Item::Claims(claims))])
     });
-    ended.await.says(Code::ResourceExhausted, "2050 operations");
+    ended
+        .await
+        .fails_with(Code::ResourceExhausted, "2050 operations");
 }
 
 #[tokio::test]
@@ -122,7 +128,9 @@ async fn an_oversized_report_ends_the_stream() {
             ..wire::ToServerFrame::default()
         }
     });
-    ended.await.says(Code::ResourceExhausted, "32769 entries");
+    ended
+        .await
+        .fails_with(Code::ResourceExhausted, "32769 entries");
 }
 
 #[tokio::test]
@@ -168,14 +176,14 @@ async fn malformed_items_end_the_stream() {
         (standing_nowhere, "set it"),
     ] {
         let ended = ends_stream(|bad| items(bad, [item]));
-        ended.await.says(Code::InvalidArgument, has);
+        ended.await.fails_with(Code::InvalidArgument, has);
     }
 }
 
 #[tokio::test]
 async fn a_second_hello_ends_the_stream() {
     let ended = ends_stream(|bad| first_frame(bad.next_hello())).await;
-    ended.says(Code::InvalidArgument, "second hello");
+    ended.fails_with(Code::InvalidArgument, "second hello");
 }
 
 #[tokio::test]
@@ -194,7 +202,7 @@ async fn a_request_for_the_wrong_slot_ends_the_stream() {
         let kind = bad.request_for(2, "s", Mode::Ex);
         let mut message = bad.numbered(kind);
         let ToServer::Operation { slot, .. } = &mut message else {
-            panic!("an operation");
+            panic!("expected an operation");
         };
         *slot = SlotId::new((slot.number() + 1) % 256).unwrap();
         frame(vec![message])
@@ -215,7 +223,7 @@ async fn undecodable_bytes_end_the_stream() {
     let request = tonic::Request::new(frames);
     let response = grpc.streaming(request, path, codec).await.unwrap();
     let reply = response.into_inner().message().await;
-    says(reply, Code::InvalidArgument, "does not parse");
+    fails_with(reply, Code::InvalidArgument, "does not parse");
     Raw::join(&server, "another").await;
 }
 
@@ -224,16 +232,16 @@ async fn undecodable_bytes_end_the_stream() {
 async fn invalid_operations_are_refused_without_ending_the_stream() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
-    let refused = |lock, refusal, mode| Told::Done(lock, Status::Refused(refusal), mode);
+    let refused = |lock, refusal, mode| Received::Done(lock, Status::Refused(refusal), mode);
     a.unlock(9).await;
-    assert_eq!(a.told().await, refused(9, Refusal::NoSuchLock, None));
+    assert_eq!(a.received().await, refused(9, Refusal::NoSuchLock, None));
     a.hold(1, "r", Mode::Ex).await;
     a.request(1, "r", Mode::Ex).await;
     let in_use = refused(1, Refusal::LockIdInUse, Some(Mode::Ex));
-    assert_eq!(a.told().await, in_use);
+    assert_eq!(a.received().await, in_use);
     a.convert(1, Mode::Nl, RequestFlags::QUECVT).await;
     let flags = refused(1, Refusal::Flags, Some(Mode::Ex));
-    assert_eq!(a.told().await, flags);
+    assert_eq!(a.received().await, flags);
     let elsewhere = OperationKind::Request {
         lockspace: LockspaceId(77),
         lock: LockId(3),
@@ -244,7 +252,7 @@ async fn invalid_operations_are_refused_without_ending_the_stream() {
     };
     a.send(elsewhere).await;
     let closed = refused(3, Refusal::NoSuchLockspace, None);
-    assert_eq!(a.told().await, closed);
+    assert_eq!(a.received().await, closed);
 
     // Build these by hand, because the encoder cannot produce them.
     let request = wire::slot_operation::Kind::Request(wire::Request {
@@ -266,7 +274,7 @@ async fn invalid_operations_are_refused_without_ending_the_stream() {
         a.number += 1;
         a.link.send(sent).await;
         let Event::Done(done) = a.event().await else {
-            panic!("an answer");
+            panic!("expected an answer");
         };
         assert_eq!((done.op.0, done.lock.0), (100, lock));
         assert_eq!(done.status, Status::Refused(refusal));

@@ -29,7 +29,7 @@ pub(crate) fn patient(settings: Settings) -> Settings {
         reassert_us_max: 70_000_000,
         ..Timing::DEFAULT
     };
-    timing.check().expect("they fit together");
+    timing.check().expect("a valid timing");
     Settings { timing, ..settings }
 }
 
@@ -56,7 +56,7 @@ async fn until(
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(WAIT_MAX, asked).await.expect("it becomes so")
+    timeout(WAIT_MAX, asked).await.expect("the expected status")
 }
 
 pub(crate) fn master_of(slot: &wire::SlotState) -> u64 {
@@ -100,10 +100,7 @@ async fn three_servers_found_a_cluster_and_agree_on_a_session() {
     let joined = join(&mut client(&cluster, leader).await, 7).await;
     assert_eq!(joined.head.unwrap_or_default(), wire::ReplyHead::default());
     let again = join(&mut client(&cluster, leader).await, 7).await;
-    assert_eq!(
-        again.session, joined.session,
-        "joining twice is joining once"
-    );
+    assert_eq!(again.session, joined.session, "joining is idempotent");
     for server in 1..=3 {
         let mut client = client(&cluster, server).await;
         until(&mut client, |status| {
@@ -141,9 +138,9 @@ async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
     cluster.stop_server(ServerId(3)).await;
     std::fs::remove_dir_all(dir.path().join("3")).expect("wiped");
     let settings = cluster.settings(ServerId(3));
-    let mut wiped = Server::start_with(&settings).await.expect("it listens");
-    let ended = timeout(WAIT_MAX, wiped.ended()).await.expect("it ends");
-    let error = ended.expect_err("it does not come back");
+    let mut wiped = Server::start_with(&settings).await.expect("started");
+    let ended = timeout(WAIT_MAX, wiped.ended()).await.expect("the exit");
+    let error = ended.expect_err("a wiped server cannot rejoin");
     assert!(
         matches!(error, ServeError::Founding(FoundingError::Wiped { .. })),
         "{error}"

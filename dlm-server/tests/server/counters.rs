@@ -41,7 +41,9 @@ async fn at_rest(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
             sleep(Duration::from_millis(300)).await;
         }
     };
-    timeout(PATIENCE, asked).await.expect("it comes to rest")
+    timeout(PATIENCE, asked)
+        .await
+        .expect("the log stops growing")
 }
 
 /// Lists every file under a directory, with its length and modification time.
@@ -73,7 +75,7 @@ async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
     let name = (0..)
         .map(|number| format!("r{number}"))
         .find(|name| master_of(&slots[a.slot_of(name).index()]) == leads.0)
-        .expect("it masters a third of them");
+        .expect("the leader masters some slot");
 
     let log = at_rest(&mut client).await;
     let written = files(dir.path());
@@ -86,7 +88,7 @@ async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
     let each = 2 * PAIRS as usize;
     assert_eq!(a.link.sent - sent, each, "a frame for each operation");
     assert_eq!(a.link.read - read, each, "and one for its answer");
-    assert_eq!(at_rest(&mut client).await, log, "nothing was decided");
+    assert_eq!(at_rest(&mut client).await, log, "the log did not grow");
     assert_eq!(files(dir.path()), written, "nothing was written");
     cluster.stop().await;
 }

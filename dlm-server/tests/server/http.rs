@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::raw::{PATIENCE, Raw, Told, deadlock};
+use crate::raw::{PATIENCE, Raw, Received, deadlock};
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
@@ -20,7 +20,7 @@ async fn with_page() -> (Server, SocketAddr) {
         ..Settings::alone(ANY.into())
     };
     let server = Server::start_with(&settings).await.unwrap();
-    let at = server.http_addr().expect("it has a page");
+    let at = server.http_addr().expect("an HTTP port");
     (server, at)
 }
 
@@ -221,7 +221,7 @@ async fn waits_denials_and_callbacks_are_counted() {
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
     b.queued(1).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
     a.release(1).await;
     b.granted(1, Mode::Ex).await;
     assert!(!a.could_get("r", Mode::Pr).await);
@@ -274,7 +274,7 @@ impl Listener {
                 }
             }
         };
-        timeout(PATIENCE, reading).await.expect("it comes")
+        timeout(PATIENCE, reading).await.expect("the line in time")
     }
 }
 
@@ -290,7 +290,7 @@ async fn listeners_receive_changes() {
     let mut late = Listener::new(at).await;
     late.until("Deadlock of 2 tasks").await;
     b.unlock(1).await;
-    while a.told().await != Told::Done(2, Status::Granted, Some(Mode::Ex)) {}
+    while a.received().await != Received::Done(2, Status::Granted, Some(Mode::Ex)) {}
     listener.until("No deadlock; 1 wait").await;
     server.stop().await;
 }
@@ -329,5 +329,5 @@ async fn a_listener_over_the_limit_is_refused() {
     let mut rest = String::new();
     let mut last = there.pop().expect("a listener").0.into_inner();
     let reading = timeout(PATIENCE, last.read_to_string(&mut rest));
-    reading.await.expect("it ends").ok();
+    reading.await.expect("the stream ends").ok();
 }

@@ -14,7 +14,7 @@ use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, wire};
 use tonic::Code;
 
-use crate::raw::{Raw, Told, channel, of_table, serve, two_sessions};
+use crate::raw::{Raw, Received, channel, of_table, serve, two_sessions};
 
 const VALBLK: RequestFlags = RequestFlags::VALBLK;
 
@@ -65,10 +65,13 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
     assert_eq!(refused, Err(CommandRefusal::Options(wide)));
 
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
-    a.told().await;
+    a.received().await;
     a.send(unlock(1, VALBLK, &[7; 65])).await;
     let refused = Status::Refused(Refusal::ValueLength);
-    assert_eq!(a.told().await, Told::Done(1, refused, Some(Mode::Ex)));
+    assert_eq!(
+        a.received().await,
+        Received::Done(1, refused, Some(Mode::Ex))
+    );
     // Another lock keeps the resource, and with it the value.
     b.hold(2, "r", Mode::Nl).await;
     a.send(unlock(1, VALBLK, &[7; 64])).await;
@@ -85,7 +88,7 @@ async fn a_value_is_not_valid_after_its_writer_was_lost() {
     let (server, mut a, mut b) = two_sessions().await;
     b.hold(1, "r", Mode::Nl).await;
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
-    a.told().await;
+    a.received().await;
     a.goodbye().await;
     b.convert(1, Mode::Pr, VALBLK).await;
     let mut event = b.event().await;
@@ -93,7 +96,7 @@ async fn a_value_is_not_valid_after_its_writer_was_lost() {
         event = b.event().await;
     }
     let Event::Done(done) = event else {
-        panic!("it is granted: {event:?}");
+        panic!("expected a grant: {event:?}");
     };
     assert_eq!(done.status, Status::Granted);
     let listed = listed(&server, "test").await;
@@ -116,21 +119,21 @@ async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
     let lockspace = a.lockspace;
     let persistent = RequestFlags::PERSISTENT;
     a.send(request(&a, 1, Mode::Ex, (persistent, 1))).await;
-    a.told().await;
+    a.received().await;
     b.request(1, "r", Mode::Ex).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
     assert_eq!(leave(&mut a).await, (1, Answer::Done(())));
     b.granted(1, Mode::Ex).await;
     a.request(2, "r", Mode::Nl).await;
     let refused = Status::Refused(Refusal::NoSuchLockspace);
-    assert_eq!(a.told().await, Told::Done(2, refused, None));
+    assert_eq!(a.received().await, Received::Done(2, refused, None));
     let not_open = Answer::Refused(CommandRefusal::LockspaceNotOpen);
     assert_eq!(a.own().leave(lockspace).await, not_open);
 
     assert_eq!(leave(&mut b).await, (1, Answer::Done(())));
     let other = of_table(options(128, false));
     assert_eq!(b.open("test", Some(other)).await, Ok(other));
-    assert_ne!(b.lockspace, lockspace, "it is another one");
+    assert_ne!(b.lockspace, lockspace, "a reopened lockspace has a new id");
 }
 
 /// A client may be gone before it can release its locks over the stream.
@@ -149,7 +152,7 @@ async fn orphans_are_left_adopted_and_purged() {
     let persistent = RequestFlags::PERSISTENT;
     for (lock, mode) in [(1, Mode::Pr), (2, Mode::Pr), (3, Mode::Nl)] {
         a.send(request(&a, lock, mode, (persistent, 5))).await;
-        a.told().await;
+        a.received().await;
     }
     let owner = Owner(5);
     a.send_everywhere(EverywhereKind::OwnerEnded { owner })
@@ -162,8 +165,8 @@ async fn orphans_are_left_adopted_and_purged() {
 
     let adopt = (RequestFlags::ORPHAN, 6);
     a.send(request(&a, 9, Mode::Pr, adopt)).await;
-    let adopted = Told::Done(1, Status::Adopted, Some(Mode::Pr));
-    assert_eq!(a.told().await, adopted, "under the orphan's own number");
+    let adopted = Received::Done(1, Status::Adopted, Some(Mode::Pr));
+    assert_eq!(a.received().await, adopted, "under the orphan's own number");
     let purge = EverywhereKind::PurgeOrphans {
         lockspace: a.lockspace,
         owner: Some(Owner(77)),
@@ -171,7 +174,7 @@ async fn orphans_are_left_adopted_and_purged() {
     a.send_everywhere(purge).await;
     assert_eq!(a.purged().await, 0);
 
-    // If another client purges the orphans, the session is told which of its locks are gone.
+    // If another client purges the orphans, the session gets an event for each lost lock.
     let mut client = LockClient::new(channel(&server).await);
     let purge = |session| wire::PurgeRequest {
         lockspace: "test".into(),
@@ -193,7 +196,7 @@ async fn orphans_go_with_their_session() {
     let (_server, mut a, mut b) = two_sessions().await;
     let persistent = RequestFlags::PERSISTENT;
     a.send(request(&a, 1, Mode::Ex, (persistent, 5))).await;
-    a.told().await;
+    a.received().await;
     let owner = Owner(5);
     a.send_everywhere(EverywhereKind::OwnerEnded { owner })
         .await;
@@ -208,9 +211,9 @@ async fn orphans_go_with_their_session() {
 async fn a_listing_has_every_lock_and_lockspace() {
     let (server, mut a, mut b) = two_sessions().await;
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 3))).await;
-    a.told().await;
+    a.received().await;
     b.request(4, "r", Mode::Cr).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Cr));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Cr));
 
     let resources = listed(&server, "").await;
     let [resource] = &resources[..] else {
@@ -256,14 +259,14 @@ async fn a_deadlock_is_broken_only_if_the_lockspace_enables_it() {
         a.hold(first, "x", Mode::Ex).await;
         b.hold(first, "y", Mode::Ex).await;
         a.request(first + 1, "y", Mode::Ex).await;
-        let asked = Told::Blocking(first, Mode::Ex);
-        assert_eq!(b.told().await, asked);
+        let asked = Received::Blocking(first, Mode::Ex);
+        assert_eq!(b.received().await, asked);
         b.request(first + 1, "x", Mode::Ex).await;
-        assert_eq!(a.told().await, asked);
+        assert_eq!(a.received().await, asked);
     }
     // Neither session reports its holders, so the search must time out on their reports.
-    let ended = Told::Done(12, Status::Deadlock, None);
-    assert_eq!(b.told().await, ended, "the younger one");
+    let ended = Received::Done(12, Status::Deadlock, None);
+    assert_eq!(b.received().await, ended, "the younger wait ends");
     b.release(11).await;
     a.granted(12, Mode::Ex).await;
     let waits = listed(&server, "stands").await.into_iter();

@@ -23,13 +23,13 @@ fn program(arguments: &[&str]) -> Command {
     command
 }
 
-/// Starts a server, and returns it with the line in which it says that it serves.
+/// Starts a server, and returns it with the log line that reports that it serves.
 fn serving(arguments: &[&str]) -> (Killed, String) {
     let mut server = Killed(program(arguments).spawn().unwrap());
     let log = BufReader::new(server.0.stderr.as_mut().unwrap());
     let mut lines = log.lines().map(Result::unwrap);
     let line = lines.find(|line| line.contains("serving on"));
-    (server, line.expect("it says that it serves"))
+    (server, line.expect("the server logs that it serves"))
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::raw::{Raw, Told, channel, says, serve, two_sessions};
+use crate::raw::{Raw, Received, channel, fails_with, serve, two_sessions};
 
 const SERVICES: [&str; 8] = [
     "glockwork.v1.Link",
@@ -53,7 +53,7 @@ async fn reflection_lists_the_services_and_describes_them() {
     let mut answers = response.into_inner();
     let mut answer = async || answers.message().await.unwrap().unwrap().message_response;
     let Some(MessageResponse::ListServicesResponse(list)) = answer().await else {
-        panic!("a list");
+        panic!("expected a list");
     };
     let names: Vec<_> = list.service.into_iter().map(|it| it.name).collect();
     for wanted in SERVICES.iter().chain(&["grpc.health.v1.Health"]) {
@@ -61,7 +61,7 @@ async fn reflection_lists_the_services_and_describes_them() {
     }
     for name in SERVICES {
         let Some(MessageResponse::FileDescriptorResponse(_)) = answer().await else {
-            panic!("a description of {name}");
+            panic!("expected a description of {name}");
         };
     }
 }
@@ -83,7 +83,7 @@ async fn reflection_speaks_the_older_version_too() {
     let response = client.server_reflection_info(requests).await.unwrap();
     let answer = response.into_inner().message().await.unwrap().unwrap();
     let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
-        panic!("a list");
+        panic!("expected a list");
     };
     assert!(list.service.iter().any(|it| it.name == SERVICES[0]));
 }
@@ -93,7 +93,7 @@ async fn the_status_counts_sessions_locks_and_waiters() {
     let (server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
 
     let mut client = InspectClient::new(channel(&server).await);
     let reply = client.status(wire::StatusRequest { local: false }).await;
@@ -112,7 +112,7 @@ async fn the_status_counts_sessions_locks_and_waiters() {
     assert_eq!(sessions, [("a", 1, 0, link), ("b", 1, 1, link)]);
     assert!(status.uptime_us > 0 && !status.version.is_empty());
     assert_eq!((status.server, status.leader), (1, 1));
-    let coverage = status.coverage.expect("how much it shows");
+    let coverage = status.coverage.expect("a coverage");
     assert_eq!((coverage.slots.len(), coverage.unreachable.len()), (256, 0));
 }
 
@@ -139,7 +139,7 @@ async fn the_clusters_status_counts_leases_and_streams() {
     assert_eq!((report.serving, report.streams), (256, 1));
     let mut leases = status.leases.iter();
     let lease = leases.find(|one| one.who == Some(of_session));
-    let left_us = lease.expect("it has a lease").left_us;
+    let left_us = lease.expect("a lease").left_us;
     assert!(left_us > 0 && left_us <= status.session_lease_us);
     let state = status.state.expect("a state");
     assert!(state.sessions.iter().all(|one| one.nonce.is_empty()));
@@ -158,18 +158,18 @@ async fn the_graph_finds_a_cycle_of_two_and_lists_silent_sessions() {
     a.hold(1, "first", Mode::Ex).await;
     b.hold(1, "second", Mode::Ex).await;
     a.request(2, "second", Mode::Pr).await;
-    assert_eq!(b.told().await, Told::Blocking(1, Mode::Pr));
+    assert_eq!(b.received().await, Received::Blocking(1, Mode::Pr));
 
     let looking = async {
         let reply = graph(&mut client).await;
-        assert!(reply.cycles.is_empty(), "nobody waits for the first");
+        assert!(reply.cycles.is_empty(), "one wait is no cycle");
         assert_eq!(reply.edges.len(), 1);
         assert!(reply.silent.is_empty());
     };
     tokio::join!(looking, a.answer_query(), b.answer_query());
 
     b.request(2, "first", Mode::Pw).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Pw));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Pw));
     // Only `a` answers. The server queries it twice, once for each sample.
     let answering = async {
         a.answer_query().await;
@@ -204,7 +204,7 @@ async fn the_graph_finds_a_cycle_of_two_and_lists_silent_sessions() {
     a.cancel(2).await;
     let looking = graph(&mut client);
     let (reply, (), ()) = tokio::join!(looking, a.answer_query(), b.answer_query());
-    assert!(reply.cycles.is_empty(), "it was broken up");
+    assert!(reply.cycles.is_empty(), "the cancel ends the cycle");
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn the_graph_selects_a_lockspace_and_refuses_an_unknown_one() {
     let reply = ask("test").await.unwrap().into_inner();
     assert_eq!(reply.resources.len(), 1);
     assert_eq!(reply.resources[0].lockspace, "test");
-    says(ask("other").await, Code::NotFound, "other");
+    fails_with(ask("other").await, Code::NotFound, "other");
 }
 
 /// A request to end a wait must identify the wait exactly; otherwise it has no effect.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::raw::{
-    Ended, Link, PATIENCE, Raw, Told, channel, first_frame, frame, serve, two_sessions,
+    Ended, Link, PATIENCE, Raw, Received, channel, first_frame, frame, serve, two_sessions,
 };
 
 /// Polls until the named session's status satisfies `so`.
@@ -30,7 +30,7 @@ async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) ->
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, asked).await.expect("it becomes so");
+    timeout(PATIENCE, asked).await.expect("the expected status");
 }
 
 #[tokio::test]
@@ -42,7 +42,7 @@ async fn a_released_lock_goes_to_its_waiter() {
     a.hold(1, "r", Mode::Ex).await;
     b.request(7, "r", Mode::Pr).await;
     b.queued(7).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Pr));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Pr));
     a.release(1).await;
     b.granted(7, Mode::Pr).await;
     assert!(b.tokens[0] > a.tokens[0], "a later incompatible grant");
@@ -55,8 +55,14 @@ async fn a_waiting_request_can_be_cancelled() {
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
     b.cancel(1).await;
-    assert_eq!(b.told().await, Told::Done(1, Status::Cancelled, None));
-    assert_eq!(b.told().await, Told::Done(1, Status::CancelDone, None));
+    assert_eq!(
+        b.received().await,
+        Received::Done(1, Status::Cancelled, None)
+    );
+    assert_eq!(
+        b.received().await,
+        Received::Done(1, Status::CancelDone, None)
+    );
 }
 
 #[tokio::test]
@@ -69,12 +75,12 @@ async fn a_frame_of_many_operations_is_done_in_order() {
         let request = a.request_for(round, "r", Mode::Ex);
         messages.push(a.numbered(request));
         messages.push(a.numbered(Raw::unlock_of(round)));
-        expected.push(Told::Done(round, Status::Granted, Some(Mode::Ex)));
-        expected.push(Told::Done(round, Status::Unlocked, None));
+        expected.push(Received::Done(round, Status::Granted, Some(Mode::Ex)));
+        expected.push(Received::Done(round, Status::Unlocked, None));
     }
     a.send_all(messages).await;
     for each in expected {
-        assert_eq!(a.told().await, each);
+        assert_eq!(a.received().await, each);
     }
 }
 
@@ -98,21 +104,27 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
     for _ in 0..2 {
         a.seen = 0;
         let welcome = a.link_again().await;
-        assert_eq!(welcome.last_number, 1, "it was taken");
+        assert_eq!(welcome.last_number, 1, "the request was accepted");
         a.granted(1, Mode::Ex).await;
     }
     // The next stream's hello acknowledges the grant, but not the unlock's reply.
     a.release(1).await;
     a.seen = 1;
     a.link_again().await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
+    assert_eq!(
+        a.received().await,
+        Received::Done(1, Status::Unlocked, None)
+    );
     // An explicit acknowledgement works too.
     let sequence = a.seen;
     a.link
         .send(frame(vec![ToServer::Acknowledge { sequence }]))
         .await;
     a.request(2, "s", Mode::Ex).await;
-    assert!(matches!(a.told().await, Told::Done(2, Status::Granted, _)));
+    assert!(matches!(
+        a.received().await,
+        Received::Done(2, Status::Granted, _)
+    ));
     a.seen = 0;
     let hello = a.next_hello();
     let mut link = Link::open(&channel(&server).await, first_frame(hello)).await;
@@ -124,7 +136,7 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
             _ => None,
         }));
     }
-    assert_eq!(again, [sequence + 1], "only what was not acknowledged");
+    assert_eq!(again, [sequence + 1], "only unacknowledged events");
 }
 
 #[tokio::test]
@@ -142,10 +154,13 @@ async fn a_duplicate_operation_is_applied_once() {
     let again = a.request_for(2, "r", Mode::Ex);
     rest.push(a.numbered(again));
     a.send_all(rest).await;
-    let granted = |lock| Told::Done(lock, Status::Granted, Some(Mode::Ex));
-    assert_eq!(a.told().await, granted(1));
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
-    assert_eq!(a.told().await, granted(2), "and nothing between");
+    let granted = |lock| Received::Done(lock, Status::Granted, Some(Mode::Ex));
+    assert_eq!(a.received().await, granted(1));
+    assert_eq!(
+        a.received().await,
+        Received::Done(1, Status::Unlocked, None)
+    );
+    assert_eq!(a.received().await, granted(2), "no duplicate reply");
 }
 
 #[tokio::test]
@@ -176,12 +191,12 @@ async fn losing_a_stream_does_not_end_the_session() {
     // Drop the session's stream by replacing it with one that has no session.
     a.link = Link::open(&channel(&server).await, wire::ToServerFrame::default()).await;
     until(&server, "a", |one| one.streams == 0).await;
-    assert!(!b.could_get("r", Mode::Cr).await, "it is still held");
+    assert!(!b.could_get("r", Mode::Cr).await, "the lock is held");
     b.request(1, "r", Mode::Ex).await;
     b.queued(1).await;
     a.link_again().await;
     // Callbacks from the time without a stream are delivered too.
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
     a.unlock(1).await;
     b.granted(1, Mode::Ex).await;
 }
@@ -193,7 +208,7 @@ async fn a_goodbye_releases_at_once() {
     let mut holder = Raw::join(&server, "holder").await;
     holder.hold(1, "r", Mode::Ex).await;
     waiter.request(1, "r", Mode::Ex).await;
-    assert_eq!(holder.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(holder.received().await, Received::Blocking(1, Mode::Ex));
     holder.goodbye().await;
     waiter.granted(1, Mode::Ex).await;
     let last = holder.link.ended().await;
@@ -216,7 +231,7 @@ const SHORT: Timing = Timing {
 };
 
 async fn serve_short() -> Server {
-    SHORT.check().expect("they fit together");
+    SHORT.check().expect("a valid timing");
     let any = ([127, 0, 0, 1], 0).into();
     let settings = Settings {
         timing: SHORT,
@@ -233,7 +248,7 @@ async fn a_session_without_keepalives_dies_after_its_lease() {
     let mut holder = Raw::join(&server, "holder").await;
     holder.hold(1, "r", Mode::Ex).await;
     waiter.request(1, "r", Mode::Ex).await;
-    assert_eq!(holder.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(holder.received().await, Received::Blocking(1, Mode::Ex));
     holder.falls_silent();
     waiter.granted(1, Mode::Ex).await;
     let lease = Duration::from_micros(SHORT.session_lease_us);
@@ -300,15 +315,15 @@ async fn a_session_that_never_acknowledges_is_refused_and_loses_nothing() {
     let welcome = a.link_again().await;
     assert_eq!(
         welcome.last_number, EVENTS_KEPT_MAX as u64,
-        "so many are taken"
+        "the server accepts operations up to the limit"
     );
     let rest = messages[EVENTS_KEPT_MAX..].chunks(OPERATIONS_PER_FRAME_MAX);
     for chunk in rest {
         a.link.send(frame(chunk.to_vec())).await;
     }
-    let refused = Told::Done(1, Status::Refused(Refusal::NoSuchLock), None);
+    let refused = Received::Done(1, Status::Refused(Refusal::NoSuchLock), None);
     while a.seen < all {
-        assert_eq!(a.told().await, refused);
+        assert_eq!(a.received().await, refused);
     }
 }
 
@@ -334,7 +349,10 @@ async fn a_stopping_server_ends_streams_with_unavailable() {
     let mut a = Raw::join(&server, "a").await;
     let addr = server.addr();
     server.stop().await;
-    a.link.ended().await.says(Code::Unavailable, "stopping");
+    a.link
+        .ended()
+        .await
+        .fails_with(Code::Unavailable, "stopping");
     // The port is free again.
     Server::start(addr).await.unwrap();
 }
@@ -345,7 +363,7 @@ async fn a_server_that_is_dropped_stops() {
     let mut a = Raw::join(&server, "a").await;
     drop(server);
     let Ended::Status(status) = a.link.ended().await else {
-        panic!("with an error");
+        panic!("expected an error status");
     };
     assert_eq!(status.code(), Code::Unavailable);
 }

@@ -127,7 +127,7 @@ async fn a_client_without_a_trusted_certificate_cannot_join() {
     let foreign = Authority::new().issue("node7", &[]);
     let other = joins(to_server(&at, Some(&foreign)).unwrap()).await;
     assert!(other.is_err(), "of another authority");
-    assert!(joins(target).await.is_ok(), "with one it does");
+    assert!(joins(target).await.is_ok(), "with a trusted certificate");
 }
 
 #[tokio::test]
@@ -275,6 +275,8 @@ async fn three_servers_found_a_cluster_over_mutual_tls() {
             }
         }
     };
-    timeout(PATIENCE, reach_each_other).await.expect("they do");
+    timeout(PATIENCE, reach_each_other)
+        .await
+        .expect("the servers reach each other");
     cluster.stop().await;
 }

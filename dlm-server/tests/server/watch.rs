@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use wire::EventKind as Kind;
 
-use crate::raw::{Raw, Told, connect, deadlock, serve};
+use crate::raw::{Raw, Received, connect, deadlock, serve};
 
 /// Far longer than it takes to detect a lost server and to move its slots to the others.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ impl Watcher {
     /// Starts a watch and waits for the first reply, so that all later events are reported.
     async fn new(channel: Channel, request: wire::WatchRequest) -> Self {
         let mut client = InspectClient::new(channel);
-        let replies = client.watch(request).await.expect("it is taken");
+        let replies = client.watch(request).await.expect("the watch starts");
         let mut watcher = Self {
             replies: replies.into_inner(),
             events: Vec::new(),
@@ -47,8 +47,8 @@ impl Watcher {
     }
 
     async fn hear(&mut self) {
-        let reply = self.replies.message().await.expect("it goes on");
-        let reply = reply.expect("it goes on");
+        let reply = self.replies.message().await.expect("an open stream");
+        let reply = reply.expect("an open stream");
         self.missed += reply.missed.iter().map(|missed| missed.events).sum::<u64>();
         self.appeared += reply.appeared.len();
         self.gone += reply.gone.len();
@@ -69,17 +69,18 @@ impl Watcher {
     }
 
     /// Returns the session name, kind and mode of each lock event.
-    fn told(&self) -> Vec<(&str, Kind, Mode)> {
-        let told = self.events.iter().filter(|event| event.session != 0);
-        told.map(|event| {
-            let mode = match event.mode() {
-                wire::Mode::Unspecified => event.had(),
-                mode => mode,
-            };
-            let mode = convert::mode(mode.into()).expect("a mode");
-            (event.session_name.as_str(), event.kind(), mode)
-        })
-        .collect()
+    fn lock_events(&self) -> Vec<(&str, Kind, Mode)> {
+        let events = self.events.iter().filter(|event| event.session != 0);
+        events
+            .map(|event| {
+                let mode = match event.mode() {
+                    wire::Mode::Unspecified => event.had(),
+                    mode => mode,
+                };
+                let mode = convert::mode(mode.into()).expect("a mode");
+                (event.session_name.as_str(), event.kind(), mode)
+            })
+            .collect()
     }
 }
 
@@ -126,13 +127,13 @@ async fn every_lock_event_is_streamed_and_kept_in_the_history() {
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Pr).await;
     b.queued(1).await;
-    assert_eq!(a.told().await, Told::Blocking(1, Mode::Pr));
+    assert_eq!(a.received().await, Received::Blocking(1, Mode::Pr));
     a.release(1).await;
     b.granted(1, Mode::Pr).await;
     assert!(!a.could_get("r", Mode::Ex).await);
-    watcher.until(|it| it.told().len() == 6).await;
+    watcher.until(|it| it.lock_events().len() == 6).await;
     assert_eq!(
-        watcher.told(),
+        watcher.lock_events(),
         [
             ("a", Kind::Granted, Mode::Ex),
             ("b", Kind::Waits, Mode::Pr),
@@ -145,7 +146,7 @@ async fn every_lock_event_is_streamed_and_kept_in_the_history() {
     let events = &watcher.events;
     let of = |kind, name: &str| {
         let is_one = |event: &&wire::Event| event.kind() == kind && event.session_name == name;
-        events.iter().find(is_one).expect("it was told")
+        events.iter().find(is_one).expect("a matching event")
     };
     assert_eq!(of(Kind::Granted, "a").token, a.tokens[0].0);
     assert!(of(Kind::Granted, "a").waited_us.is_none());
@@ -208,17 +209,14 @@ async fn a_watcher_gets_only_matching_events() {
         a.release(lock).await;
     }
     watcher.until(|it| !it.events.is_empty()).await;
-    let told: Vec<&[u8]> = watcher.events.iter().map(|event| &event.name[..]).collect();
-    assert_eq!(told, [b"wanted1"]);
+    let names: Vec<&[u8]> = watcher.events.iter().map(|event| &event.name[..]).collect();
+    assert_eq!(names, [b"wanted1"]);
     let request = wire::WatchRequest {
         kinds: vec![99],
         ..wire::WatchRequest::default()
     };
     let mut client = InspectClient::new(connect(server.addr()).await);
-    let refused = client
-        .watch(request)
-        .await
-        .expect_err("there is no such kind");
+    let refused = client.watch(request).await.expect_err("an unknown kind");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     server.stop().await;
 }
@@ -251,7 +249,7 @@ async fn a_watcher_over_the_limit_is_refused() {
     }
     let mut client = InspectClient::new(channel);
     let refused = client.watch(wire::WatchRequest::default()).await;
-    let refused = refused.expect_err("there is no room");
+    let refused = refused.expect_err("too many watchers");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     server.stop().await;
 }
@@ -281,7 +279,7 @@ async fn a_stopped_server_is_reported_unreachable_until_it_returns() {
     cluster
         .start_server(ServerId(3))
         .await
-        .expect("it starts again");
+        .expect("the server restarts");
     watcher.until(|it| missing(it).is_empty()).await;
     cluster.stop().await;
 }

@@ -41,7 +41,7 @@ pub(crate) async fn connect(addr: SocketAddr) -> Channel {
 
 /// Asserts that a call failed with this code, and with one line that contains `has`.
 #[track_caller]
-pub(crate) fn says<T: std::fmt::Debug>(reply: Result<T, Status>, code: Code, has: &str) {
+pub(crate) fn fails_with<T: std::fmt::Debug>(reply: Result<T, Status>, code: Code, has: &str) {
     let status = reply.unwrap_err();
     let message = status.message();
     assert_eq!(status.code(), code, "{status}");
@@ -129,19 +129,19 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// Asserts that the stream ended with an error, as [`says`] does for a call.
+    /// Asserts that the stream ended with an error, as [`fails_with`] does for a call.
     #[track_caller]
-    pub(crate) fn says(self, code: Code, has: &str) {
+    pub(crate) fn fails_with(self, code: Code, has: &str) {
         let Self::Status(status) = self else {
-            panic!("the stream ends with an error: {self:?}");
+            panic!("expected an error: {self:?}");
         };
-        says::<()>(Err(status), code, has);
+        fails_with::<()>(Err(status), code, has);
     }
 
     /// Returns the refusal, and panics if the stream ended in another way.
     pub(crate) fn refusal(self) -> StreamRefusal {
         let Self::Refused(why) = self else {
-            panic!("the stream ends with a last word: {self:?}");
+            panic!("expected a refusal: {self:?}");
         };
         why
     }

@@ -1,8 +1,8 @@
 //! A minimal test client. It joins with a call, and lets a test open any streams and send any frames.
 
-mod hears;
 mod link;
-mod says;
+mod receive;
+mod send;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,9 @@ use glockwork_proto::{VersionRange, convert, render, wire};
 use tonic::transport::Channel;
 
 use link::Renewing;
-pub(crate) use link::{Ended, Link, PATIENCE, SessionCalls, channel, connect, plain, says, serve};
+pub(crate) use link::{
+    Ended, Link, PATIENCE, SessionCalls, channel, connect, fails_with, plain, serve,
+};
 
 /// The protocol versions that this build supports.
 pub(crate) const VERSIONS: Versions = Versions {
@@ -41,7 +43,7 @@ pub(crate) fn of_table(locks: LockspaceOptions) -> ClusterOptions {
 
 /// An event in a form that tests can compare: a completion or a blocking callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum Received {
     Done(u64, Status, Option<Mode>),
     Blocking(u64, Mode),
 }
@@ -105,7 +107,7 @@ impl Raw {
         let nonce = nonce();
         let reply = calls.join(join_request(nonce, name)).await.unwrap();
         let Answer::Done(joined) = convert::join_reply(reply.into_inner()).unwrap() else {
-            panic!("it joins");
+            panic!("the join failed");
         };
         let renewing = Some(Renewing::of((joined.session.0, nonce), channel));
         let hello = hello(joined.session, nonce);
@@ -219,7 +221,7 @@ pub(crate) async fn deadlock(a: &mut Raw, b: &mut Raw) {
     b.hold(1, "right", Mode::Ex).await;
     a.request(2, "right", Mode::Ex).await;
     a.queued(2).await;
-    assert_eq!(b.told().await, Told::Blocking(1, Mode::Ex));
+    assert_eq!(b.received().await, Received::Blocking(1, Mode::Ex));
     b.request(2, "left", Mode::Ex).await;
     b.queued(2).await;
 }

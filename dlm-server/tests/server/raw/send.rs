@@ -3,7 +3,7 @@
 use dlm_core::link::{EverywhereKind, OperationKind, ToServer};
 use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId, Status};
 
-use super::{Raw, Told, frame, resource};
+use super::{Raw, Received, frame, resource};
 
 impl Raw {
     /// Returns the slot of a resource in the session's lockspace.
@@ -90,8 +90,8 @@ impl Raw {
         const LOCK: u64 = u64::MAX;
         let request = self.request_with(LOCK, name, mode, (RequestFlags::NOQUEUE, 0));
         self.send(request).await;
-        let Told::Done(LOCK, status, _) = self.told().await else {
-            panic!("the answer to a try");
+        let Received::Done(LOCK, status, _) = self.received().await else {
+            panic!("expected the answer to the try");
         };
         match status {
             Status::TryFailed => false,

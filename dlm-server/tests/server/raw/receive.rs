@@ -7,7 +7,7 @@ use glockwork_proto::holders::HoldersReport;
 use glockwork_proto::link::ToServerFrame;
 use glockwork_proto::render;
 
-use super::{Raw, Told};
+use super::{Raw, Received};
 
 impl Raw {
     /// Waits for the next event.
@@ -48,15 +48,15 @@ impl Raw {
     }
 
     /// Returns the next completion or blocking callback, and skips `Queued` events.
-    pub(crate) async fn told(&mut self) -> Told {
+    pub(crate) async fn received(&mut self) -> Received {
         loop {
             match self.event().await {
                 Event::Queued { .. } => {}
                 Event::Done(done) => {
                     self.tokens.push(done.token);
-                    return Told::Done(done.lock.0, done.status, done.mode);
+                    return Received::Done(done.lock.0, done.status, done.mode);
                 }
-                Event::Blocking { lock, mode } => return Told::Blocking(lock.0, mode),
+                Event::Blocking { lock, mode } => return Received::Blocking(lock.0, mode),
                 other => panic!("unexpected {other:?}"),
             }
         }
@@ -82,15 +82,15 @@ impl Raw {
     pub(crate) async fn queued(&mut self, lock: u64) {
         let event = self.event().await;
         assert!(
-            matches!(&event, Event::Queued { lock: told, .. } if told.0 == lock),
+            matches!(&event, Event::Queued { lock: id, .. } if id.0 == lock),
             "{event:?}"
         );
     }
 
     /// Asserts that the next reply grants the lock in this mode.
     pub(crate) async fn granted(&mut self, lock: u64, mode: Mode) {
-        let granted = Told::Done(lock, Status::Granted, Some(mode));
-        assert_eq!(self.told().await, granted);
+        let granted = Received::Done(lock, Status::Granted, Some(mode));
+        assert_eq!(self.received().await, granted);
     }
 
     /// Requests a lock that is free.
@@ -102,7 +102,10 @@ impl Raw {
     /// Unlocks, and asserts that the next reply confirms it.
     pub(crate) async fn release(&mut self, lock: u64) {
         self.unlock(lock).await;
-        assert_eq!(self.told().await, Told::Done(lock, Status::Unlocked, None));
+        assert_eq!(
+            self.received().await,
+            Received::Done(lock, Status::Unlocked, None)
+        );
     }
 
     /// Waits for a glocks query.
