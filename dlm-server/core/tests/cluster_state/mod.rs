@@ -48,7 +48,7 @@ fn check_purges(
     Ok(())
 }
 
-/// Checks that each slot that moved has exactly one `SlotMoved` effect.
+/// Checks that each slot that moved has exactly one `SlotMoved` effect, and that no other slot has one.
 fn check_move_effects(
     before: &ClusterState,
     after: &ClusterState,
@@ -66,7 +66,7 @@ fn check_move_effects(
         let moved = was.epoch != slot.epoch || was.master != slot.master;
         let times = reported.iter().filter(|&&other| other == id).count();
         prop_assert!(
-            times == usize::from(moved) || !moved,
+            times == usize::from(moved),
             "{id} has {times} `SlotMoved` effects"
         );
         prop_assert!(!moved || slot.since == after.applied());
