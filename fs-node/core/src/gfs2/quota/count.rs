@@ -1,11 +1,13 @@
-//! Counts the true usage of every user and group.
+//! Counts the block usage of users and groups: on the whole volume, and as one operation changes it.
 
 use alloc::collections::BTreeMap;
 
+use glock_core::GlockName;
+
 use super::QuotaId;
-use crate::gfs2::disk::{BlockState, Dinode, DinodeFlags};
+use crate::gfs2::disk::{BlockHeader, BlockKind, BlockState, Dinode, DinodeFlags};
 use crate::gfs2::space::{Bitmap, Index};
-use crate::gfs2::{Blocks, Corrupt, Error, inode};
+use crate::gfs2::{Blocks, Corrupt, Error, Transaction, inode};
 
 /// Counts the blocks of all inodes, including unlinked ones, by user and group. The volume must not change meanwhile. A
 /// damaged inode is skipped and reported to `damaged`.
@@ -38,8 +40,37 @@ pub fn count(
     Ok(counted)
 }
 
+/// Returns the transaction's change in block usage for each user and group.
+///
+/// It compares the inodes before and after, so it works for any operation.
+pub fn used(transaction: &Transaction<'_>) -> Result<BTreeMap<QuotaId, i64>, Error> {
+    let mut used = BTreeMap::new();
+    let inodes = transaction.changes.blocks.iter();
+    let inodes = inodes.filter(|&(&number, changed)| {
+        changed.under == GlockName::inode(number)
+            && BlockHeader::expect(&changed.block, number, BlockKind::Dinode).is_ok()
+    });
+    for (&number, changed) in inodes {
+        let now = Dinode::decode(&changed.block, number)?;
+        add(&mut used, &now, 1);
+        // A new inode's block previously held no inode, or a deleted one.
+        if !transaction.new_inodes.contains(&number) {
+            let before = transaction.source().read(number, changed.under)?;
+            add(&mut used, &Dinode::decode(&before, number)?, -1);
+        }
+    }
+    for &number in &transaction.freed_inodes {
+        let before = transaction
+            .source()
+            .read(number, GlockName::inode(number))?;
+        add(&mut used, &Dinode::decode(&before, number)?, -1);
+    }
+    used.retain(|_, blocks| *blocks != 0);
+    Ok(used)
+}
+
 /// Adds `times` the inode's blocks to its user and group.
-pub(super) fn add(counted: &mut BTreeMap<QuotaId, i64>, inode: &Dinode, times: i64) {
+fn add(counted: &mut BTreeMap<QuotaId, i64>, inode: &Dinode, times: i64) {
     for id in owners(inode) {
         let blocks = counted.entry(id).or_default();
         *blocks = blocks.saturating_add(times.saturating_mul(inode.blocks.cast_signed()));

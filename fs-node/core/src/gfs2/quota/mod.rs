@@ -8,10 +8,8 @@ mod count;
 mod id;
 mod pending;
 mod record;
-mod used;
 
-pub use count::count;
+pub use count::{count, used};
 pub use id::QuotaId;
 pub use pending::{Duplicate, Pending};
 pub use record::{Records, publish, record, records, set_record};
-pub use used::used;
