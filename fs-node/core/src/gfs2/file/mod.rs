@@ -11,15 +11,13 @@ mod cut;
 mod map;
 mod read;
 mod rules;
-mod seek;
 mod truncate;
 mod unstuff;
 mod write;
 
 pub use allocate::{Allocated, allocate};
-pub use map::{Extent, Extents, extent, extents};
+pub use map::{Extent, Extents, extent, extents, seek_data, seek_hole};
 pub use read::{read, read_all};
-pub use seek::{seek_data, seek_hole};
 pub use truncate::{Stale, Truncated, punch, release, truncate};
 pub use unstuff::unstuff;
 pub use write::write;
