@@ -18,10 +18,9 @@
 //! | `routes.rs` | the axum router, its handlers and the security headers |
 //! | `data.rs` | queries to the cluster |
 //! | `page.rs`, `history.rs`, `tables.rs` | rendering and escaping HTML |
-//! | `live.rs`, `feed.rs` | server-sent events |
+//! | `live.rs` | server-sent events |
 
 mod data;
-mod feed;
 mod history;
 mod live;
 mod page;
