@@ -9,6 +9,7 @@
 //! | file | what |
 //! |---|---|
 //! | `server.rs` | startup and shutdown |
+//! | `cluster.rs` | several servers in one process |
 //! | `http.rs` | the ports for a browser and for Prometheus |
 //! | `found.rs` | finding or founding the cluster |
 //! | `in_memory.rs` | restarts without a data directory |
@@ -19,7 +20,9 @@
 //! | `sessions.rs` | the outboxes of clients' streams |
 //! | `peers.rs`, `dial.rs`, `channel.rs` | the connections to other servers |
 //! | `disk.rs` | the disk thread |
+//! | `clock.rs`, `random.rs` | time and random numbers from the kernel |
 //! | `standing.rs` | warnings if the server takes no part in its cluster |
+//! | `crowding.rs` | a warning if the lease is too short for the number of sessions |
 //! | `counting.rs` | metrics |
 //! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
 
