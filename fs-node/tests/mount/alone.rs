@@ -27,8 +27,8 @@ fn lone() -> Option<Stage> {
     })
 }
 
-fn mount(stage: &Stage, way: &str) -> Mounted {
-    let mut command = stage.fs_node(&["mount", "--foreground", way, "volume", "one"]);
+fn mount(stage: &Stage, flag: &str) -> Mounted {
+    let mut command = stage.fs_node(&["mount", "--foreground", flag, "volume", "one"]);
     stage.mount_by("one", command.env_remove("GLOCKWORK_ENDPOINTS"))
 }
 
@@ -43,8 +43,8 @@ fn crash(stage: &Stage) {
     one.kill();
 }
 
-/// Prepares a script with its own mounts and host name. `$0` is `fs-node`.
-fn apart(stage: &Stage, script: &str) -> Command {
+/// Prepares a script that runs in its own mount and host name namespaces. `$0` is `fs-node`.
+fn in_namespaces(stage: &Stage, script: &str) -> Command {
     let mut command = stage.command("unshare");
     // A copy of another test's mount would keep its daemon from ending.
     let script = format!("umount -acil -t fuse.glockwork || true\n{script}");
@@ -81,7 +81,10 @@ fn a_killed_mount_is_rescued_and_then_replayed() {
         }
     }
     one.unmount();
-    assert!(fs::read(&stage.volume).unwrap() == image, "it was written");
+    assert!(
+        fs::read(&stage.volume).unwrap() == image,
+        "the volume has changed"
+    );
     let one = mount(&stage, "--alone");
     assert_eq!(stage.sh(&one.dir, "ls; cat kept"), "kept\nsafe\n");
     stage.finish([one]);
@@ -120,12 +123,12 @@ fn only_a_mounts_own_machine_treats_it_as_dead() {
     for change in [REBOOT, RENAME] {
         crash(&stage);
         umount(&stage.path("one"));
-        let mut visit = apart(&stage, &format!("{change}; {VISIT}"));
+        let mut visit = in_namespaces(&stage, &format!("{change}; {VISIT}"));
         assert_eq!(run(&mut visit), "safe\n");
     }
     crash(&stage);
     umount(&stage.path("one"));
-    let elsewhere = |script: &str| apart(&stage, &format!("{REBOOT}; {RENAME}; {script}"));
+    let elsewhere = |script: &str| in_namespaces(&stage, &format!("{REBOOT}; {RENAME}; {script}"));
     for script in [VISIT, &VISIT.replace("--alone", "")] {
         refuses(&mut elsewhere(script), "another machine has it mounted");
     }
@@ -134,7 +137,7 @@ fn only_a_mounts_own_machine_treats_it_as_dead() {
 }
 
 #[test]
-fn a_pause_longer_than_a_lease_ends_nothing() {
+fn a_lone_mount_survives_a_stop_longer_than_a_lease() {
     let Some(stage) = lone() else { return };
     let one = mount(&stage, "--alone");
     one.signal(Signal::STOP);
@@ -191,7 +194,7 @@ fn the_manual_rescues_a_damaged_volume() {
     let volume = File::options().write(true).open(&stage.volume).unwrap();
     volume.write_all_at(&[0; 4096], 16 * 4096).unwrap();
     fs::create_dir(stage.path("backup")).unwrap();
-    run(apart(&stage, &script).env_remove("GLOCKWORK_ENDPOINTS"));
+    run(in_namespaces(&stage, &script).env_remove("GLOCKWORK_ENDPOINTS"));
     let one = mount(&stage, "--alone");
     assert_eq!(stage.sh(&one.dir, "ls; cat kept"), "kept\nsafe\n");
     stage.finish([one]);
@@ -230,6 +233,6 @@ fn a_mount_needs_no_userfaultfd() {
         return;
     };
     let script = VISIT.replace("cat", "seq 9999 >two/kept; tail -1");
-    assert_eq!(run(apart(&stage, DENIED).arg(script)), "9999\n");
+    assert_eq!(run(in_namespaces(&stage, DENIED).arg(script)), "9999\n");
     stage.fsck();
 }

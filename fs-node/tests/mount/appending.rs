@@ -151,8 +151,8 @@ fn a_write_with_rwf_noappend_lands_at_its_offset() {
     });
 }
 
-/// The position shows where the kernel thinks that the record ended. It raises its size to there before the daemon can
-/// lower it, which is why the checker lets a read beside the append see zeros up to that place.
+/// The file position shows where the kernel thinks that the record ended. The kernel raises its size to that before the
+/// daemon can lower it. That is why the checker lets a concurrent read see zeros up to there.
 #[test]
 fn an_append_after_a_truncation_elsewhere_lands_at_the_new_end() {
     on_two_mounts(|site| {
@@ -162,7 +162,7 @@ fn an_append_after_a_truncation_elsewhere_lands_at_the_new_end() {
         open(0).unwrap().set_len(10).unwrap();
         log.write_all(b"OURS").unwrap();
         let position = log.stream_position().unwrap();
-        assert_eq!(position, BYTES as u64 + 4, "the manual's limit is gone");
+        assert_eq!(position, BYTES as u64 + 4, "update the manual's limit");
         assert_eq!(log.seek(SeekFrom::End(0)).unwrap(), 14);
         assert_eq!(site.read("log"), (letters(10) + "OURS").as_bytes());
     });

@@ -1,5 +1,5 @@
-//! The same calls as three kinds of program make them. A daemon that looks at its callers' threads can follow only the
-//! first kind.
+//! Makes system calls in three ways: natively, as a 32-bit program, and through io_uring. A daemon that inspected its
+//! callers' threads could follow only the first.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -42,7 +42,7 @@ impl Memory {
         Self(start.cast(), length)
     }
 
-    /// Copies bytes, with a zero behind them.
+    /// Copies bytes, and appends a NUL.
     fn of(bytes: &[u8]) -> Self {
         let mut memory = Self::new(None, bytes.len());
         memory.bytes().copy_from_slice(bytes);
@@ -99,7 +99,7 @@ impl Caller {
                 thread_local!(static RING: std::cell::RefCell<IoUring> = IoUring::new(1).expect("a ring").into());
                 RING.with_borrow_mut(|ring| {
                     // SAFETY: the entry's memory lives until the completion, which is awaited here.
-                    unsafe { ring.submission().push(&entry) }.expect("it is empty");
+                    unsafe { ring.submission().push(&entry) }.expect("the queue has room");
                     loop {
                         // A stop of the process interrupts the wait.
                         let _ = ring.submit_and_wait(1);

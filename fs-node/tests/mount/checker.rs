@@ -2,15 +2,16 @@
 //!
 //! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s.
 //!
-//! A run is a series of rounds, each with its own seed and one of the games in this folder. Counters outside the volume
-//! tell which calls had ended before another began. The checker allows only what the kernel forces on a mount:
+//! A run is a series of *rounds*. Each has its own seed and plays one *game*, which is a workload in `checker/`.
+//! Counters outside the volume show which calls had ended before another began. *Starved* rounds stall threads at
+//! random. The checker allows only these deviations, which the kernel forces on a mount:
 //!
 //! - `sendfile`, `splice`, `copy_file_range`, `RWF_APPEND` and mappings send no request. They may use an old size until
 //!   a lock, read, `stat`, `open` or page fault of that file on their mount.
 //! - A change may begin without another node's new size, if no such call came first. Until it returns, a read on its
-//!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
-//!   in the old last page and the first one written. After a truncation, a page fault beside such a change does not count
-//!   as hearing the size.
+//!   mount may see zeros. After a truncation, they lie past the end, and a concurrent page fault does not refresh the
+//!   size. After growth, if the change is a write past the old end, they lie in the old last page and the first one
+//!   written.
 //! - A write that begins without another node's truncation may fail with `EINTR`, or be short. It can be repeated.
 //! - The file position after an append may be wrong.
 //! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
@@ -23,7 +24,7 @@
 //! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a quarter idle, half starved, and a quarter with daemons that see no caller; and ten minutes with `--async-direct-io` |
 //! | `GLOCKWORK_SECONDS=100` | runs each test for that long |
 //! | `GLOCKWORK_GAME=Names` | plays only that game |
-//! | `GLOCKWORK_THREADS=30` | gives each program of a crowd that many threads, instead of 300 |
+//! | `GLOCKWORK_THREADS=30` | gives each reader of the game `Crowd` that many threads, instead of 300 |
 //! | `GLOCKWORK_LOUD=1` | shows all the calls that the programs remember before a violation |
 
 mod appends;

@@ -1,4 +1,4 @@
-//! The commands that mount and unmount, and the daemon's life.
+//! Tests the commands that mount and unmount, and how the daemon starts and ends.
 
 use std::fs;
 use std::io::Write;
@@ -55,14 +55,14 @@ fn listen(stage: &Stage, name: &str) -> UnixDatagram {
     socket
 }
 
-fn hear(socket: &UnixDatagram) -> String {
+fn receive(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 1000];
     let length = socket.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into()
 }
 
 #[test]
-fn two_mounts_need_no_flags_and_keep_nothing_of_their_caller() {
+fn two_mounts_need_no_flags_and_detach_from_their_caller() {
     let Some(stage) = Stage::new() else { return };
     let syslog = listen(&stage, "syslog");
     script(
@@ -83,7 +83,7 @@ fn two_mounts_need_no_flags_and_keep_nothing_of_their_caller() {
         fs-node umount "$long"
         fails 1 'no volume is mounted' fs-node umount b"#,
     );
-    let line = hear(&syslog);
+    let line = receive(&syslog);
     assert!(
         line.starts_with("fs-node: ") && line.contains("is mounted on"),
         "{line}"
@@ -258,7 +258,7 @@ fn other_users_mount_through_fusermount() {
 }
 
 #[test]
-fn alone_refuses_what_a_cluster_may_have_mounted() {
+fn alone_refuses_a_volume_that_a_cluster_may_have_mounted() {
     let Some(stage) = Stage::new() else { return };
     // To this machine, a copy looks like a volume that another machine has mounted.
     let steps = "
@@ -273,7 +273,7 @@ fn alone_refuses_what_a_cluster_may_have_mounted() {
 }
 
 #[test]
-fn a_mount_evades_the_oom_killer_and_warns_of_what_else_may_end_it() {
+fn a_mount_evades_the_oom_killer_and_warns_of_request_timeouts() {
     let Some(stage) = Stage::new() else { return };
     let steps = r#"
         echo 0 > /proc/self/oom_score_adj
@@ -292,13 +292,13 @@ fn a_mount_evades_the_oom_killer_and_warns_of_what_else_may_end_it() {
 }
 
 #[test]
-fn a_patient_mount_outwaits_its_predecessors_fence_and_says_so() {
+fn a_mount_waits_for_its_predecessors_fence_and_logs_that() {
     let Some(stage) = Stage::short_lease() else {
         return;
     };
     let [one, other] = stage.pair(&["--fenced"]);
     other.kill();
-    // With its record, the successor would vouch for it.
+    // With the session's record, the successor would prove that it has ended, and need no fence.
     fs::remove_dir_all(stage.path("sessions")).unwrap();
     // The first takes the last journal and waits for its name. The second waits for a journal.
     let waiting = [("again", "other"), ("third", "third")].map(|(dir, name)| {
@@ -307,7 +307,7 @@ fn a_patient_mount_outwaits_its_predecessors_fence_and_says_so() {
         let mut command = stage.mount_command(dir, &stage.volume, &flags);
         let log = stage.path(&format!("{dir}.log"));
         let daemon = command.stderr(appender(&log)).spawn().unwrap();
-        until("it says what it waits for", || {
+        until("the daemon logs its wait", || {
             fs::read_to_string(&log)
                 .unwrap()
                 .contains("dlm fence confirm")
@@ -318,7 +318,7 @@ fn a_patient_mount_outwaits_its_predecessors_fence_and_says_so() {
     std::thread::sleep(Duration::from_secs(65));
     run(&mut stage.dlm(&["fence", "confirm", "other"]));
     for (dir, _) in &waiting {
-        until("it mounts", || is_mounted(&stage.path(dir)));
+        until("the volume is mounted", || is_mounted(&stage.path(dir)));
     }
     for (dir, mut daemon) in waiting {
         run(&mut stage.fs_node(&["umount", dir]));
@@ -355,13 +355,13 @@ fn a_failed_mount_stays_and_says_why() {
     let mut command = stage.fs_node(&["mount", "--foreground", "--name=one"]);
     command.args(["--http-listen", http, "volume", "one"]);
     let one = stage.mount_by("one", command.env("NOTIFY_SOCKET", stage.path("systemd")));
-    assert_eq!(hear(&systemd), "READY=1");
+    assert_eq!(receive(&systemd), "READY=1");
     fs::write(one.path("file"), "data").unwrap();
     let metrics = || get(http, "/metrics").unwrap();
     assert!(metrics().contains("glockwork_node_mount_requests_total{kind=\"write\"} 1"));
 
     run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
-    assert!(hear(&systemd).contains("a drill"));
+    assert!(receive(&systemd).contains("a drill"));
     assert!(one.log().contains("fsid=glockwork: withdrawn: "));
     assert_eq!(
         fs::read(one.path("file")).unwrap_err().raw_os_error(),

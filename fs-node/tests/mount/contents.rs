@@ -11,7 +11,7 @@ use crate::page::{PAGE_BYTES, Page};
 use crate::site::{Site, together};
 use crate::stage::appender;
 
-/// How often a side must see the other's work.
+/// How often each thread must see a change by the other node.
 const TURNS: u32 = 50;
 
 /// Leaves the processor to the daemons, and spreads a thread's work over many turns.

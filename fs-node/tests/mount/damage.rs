@@ -1,4 +1,4 @@
-//! What programs see of a damaged volume, and that the damage does not spread.
+//! Tests the errors that programs get on a damaged volume, and that the damage does not spread.
 
 use std::fs::{self, File};
 use std::io;
@@ -350,7 +350,7 @@ fn a_linked_file_is_not_freed_if_the_bitmap_marks_it_unlinked() {
     // After a crash, the next node looks for files without a name.
     stage.mount("one", &["--alone"]).kill();
     let one = stage.mount("one", &["--alone"]);
-    until("the node has met the file", || {
+    until("the node has logged the damage", || {
         one.log().contains(&format!("block {kept}:"))
     });
     stage.sh(&one.dir, "seq 9999 | cmp - kept");

@@ -1,4 +1,4 @@
-//! A mounted block device, and the other programs of its machine.
+//! Tests that a mount claims its block device (`O_EXCL`) against other programs, and that commands bypass its cache.
 
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
@@ -61,7 +61,7 @@ fn tools_are_refused_until_the_last_node_is_gone() {
     );
     run(stage.fs_node(&["mkfs", "--if-missing"]).arg(path));
     one.unmount();
-    assert!(is_claimed(path), "the first node took the claim along");
+    assert!(is_claimed(path), "the claim ended with the first node");
     let one = stage.mount_from("one", path, &[]);
     assert_eq!(stage.sh(&one.dir, "cat file"), "precious\n");
     [two, three].into_iter().for_each(Mounted::unmount);
@@ -106,7 +106,7 @@ fn a_node_refuses_a_device_that_another_program_has_claimed() {
     let Some((stage, device)) = with_device() else {
         return;
     };
-    // A node on another path to the same blocks does not explain the claim.
+    // A node that reaches the same blocks by another path must not be mistaken for the claim's holder.
     let one = stage.mount("one", &[]);
     let _claim = claim(&device.path).unwrap();
     fs::create_dir(stage.path("two")).unwrap();

@@ -175,7 +175,8 @@ fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
     on_metered_mounts(&[], |site, _| race(site, 1500));
 }
 
-/// Checks what the daemon has to do by itself on old kernels. The kernel has the page without having read it.
+/// Checks that a direct read sees a store, which on old kernels the daemon has to ensure. The page was cached by a
+/// write.
 pub(crate) fn read_past_a_store(site: &Site<'_>) {
     let mut options = File::options();
     let path = site.path(0, "stored");
@@ -203,7 +204,7 @@ fn overwrites_on_both_nodes_need_no_lock_messages() {
     with_a_file(|site, meters| {
         let files = [0, 1].map(|side| open_direct(site, side));
         let given_up = || [0, 1].map(|side| meters.read(side, "glock_demotions_total"));
-        // Once a second, a write needs the file alone, in order to set its time.
+        // Once a second, a write needs the file's glock in EX, to set its time.
         until(
             "the nodes write by turns, and neither gives the file up",
             || {

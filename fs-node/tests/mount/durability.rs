@@ -1,6 +1,6 @@
 //! Every way to ask for durability, on every kind of handle. After each call the daemon is killed and the data checked.
 //!
-//! Each case has a kill of its own, because a commit for one file takes all earlier changes along.
+//! Each case has its own kill, because a commit for one file includes all earlier changes.
 
 mod extension;
 
@@ -20,7 +20,7 @@ use crate::page::{PAGE_BYTES, Page};
 use crate::programs::has_io_uring;
 use crate::stage::{Mounted, Stage, run};
 
-/// Two of these do not fit into an inode, so a file goes through the journal first and past it afterwards.
+/// One record fits into an inode's block and two do not, so a file's data is journaled at first and in place later.
 const RECORD: [u8; 3072] = [b'x'; 3072];
 
 /// A mount whose daemon is killed after each case.
@@ -276,7 +276,7 @@ fn synchronous_writes_survive_with_libaio_and_io_uring() {
     });
 }
 
-/// Changes of the directory `d`, each with the command that finds it.
+/// Changes of the directory `d`, each with a command that checks for it.
 const NAMES: [(&str, &str); 9] = [
     (": >d/new", "test -f d/new"),
     ("mkdir d/new", "test -d d/new"),

@@ -1,4 +1,4 @@
-//! `ClusterLabs`' fence agents, unmodified, are tried and fence a node.
+//! Tests `dlm-server try-fence` and real fencing with the unmodified fence agents of `ClusterLabs`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -57,7 +57,7 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
 
     let mut holder = stage.dlm(&["lock", "job", "--", "sh", "-c", ">held; exec sleep 100"]);
     let mut holder = holder.spawn().unwrap();
-    until("it has the lock", || stage.path("held").exists());
+    until("the holder has the lock", || stage.path("held").exists());
     holder.kill().unwrap();
     holder.wait().unwrap();
     run(&mut stage.dlm(&["lock", "job", "--", "true"]));
@@ -79,7 +79,7 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
     stage.finish([other]);
 }
 
-/// Runs `try-fence` for the first of some tables, each an agent and its options, and returns its status and words.
+/// Runs `try-fence` for the first of some tables, each an agent and its options, and returns its status and output.
 /// `TOOL` in them is a script that stands for the agent's own tool, so that nothing is sent anywhere.
 fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().unwrap();
@@ -125,7 +125,7 @@ fn false_turns_an_agents_switch_off() {
 }
 
 #[test]
-fn a_trial_finds_what_would_spoil_a_fence_and_says_why() {
+fn try_fence_reports_settings_that_would_break_a_fence() {
     if !has("fence-agents", fs::metadata("/usr/sbin/fence_ipmilan")) {
         return;
     }

@@ -54,7 +54,7 @@ fn free_bytes(mount: &Mounted) -> u64 {
     numbers.f_bfree * numbers.f_frsize
 }
 
-/// Writes until that fails.
+/// Writes until a write fails, and returns its error.
 fn fill(mut file: File) -> Option<Errno> {
     let bytes = vec![0xee; 128 << 10];
     std::iter::repeat_with(|| file.write_all(&bytes)).find_map(errno)
@@ -205,7 +205,7 @@ fn data_and_holes_are_found_at_any_offset() {
 }
 
 #[test]
-fn a_full_volume_has_space_as_soon_as_a_file_is_removed_and_shows_nothing_of_it() {
+fn a_removed_files_space_is_reusable_at_once_and_reads_as_zeros() {
     on_pair(|stage, one, other| {
         let free = free_bytes(one);
         // A process that another test starts would keep a file of this process open for a moment.
@@ -378,7 +378,7 @@ fn a_large_directory_lists_every_name_once_while_thousands_are_open() {
 }
 
 #[test]
-fn what_was_synced_survives_the_daemon() {
+fn synced_changes_survive_a_killed_daemon() {
     let Some(stage) = Stage::small() else { return };
     let mount = stage.mount("one", &["--alone"]);
     stage.sh(

@@ -1,4 +1,4 @@
-//! `fs-node freeze` and `fs-node thaw`, with the copies that they are for.
+//! Tests `fs-node freeze` and `fs-node thaw`, and copies of a frozen volume.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, is_mounted, run};
 
-/// Says that the freeze has begun, and ends when the test says so.
+/// Creates `frozen` once the freeze has begun, and ends when the test creates `over`.
 const WAITS: &str = "touch frozen; until [ -e over ]; do sleep 0.05; done; rm frozen over";
 
 fn short_lease() -> Option<Stage> {
@@ -74,7 +74,7 @@ fn fails(command: &mut Command, words: &str) {
     );
 }
 
-/// Reads the volume without the nodes' beats.
+/// Reads the volume from the superblock on. The nodes keep writing their heartbeats before it.
 fn contents(stage: &Stage) -> Vec<u8> {
     fs::read(&stage.volume)
         .unwrap()
@@ -195,7 +195,7 @@ fn a_mount_of_the_copy_frees_the_files_that_were_removed_but_open() {
 }
 
 #[test]
-fn readers_go_on_until_the_thaw_and_writers_after_it() {
+fn a_freeze_blocks_writers_but_not_readers() {
     let Some(stage) = Stage::small() else { return };
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("read"), content(3)).unwrap();
@@ -294,7 +294,7 @@ fn a_freeze_holds_while_one_node_dies_and_another_mounts() {
 }
 
 #[test]
-fn a_node_that_does_not_know_the_freeze_is_named_or_noticed() {
+fn a_freeze_fails_beside_a_node_of_an_older_version() {
     let Some(stage) = Stage::small() else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let servers = Servers::parse(&stage.endpoints()).unwrap();
@@ -305,7 +305,7 @@ fn a_node_that_does_not_know_the_freeze_is_named_or_noticed() {
     let _open = runtime.block_on(elder.lockspace(LOCKSPACE)).unwrap();
 
     let freezer = begin(&stage, "200");
-    // As every version does when it mounts.
+    // Claim a journal, as a node of any version does when it mounts.
     let device = Device::open(&stage.volume, Access::Write).unwrap();
     let journal = Journal::find(&device, device.system().unwrap().journals[1]).unwrap();
     let head = journal::look(&device, &journal).unwrap();

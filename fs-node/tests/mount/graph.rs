@@ -30,7 +30,7 @@ fn own_name() -> String {
 }
 
 #[test]
-fn file_locks_have_programs_and_paths_that_stay_text() {
+fn file_locks_show_their_programs_and_escaped_paths() {
     let http: &str = free_address().leak();
     let plan = Plan {
         size: "64m",
@@ -82,7 +82,7 @@ fn file_locks_have_programs_and_paths_that_stay_text() {
         svg.contains("&lt;b&gt;") && !svg.contains("<b>") && !svg.contains("<i>"),
         "{svg}"
     );
-    // No rule covers the page, so it has no paths.
+    // No access rule covers the web page, so it shows no paths.
     until("the page shows the program", || {
         get(http, "/").unwrap().contains("other/&lt;i&gt;")
     });
@@ -107,7 +107,7 @@ fn file_locks_have_programs_and_paths_that_stay_text() {
 }
 
 #[test]
-fn programs_that_wait_for_a_stopped_node_have_their_files() {
+fn programs_that_wait_for_a_stopped_node_are_shown_with_their_files() {
     let Some(stage) = Stage::small() else { return };
     let [one, other] = stage.pair(&[]);
     fs::create_dir(one.path("dir")).unwrap();

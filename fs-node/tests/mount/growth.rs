@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::stage::{LOCKSPACE, Stage, run, succeeds};
 
-/// Replaces the stage's volume by one of `mib` MiB with so many journals.
+/// Replaces the stage's volume by one of `mib` MiB with this number of journals.
 pub(crate) fn make_volume(stage: &Stage, journals: &str, mib: u64) {
     fs::remove_file(&stage.volume).unwrap();
     let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", journals, "-J", "8", "-t"]);
@@ -93,7 +93,7 @@ fn a_full_volume_grows_and_takes_a_third_node() {
 }
 
 #[test]
-fn a_node_that_would_not_notice_is_named() {
+fn growth_is_refused_beside_a_node_of_an_older_version() {
     let Some(stage) = Stage::small() else { return };
     let one = stage.mount("one", &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -158,7 +158,7 @@ fn an_unmounted_volume_grows_and_bad_requests_change_nothing() {
 /// A write with its offset, or `None` for a flush.
 type Event = Option<(u64, Vec<u8>)>;
 
-/// Runs a command on the volume, and returns what all its threads did to the device.
+/// Runs a command on the volume, and returns the writes and flushes of all its threads.
 fn record(stage: &Stage, command: &str) -> Vec<Event> {
     let mut strace = stage.command("strace");
     strace.args([
@@ -187,8 +187,8 @@ fn record(stage: &Stage, command: &str) -> Vec<Event> {
     calls.map(event).collect()
 }
 
-/// Crashes a command after each of its writes, and cuts the power before each of its flushes. The next node must then
-/// leave a sound volume, of which it or `inspect` says one of `results`: that before the change, or that after it.
+/// Crashes a command after each of its writes, and cuts the power before each of its flushes. The next node must leave
+/// a sound volume. Its output or that of `inspect` must contain one of `results`: the old state or the new one.
 fn crash_everywhere(command: &str, results: [&str; 2]) {
     let Some(stage) = Stage::small() else { return };
     let traces = succeeds(Command::new("strace").args(["-o", "/dev/null", "true"]));

@@ -1,4 +1,4 @@
-//! A volume belongs to one cluster, and a lockspace to one volume.
+//! Tests that a volume belongs to one cluster, and a lockspace to one volume. [`fs_core::tenure`] has the protocol.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::stage::{LOCKSPACE, Mounted, Stage, run, succeeds, umount};
 
-/// Shortens the lease, because a refusal and a move each take one.
+/// Shortens the lease, because refusing a mount and moving a volume to another cluster each take one.
 fn stage() -> Option<Stage> {
     Stage::short_lease()
 }
@@ -57,7 +57,7 @@ fn owner(stage: &Stage) -> Option<Owner> {
 }
 
 #[test]
-fn a_copy_or_a_namesake_is_refused_beside_the_original_and_told_how_to_mount() {
+fn a_copy_or_a_namesake_is_refused_beside_the_original_with_advice() {
     let Some(stage) = stage() else { return };
     copy(&stage, "cold");
     let mut mkfs = stage.fs_node(&["mkfs", "-q", "-J", "8", "-t"]);
@@ -87,7 +87,7 @@ fn a_copy_or_a_namesake_is_refused_beside_the_original_and_told_how_to_mount() {
 }
 
 #[test]
-fn a_copy_that_is_first_after_a_crash_costs_the_original_nothing() {
+fn mounting_a_copy_first_after_a_crash_loses_no_data_of_the_original() {
     let Some(stage) = stage() else { return };
     copy(&stage, "cold");
     let one = stage.mount("one", &[]);
@@ -271,7 +271,7 @@ fn silence_does_not_move_a_volume_whose_node_waits_for_its_disk() {
     });
     let said = failure(&mut stage.fs_node(&["replay", "afar"]));
     assert!(said.contains("by one") && !said.contains("--no-"), "{said}");
-    // A command that loses its own session while it asks has got no answer either.
+    // A command must also fail if it loses its own session while it waits for the node's answer.
     let sessions = || run(&mut stage.dlm(&["sessions"]));
     let mut replay = third.fs_node(&["replay", "--no-cluster-check"]);
     let mut replay = replay.arg(stage.path("forced")).spawn().unwrap();
@@ -293,7 +293,7 @@ fn silence_does_not_move_a_volume_whose_node_waits_for_its_disk() {
 }
 
 #[test]
-fn a_copy_is_told_from_its_original_by_the_beat_that_goes_elsewhere() {
+fn a_copy_is_recognized_because_it_gets_no_beats() {
     let (Some(stage), Some(second)) = (stage(), stage()) else {
         return;
     };
@@ -311,7 +311,7 @@ fn a_copy_is_told_from_its_original_by_the_beat_that_goes_elsewhere() {
 }
 
 #[test]
-fn a_node_withdraws_if_its_volume_is_made_anew_under_it() {
+fn a_node_withdraws_if_its_volume_is_reformatted() {
     let Some(stage) = stage() else { return };
     let one = stage.mount("one", &[]);
     let volume = File::options().write(true).open(&stage.volume).unwrap();

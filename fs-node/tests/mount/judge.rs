@@ -1,4 +1,5 @@
-//! The judge of the data: three nodes write while faults strike, and nothing that was acknowledged may be lost.
+//! The *judge* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
+//! *ledger* outside the volume records the changes, a *striker* injects the faults, and a *finding* is a violation.
 //!
 //! `GLOCKWORK_LONG=1` strikes 200 times, and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run,
 //! though not its timing.
@@ -79,7 +80,7 @@ fn no_acknowledged_byte_is_lost_while_the_volume_grows() {
     });
 }
 
-/// Lets the nodes write during the faults, and checks the volume. Only so many nodes are `mounted` from the start.
+/// Lets the nodes write during the faults, and checks the volume. Only the first `mounted` nodes mount at the start.
 fn judge(
     stage: &Stage,
     mounted: usize,
@@ -100,7 +101,7 @@ fn judge(
     };
     with_all_mounted(&nodes, |root| ledger.prepare(root));
     run(&striker, seed, |goes_on| faults(&striker, goes_on));
-    // The verdict comes from the device, not from a cache.
+    // Remount, so that the check reads the device and not a cache.
     nodes.iter().for_each(|node| _ = node.unmount());
     with_all_mounted(&nodes, |root| ledger.check_all(root));
 
@@ -141,7 +142,7 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
     panic!("the volume cannot be used without a failure");
 }
 
-/// Runs the faults, and for each node an administrator and two writers.
+/// Runs the faults, and for each node two writers and a thread that keeps it mounted.
 fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
     let ledger = striker.ledger;
     together::<10, _>(|thread, goes_on| {

@@ -25,8 +25,8 @@ disturb() {
 }
 set -x"#;
 
-/// Runs a script beside the mounts `one` and `other`, in a mount namespace that takes its own mounts along.
-fn apart(script: &str) {
+/// Runs a script beside the mounts `one` and `other`, in a mount namespace whose end removes the script's mounts.
+fn run_in_namespace(script: &str) {
     let Some(stage) = Stage::new() else { return };
     let unshare = |script: &str| {
         let mut command = stage.command("unshare");
@@ -47,7 +47,7 @@ fn apart(script: &str) {
 
 #[test]
 fn mounts_inside_the_volume_outlive_the_other_nodes_changes() {
-    apart(
+    run_in_namespace(
         r#"mkdir -p one/root/tmp one/root/etc one/unrelated
         touch one/root/etc/hosts
         echo bound >hosts
@@ -67,7 +67,7 @@ fn mounts_inside_the_volume_outlive_the_other_nodes_changes() {
 
 #[test]
 fn an_overlay_keeps_its_lower_layer_through_the_other_nodes_changes() {
-    apart(
+    run_in_namespace(
         r#"mkdir -p one/images/first/etc one/images/first/bin one/unrelated local root
         echo hello >one/images/first/etc/motd
         cp /bin/sh one/images/first/bin
@@ -85,7 +85,7 @@ fn an_overlay_keeps_its_lower_layer_through_the_other_nodes_changes() {
 
 #[test]
 fn the_volume_is_the_upper_layer_of_an_overlay() {
-    apart(
+    run_in_namespace(
         r#"mkdir -p lower/kept lower/emptied one/box/upper one/box/work root
         for name in changed removed moved kept/file emptied/file; do echo $name >lower/$name; done
         view() { (cd root; find . -type f | sort | xargs grep -H . | xargs); }

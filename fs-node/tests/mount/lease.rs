@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::stage::{Device, Mounted, Plan, Stage, run};
 
-/// Each has an inode block that is a write of its own when the node gives its glocks up.
+/// Each file's inode takes a separate write when the node gives up its glocks.
 const FILES: usize = 60;
 
 /// Two machines, of which `one` has files whose inodes are only in its journal.
@@ -65,8 +65,8 @@ impl Scene {
         self.stage.inject(self.pid, call, how)
     }
 
-    /// Makes `one` write its inodes back, and returns once it has called for `writes` writes. The returned reader ends
-    /// when the other node has the glocks.
+    /// Makes `one` write its inodes back, and returns once it has begun `writes` writes. The returned reader ends when
+    /// the other node has the glocks.
     fn begin_write_back(&self, writes: usize) -> Child {
         let mut reader = self.stage.command("cat");
         let reader = reader.arg(self.other.path("in/0")).stdout(Stdio::null());
@@ -183,7 +183,7 @@ fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
     let Some(scene) = Scene::new(false) else {
         return;
     };
-    // The daemon takes its time to empty the kernel's caches, and only then ends its session.
+    // The daemon is slow to empty the kernel's caches, and only then ends its session.
     let mut strace = scene.delay("writev", "delay_exit=100ms");
     run(&mut scene.stage.dlm(&["node", "withdraw", "one"]));
     until("the node has withdrawn", || {
@@ -198,7 +198,7 @@ fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
 }
 
 #[test]
-fn a_write_that_outlasts_several_leases_ends_nothing_while_they_are_renewed() {
+fn a_write_may_outlast_several_leases_while_they_are_renewed() {
     let Some(scene) = Scene::new(false) else {
         return;
     };

@@ -24,7 +24,7 @@ use crate::stage::Stage;
 /// The first and the last are on one mount, and the second on the other.
 type Three = [Program; 3];
 
-/// The cases share their mounts, which cost more than they do. None may leave a lock behind.
+/// The cases share their mounts, because mounting takes longer than a case. None may leave a lock behind.
 #[test]
 fn programs_on_two_mounts_lock_as_on_one_machine() {
     program::serve_if_asked();
@@ -34,7 +34,7 @@ fn programs_on_two_mounts_lock_as_on_one_machine() {
         ranges_exclude_and_are_shown,
         a_close_or_an_exit_unlocks,
         flock_follows_linux,
-        one_of_a_deadlock_is_told,
+        one_waiter_of_a_deadlock_gets_edeadlk,
         a_signal_ends_one_wait,
         threads_work_while_one_waits,
         sqlite_is_refused_only_by_a_holder,
@@ -46,7 +46,7 @@ fn programs_on_two_mounts_lock_as_on_one_machine() {
     stage.finish(mounts);
 }
 
-/// Each case begins with a shared lock that the lock server does not know of.
+/// Each case begins with a shared lock that the node has granted under a *delegation*, without telling the lock server.
 #[test]
 fn a_lock_that_a_node_grants_by_itself_holds_like_any_other() {
     let Some(stage) = Stage::new() else { return };
@@ -59,14 +59,14 @@ fn a_lock_that_a_node_grants_by_itself_holds_like_any_other() {
         ("wait f w 20 0", 0),
     ] {
         for other in [&mut far, &mut near] {
-            lock_unseen(&stage, &mut one, "10 10");
+            lock_by_delegation(&stage, &mut one, "10 10");
             other.gets(order, answer);
             other.gets("set f w 10 1", EAGAIN);
             one.gets("set f r 20 1", EAGAIN - answer);
             other.does("set f u 0 0");
         }
     }
-    lock_unseen(&stage, &mut one, "10 10");
+    lock_by_delegation(&stage, &mut one, "10 10");
     far.gets("get f w 0 0", "r 10 10 by 0");
     // The first range is on the server now, and shrinks under a new delegation.
     (0..40).for_each(|_| one.does("set f r 30 1, set f u 30 1"));
@@ -83,20 +83,20 @@ fn a_lock_that_a_node_grants_by_itself_holds_like_any_other() {
     one.does("set f u 0 0");
     near.ends("wait f w 0 0", 0);
     near.does("set f u 0 0");
-    lock_unseen(&stage, &mut one, "10 10");
-    until("the server hears of a lasting lock", || {
+    lock_by_delegation(&stage, &mut one, "10 10");
+    until("the server gets a lasting lock", || {
         !locks_of_programs(&stage).is_empty()
     });
     one.does("set f u 0 0");
-    lock_unseen(&stage, &mut one, "10 10");
+    lock_by_delegation(&stage, &mut one, "10 10");
     drop(one);
     far.does("set f w 0 0");
     drop((far, near));
     stage.finish(mounts);
 }
 
-/// Makes a shared lock the program's only one, until its node grants that by itself.
-fn lock_unseen(stage: &Stage, program: &mut Program, range: &str) {
+/// Retakes a shared lock as the program's only one, until its node grants it without the server.
+fn lock_by_delegation(stage: &Stage, program: &mut Program, range: &str) {
     until("the server has no lock of a program", || {
         (0..20).for_each(|_| program.does(&format!("set f u 0 0, set f r {range}")));
         locks_of_programs(stage).is_empty()
@@ -145,7 +145,7 @@ fn programs_lock_without_a_lock_server() {
     let mount = stage.mount("one", &["--alone"]);
     for case in [
         a_close_or_an_exit_unlocks,
-        one_of_a_deadlock_is_told,
+        one_waiter_of_a_deadlock_gets_edeadlk,
         a_busy_reader_excludes_a_writer,
     ] {
         case(&stage, [(); 3].map(|()| Program::on(&stage, &mount)));
@@ -174,7 +174,7 @@ fn a_busy_reader_excludes_a_writer(_: &Stage, [mut one, mut far, _]: Three) {
     let mut read = || (0..40).for_each(|_| one.does("set f u 0 0, set f r 10 10"));
     read();
     far.gets("set f w 19 1", EAGAIN);
-    // The unmount finds a delegation.
+    // Leave a delegation for the unmount to end.
     read();
 }
 
@@ -210,7 +210,7 @@ fn flock_follows_linux(stage: &Stage, [mut one, mut far, mut near]: Three) {
     near.does("flock f w");
 }
 
-fn one_of_a_deadlock_is_told(_: &Stage, [mut one, mut far, _]: Three) {
+fn one_waiter_of_a_deadlock_gets_edeadlk(_: &Stage, [mut one, mut far, _]: Three) {
     one.does("open g, set f w 5 1");
     far.does("open g, set g w 5 1");
     let waits = |mut program: Program, order| {
@@ -219,7 +219,7 @@ fn one_of_a_deadlock_is_told(_: &Stage, [mut one, mut far, _]: Three) {
     };
     let mut answers = scope(|threads| {
         let far = threads.spawn(|| waits(far, "wait f r 0 9"));
-        [waits(one, "wait g w 5 1"), far.join().expect("it ends")]
+        [waits(one, "wait g w 5 1"), far.join().expect("no panic")]
     });
     answers.sort_unstable();
     assert_eq!(answers, [0, EDEADLK]);
@@ -326,7 +326,7 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
     let refused = task.lock_range(file, 9..20, Shared, Fail);
     assert!(matches!(refused, Err(IoError::WouldBlock)));
     program.does("close f, open f");
-    lock_unseen(&stage, &mut program, "5 5");
+    lock_by_delegation(&stage, &mut program, "5 5");
     let found = task.range_in_the_way(file, 0..99, Exclusive);
     assert_eq!(found.expect("a listing").expect("a lock").range, 5..10);
     program.does("close f, open f");
@@ -338,7 +338,7 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
     drop((whole, task));
     program.does("flock-wait f w, wait f w 0 0");
     drop(program);
-    node.stop().expect("it leaves");
+    node.stop().expect("the node stops");
     stage.finish([mount]);
 }
 
@@ -378,7 +378,7 @@ fn a_node_grants_no_lock_by_itself_after_its_lease() {
     };
     let [lost, other] = stage.pair(&[]);
     let [mut one, mut far] = [&lost, &other].map(|mount| Program::on(&stage, mount));
-    lock_unseen(&stage, &mut one, "10 10");
+    lock_by_delegation(&stage, &mut one, "10 10");
     lost.signal(Signal::STOP);
     far.does("wait f w 0 0");
     one.begins("set f r 0 1");
@@ -402,7 +402,7 @@ async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
     let listing = inspect::locks(&servers(stage), None).await;
     let (mut listing, mut locks) = (listing.expect("a listing"), Vec::new());
     while let Some(resource) = listing.next_part().await.expect("a page") {
-        // A wait for a file's door is no wait for a holder.
+        // A wait for a file's serialization lock, whose name ends in " door", is not a wait for a program's lock.
         let is_door = resource.object.name.as_bytes().ends_with(b" door");
         let counts = |lock: &Lock| lock.owner >= 1 << 52 && !(is_door && lock.granted.is_none());
         locks.extend(resource.locks.into_iter().filter(counts));

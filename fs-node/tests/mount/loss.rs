@@ -1,4 +1,4 @@
-//! What programs see if a daemon is killed or loses its session.
+//! Tests the data and errors that programs get after a daemon is killed or loses its session.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -36,7 +36,7 @@ fn save_files(mount: &Mounted, saved: &AtomicUsize) -> io::Result<()> {
 }
 
 #[test]
-fn the_survivor_replays_what_a_killed_daemon_synced() {
+fn the_survivor_replays_the_synced_files_of_a_killed_daemon() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&[]);
     let mut orphan = File::create(one.path("orphan")).unwrap();
@@ -79,7 +79,7 @@ fn a_volume_comes_back_after_its_server_and_all_its_nodes_have_died_together() {
     stage.sh(&one.dir, "echo synced >file; sync file");
     stage.crash_server(0, || one.crash());
     drop(one);
-    // It joins before the dead session's lease is over, so their lockspaces never end.
+    // The node joins before the dead session's lease is over, so their lockspaces never end.
     let other = stage.mount("other", &["--wait", "60"]);
     assert_eq!(fs::read(other.path("file")).unwrap(), b"synced\n");
     stage.finish([other]);

@@ -1,4 +1,7 @@
-//! Ordinary programs on mounts of one volume, with real daemons and lock servers.
+//! System tests of ordinary programs on mounts of one volume, with real daemons and lock servers.
+//!
+//! Start with `stage.rs`, which sets a cluster up, and `site.rs`, which runs threads on two mounts. `checker.rs` tests
+//! coherence with random programs, and `judge.rs` durability under random faults.
 
 mod alone;
 mod appending;

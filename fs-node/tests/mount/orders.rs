@@ -1,4 +1,4 @@
-//! Which users may send commands to a node.
+//! Tests which users may send commands to a node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ const NOBODY: u32 = 65534;
 fn stage() -> Option<Stage> {
     let stage = has_root("another user runs this").then(Stage::new)??;
     for name in ["dlm", "fs-node"] {
-        // A copy made here could be open in another test's child, and so not be run.
+        // If this process made the copy, another test's child could inherit it open, and `execve` would fail.
         run(stage.command("cp").arg(program(name)).arg(name));
     }
     Some(stage)

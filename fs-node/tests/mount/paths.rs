@@ -1,4 +1,6 @@
-//! What paths, open directories and the working directory give while names change.
+//! Tests paths, open directories and the working directory while names change.
+//!
+//! [`fs_core::kernel_names`] and [`fs_core::kernel_places`] have the daemon's rules, and define *stand-in*.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -95,7 +97,7 @@ fn the_working_directory_keeps_its_path() {
                         let paths = python.ask("'|'.join({os.getcwd() for _ in range(2000)})");
                         assert_eq!(Path::new(&paths), home);
                     }
-                    // It is a walk along the path that makes the kernel drop an invalid name.
+                    // Only a path walk makes the kernel drop an invalid name.
                     _ => assert!(fs::exists(home.join("file")).unwrap()),
                 }
                 rounds += 1;
@@ -143,7 +145,7 @@ lines = [line for line in server.getresponse().read().decode().splitlines() if '
     stage.finish([one, other]);
 }
 
-/// Passes a result on, unless its name was removed.
+/// Unwraps a result, or returns `None` if the name was removed.
 #[track_caller]
 fn unless_removed<T>(result: Result<T, impl Into<io::Error>>) -> Option<T> {
     match result.map_err(Into::into) {
@@ -152,7 +154,7 @@ fn unless_removed<T>(result: Result<T, impl Into<io::Error>>) -> Option<T> {
     }
 }
 
-/// Reads all below an open directory as backup programs do, and returns how many names it saw.
+/// Reads the tree below an open directory as backup programs do, and returns how many names it saw.
 fn crawl(directory: &OwnedFd) -> usize {
     sys::fstat(directory).unwrap();
     let mut count = 0;
@@ -163,7 +165,7 @@ fn crawl(directory: &OwnedFd) -> usize {
             continue;
         }
         count += 1;
-        // A backup takes its time, and the names that it has listed grow old.
+        // A backup is slow, so the names that it has listed become stale.
         thread::sleep(Duration::from_millis(2));
         let Some(found) = unless_removed(sys::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW))
         else {
@@ -192,7 +194,7 @@ fn a_crawl_meets_only_missing_names_while_the_other_node_removes_trees() {
     done";
     on_two_mounts(|site| {
         for round in 0..10 {
-            // Each round has a directory of its own, which no node has had a reason to treat with care yet.
+            // Each round has a new directory, so that no node has seen it contended yet.
             site.sh(round / 5, &format!("mkdir {round}; cd {round}; {BUILD}"));
             together::<3, _>(|side, goes_on| {
                 if side == 1 {

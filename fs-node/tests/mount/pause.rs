@@ -40,7 +40,7 @@ pub(crate) fn await_log(mount: &Mounted, words: &str, count: usize) {
 pub(crate) fn await_pause(stage: &Stage, mount: &Mounted) {
     await_log(mount, ": paused: ", 1);
     // The attributes go after the pages.
-    until("a look at the root waits", || {
+    until("a stat of the root blocks", || {
         let mut stat = stage.command("timeout");
         stat.args(["1", "stat"]).arg(&mount.dir);
         stat.output().unwrap().status.code() == Some(124)
@@ -87,7 +87,9 @@ while True:
         .args(["-c", SCRIPT])
         .arg(&path)
         .spawn();
-    until("it stores", || fs::read(&path).unwrap()[0] == 2);
+    until("the program has stored", || {
+        fs::read(&path).unwrap()[0] == 2
+    });
     storer.unwrap()
 }
 
@@ -147,7 +149,7 @@ fn programs_wait_through_an_outage_and_see_no_error() {
             b"cached"
         );
         let before = appended.load(SeqCst);
-        until("they go on", || appended.load(SeqCst) > before + 10);
+        until("the appends resume", || appended.load(SeqCst) > before + 10);
         is_done.store(true, SeqCst);
         storer.join().unwrap()
     });
@@ -267,7 +269,7 @@ fn a_read_that_hangs_keeps_no_other_request_from_the_daemon() {
 }
 
 #[test]
-fn an_unmount_in_a_pause_ends_and_says_what_it_could_not_save() {
+fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&[]);
     let storer = start_storer(&stage, &other, "mapped");

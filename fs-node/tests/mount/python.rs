@@ -1,4 +1,4 @@
-//! A Python process that evaluates expressions on order, with the functions of `python.py`.
+//! A Python process that evaluates the expressions that a test sends it, with the functions of `python.py`.
 //!
 //! It makes the calls that would need `unsafe` here, and those that may end in `SIGBUS`.
 
@@ -21,7 +21,7 @@ impl Python {
         Self::with(stage, "python3", "from os import splice")
     }
 
-    /// Starts an interpreter in which the statement `import` works, after that statement.
+    /// Starts an interpreter in which the statement `import` works, and runs that statement.
     pub(crate) fn with(stage: &Stage, feature: &str, import: &str) -> Option<Self> {
         // Only the distribution's interpreter sees the distribution's packages.
         let found = ["/usr/bin/python3", "python3"].into_iter().find(|python| {
@@ -34,7 +34,7 @@ impl Python {
         let mut command = stage.command(found?);
         command.args(["-c", &format!("{import}\n{}", include_str!("python.py"))]);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.expect("it starts");
+        let mut child = child.expect("Python starts");
         let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
         Some(Self { child, lines })
     }
@@ -43,7 +43,7 @@ impl Python {
     #[track_caller]
     pub(crate) fn ask(&mut self, expression: &str) -> String {
         let input = self.child.stdin.as_mut().expect("a pipe");
-        writeln!(input, "{expression}").expect("it reads");
+        writeln!(input, "{expression}").expect("Python reads its input");
         match self.lines.next() {
             Some(line) => line.expect("a line"),
             None => panic!("{expression}: {}", self.child.wait().expect("a child")),
@@ -60,7 +60,7 @@ impl Python {
 
 impl Drop for Python {
     fn drop(&mut self) {
-        // Waiting closes its input.
+        // `wait` closes the child's input.
         let _ = self.child.wait();
     }
 }

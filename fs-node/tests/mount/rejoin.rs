@@ -78,7 +78,7 @@ fn a_dead_mount_goes_on_and_only_the_files_that_lost_something_fail() {
     }
     drop((mapped, removed));
 
-    // The second node dies as well as the first.
+    // The node that has rejoined can die and rejoin too.
     lose(&stage, || {});
     await_log(&one, ": joined again", 2);
     log.write_all(b"again\n").unwrap();
@@ -92,7 +92,7 @@ fn a_dead_mount_goes_on_and_only_the_files_that_lost_something_fail() {
 }
 
 #[test]
-fn a_dead_mount_stays_out_while_a_program_believes_in_a_lost_lock() {
+fn a_dead_mount_stays_out_until_programs_release_their_lost_locks() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     let held = File::create(one.path("lock")).unwrap();

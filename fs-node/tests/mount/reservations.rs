@@ -1,4 +1,4 @@
-//! Volumes whose device cannot be reserved. `tests/guest/reservations` has those that can.
+//! Tests the setting for persistent reservations on devices that have none. `tests/guest/reservations` tests real ones.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -31,7 +31,7 @@ fn a_device_without_reservations_is_refused_by_name() {
 #[test]
 fn a_copy_of_a_reserved_volume_joins_a_cluster_only_with_the_setting_off() {
     let Some(stage) = Stage::small() else { return };
-    set_as_before(&stage, SETTING_ON);
+    set_as_older_version(&stage, SETTING_ON);
     fs::create_dir(stage.path("one")).unwrap();
     let said = refusal(&mut stage.mount_command("one", &stage.volume, &[]));
     assert!(said.contains("fs-node reservations --off"), "{said}");
@@ -47,7 +47,7 @@ fn a_copy_of_a_reserved_volume_joins_a_cluster_only_with_the_setting_off() {
 }
 
 /// Writes the one sector that earlier versions know, as their `--on` or `--off` does.
-fn set_as_before(stage: &Stage, text: &[u8; 16]) {
+fn set_as_older_version(stage: &Stage, text: &[u8; 16]) {
     let volume = File::options().write(true).open(&stage.volume).unwrap();
     volume.write_all_at(text, SETTING_OFFSET).unwrap();
 }
@@ -69,7 +69,7 @@ fn run_tool(stage: &Stage, script: &str) {
 #[test]
 fn the_setting_survives_the_tools_of_gfs2() {
     let Some(stage) = Stage::small() else { return };
-    set_as_before(&stage, SETTING_ON);
+    set_as_older_version(&stage, SETTING_ON);
     assert!(is_on(&stage));
     for script in [
         "fsck.gfs2 -y volume",
@@ -90,7 +90,7 @@ fn the_setting_survives_the_tools_of_gfs2() {
 #[test]
 fn a_command_that_writes_keeps_an_earlier_versions_setting_from_fsck() {
     let Some(stage) = Stage::small() else { return };
-    set_as_before(&stage, SETTING_ON);
+    set_as_older_version(&stage, SETTING_ON);
     run(stage.fs_node(&["quotacheck"]).arg(&stage.volume));
     stage.fsck();
     run_tool(&stage, "fsck.gfs2 -y volume");
@@ -105,13 +105,13 @@ fn each_version_turns_the_setting_off_for_good() {
             .fs_node(&["reservations", "--off"])
             .arg(&stage.volume)))
     };
-    let before = || set_as_before(&stage, &[0; 16]);
+    let before = || set_as_older_version(&stage, &[0; 16]);
     let after_fsck = || {
         run_tool(&stage, "fsck.gfs2 -y volume");
         now();
     };
     for turn_off in [&now as &dyn Fn(), &before, &after_fsck] {
-        set_as_before(&stage, SETTING_ON);
+        set_as_older_version(&stage, SETTING_ON);
         assert!(is_on(&stage));
         turn_off();
         assert!(!is_on(&stage));

@@ -1,5 +1,5 @@
-//! A session needs no fence if it has provably ended; every other session needs one. All nodes here are fenced by
-//! confirmation, and no test confirms.
+//! A session needs no fence if it has provably ended, as when a successor on its machine *vouches* for it. Every other
+//! session needs one. All nodes here are fenced by an operator's confirmation, which no test gives while it is needed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -142,7 +142,7 @@ fn a_clone_with_the_same_hardware_number_spares_the_live_original() {
     fs::write(&copy, format!("{rest},{inode}]}}\n")).unwrap();
     let clone = boot(&stage, 1, 2, "copy");
     clone.says("waiting for the end of another session");
-    assert!(!copy.exists(), "it has seen the original renew its lease");
+    assert!(!copy.exists(), "the clone drops a live session's record");
     end(clone, Signal::TERM);
     let status: Value = serde_json::from_str(&run(&mut stage.dlm(&["status", "--json"]))).unwrap();
     assert_eq!(status["sessions"][0]["session"], 1, "{status}");
@@ -170,7 +170,7 @@ fn the_last_node_leaves_without_servers_and_another_machine_mounts() {
 }
 
 #[test]
-fn a_survivor_finds_the_last_words_of_a_node_that_was_cut_off() {
+fn a_survivor_finds_the_last_changes_of_a_node_that_was_cut_off() {
     let Some(stage) = stage(LONG_LEASE_MS) else {
         return;
     };
@@ -183,7 +183,7 @@ fn a_survivor_finds_the_last_words_of_a_node_that_was_cut_off() {
 }
 
 #[test]
-fn a_paused_node_stops_says_what_it_lost_and_is_vouched_for_in_its_process() {
+fn a_paused_node_stops_reports_its_losses_and_is_vouched_for_in_its_process() {
     let Some(stage) = stage(SHORT_LEASE_MS) else {
         return;
     };
@@ -214,7 +214,7 @@ fn a_paused_node_stops_says_what_it_lost_and_is_vouched_for_in_its_process() {
     node.sync().unwrap();
     assert_eq!(node.unsaved(), None);
     stage.crash_server(0, || {
-        until("it pauses", || node.is_paused());
+        until("the node pauses", || node.is_paused());
         // All its glocks are cached, so only the commit needs the lease.
         task.truncate(file, 7).unwrap();
         assert!(node.unsaved().is_some());

@@ -1,4 +1,4 @@
-//! One directory as two nodes see it, and threads that work in it at the same time.
+//! A *site* is one directory, seen through two mounts. A *side* is a numbered thread that works in it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl<'a> Site<'a> {
 /// Tells a thread whether to continue. The argument says whether the thread has done its own share.
 type GoesOn<'a> = &'a dyn Fn(bool) -> bool;
 
-/// Runs `work` for each side. Sides that ask continue until all have done their share, so they really compete.
+/// Runs `work` on a thread for each side. `goes_on` returns true until all have done their share, so that they compete.
 pub(crate) fn together<const SIDES: usize, T: Send>(
     work: impl Fn(usize, GoesOn<'_>) -> T + Sync,
 ) -> [T; SIDES] {

@@ -1,4 +1,5 @@
-//! What calls on an open file see after another node has changed its size.
+//! Tests calls on an open file after another node has changed its size. A *silent* call uses the kernel's size without
+//! asking the daemon.
 
 use std::fs::{self, File};
 use std::hint::spin_loop;
@@ -31,7 +32,7 @@ pub(crate) fn on_two_mounts(workload: impl FnOnce(&Site<'_>)) {
     stage.finish(mounts);
 }
 
-/// Plays a side of the [`CROWD`] from 2 on.
+/// Runs one of the sides of [`CROWD`] from 2 on.
 fn disturb(site: &Site<'_>, side: usize, goes_on: &dyn Fn(bool) -> bool) {
     let file = (side < 4).then(|| File::open(site.path(side, "file")).unwrap());
     while goes_on(true) {
@@ -302,7 +303,7 @@ const SILENT: [&str; 6] = [
     "store",
 ];
 
-/// Makes one of the [`SILENT`] calls on a file of `size` bytes, and returns whether all is as on a local filesystem.
+/// Makes one of the [`SILENT`] calls on a file of `size` bytes, and returns whether it acts as on a local filesystem.
 fn sees_size(site: &Site<'_>, python: &mut Python, name: &str, call: &str, size: usize) -> bool {
     let mut wanted = letters(size);
     let mut says = |call: String, answer: &str| python.ask(&format!("file.{call}")) == answer;
@@ -340,7 +341,7 @@ pub(crate) fn silent_calls_follow(site: &Site<'_>, refresh: &str) {
     };
     let mut wrong = Vec::new();
     for (old, new) in GROWTH.into_iter().chain(TRUNCATION) {
-        // The kernel answers a fault in a file that it takes for empty by itself.
+        // If the kernel's size is 0, a page fault sends no request.
         if old == 0 && refresh.starts_with("load") {
             continue;
         }

@@ -42,7 +42,7 @@ fn df_never_shows_more_free_space_than_the_volume_has() {
     let (total, empty) = blocks(&other);
     fs::write(one.path("file"), vec![1; 40 << 20]).unwrap();
     fs::remove_file(other.path("file")).unwrap();
-    // Neither node sees the first figure until the other has published too.
+    // A node's count is right only once the other has published its changes too.
     until("both nodes show the volume as empty", || {
         let free = [&one, &other].map(|mount| blocks(mount).1);
         assert!(
@@ -82,7 +82,7 @@ fn a_survivor_frees_a_dead_nodes_open_file_without_locking_all_groups() {
     let open = File::open(other.path("file")).unwrap();
     fs::remove_file(other.path("file")).unwrap();
     File::open(other.path("")).unwrap().sync_all().unwrap();
-    until("the file counts", || blocks(&one).1 < empty);
+    until("the file's blocks count as used", || blocks(&one).1 < empty);
     other.kill();
     drop(open);
     until("the file is freed", || blocks(&one).1 == empty);

@@ -1,4 +1,4 @@
-//! Lock servers, a volume and its mounts, each started by the command that a user would type.
+//! A test's *stage*: lock servers, a volume and its mounts, each started by the command that a user would type.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,8 +19,8 @@ use tempfile::TempDir;
 
 pub(crate) const LOCKSPACE: &str = "glockwork";
 
-/// Frees every task that waits for a mount, which no signal can do, and ends the stage's process group. It acts
-/// when its input closes or its time is over. A thread could not clean up after a test that crashed.
+/// Cleans up when its input closes or its time is over. It forces the unmounts, which frees the tasks that no signal
+/// can, and kills the stage's process group. A thread could not do that after a test has crashed.
 const WATCHDOG: &str = r#"
 timeout --foreground "$1" cat || echo "the watchdog ends this test after $1 s" >&2
 cut -d' ' -f2 /proc/mounts | grep -F "$2/" | xargs -r umount -c -f -l
@@ -53,7 +53,7 @@ pub(crate) struct Stage {
     plan: Plan,
     addresses: Vec<String>,
     servers: Mutex<Vec<Child>>,
-    /// The disks that [`Self::device`] has yet to give out.
+    /// The disks that [`Self::device`] has not returned yet.
     disks: Mutex<Vec<PathBuf>>,
     watchdog: Child,
     dir: TempDir,
@@ -329,7 +329,7 @@ impl Drop for Stage {
         if thread::panicking() {
             self.show_logs();
         }
-        // Waiting closes its input.
+        // `wait` closes the watchdog's input.
         let _ = self.watchdog.wait();
         for server in self.servers.get_mut().into_iter().flatten() {
             let _ = server.wait();
@@ -350,8 +350,8 @@ impl Drop for Device {
     }
 }
 
-/// Lists `GLOCKWORK_DISKS`: how several machines see one disk, which the stage then **overwrites** and reserves in
-/// place of a file. `tests/guest/reservations` sets it for the judge.
+/// Lists `GLOCKWORK_DISKS`: the devices through which several machines see one disk. The stage **overwrites** and
+/// reserves that disk instead of using a file. `tests/guest/reservations` sets the variable for `judge.rs`.
 fn disks() -> Vec<PathBuf> {
     let given = std::env::var_os("GLOCKWORK_DISKS");
     let disks = given.iter().flat_map(std::env::split_paths);
@@ -378,7 +378,7 @@ impl Mounted {
         self.daemon.id()
     }
 
-    /// Works like [`Self::pid`], and passes over a wrapper that has forked.
+    /// Works like [`Self::pid`], but returns the daemon's pid if it runs under `unshare`.
     pub(crate) fn inner_pid(&self) -> u32 {
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid()));
         let child = children.ok().and_then(|list| list.trim().parse().ok());

@@ -1,4 +1,4 @@
-//! Daemons that cannot see their callers, or lack a privilege.
+//! Tests daemons that lack a privilege, or run in their own PID namespace, where their callers are *unseen*.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -28,7 +28,7 @@ fn unseeing(stage: &Stage) -> [Mounted; 2] {
     stage.unseeing_pair(&[])
 }
 
-/// Such daemons cannot open a file by its handle, just as those of other users.
+/// Mounts with daemons that cannot open a file by its handle, like those of users other than root.
 fn without_handles(stage: &Stage) -> [Mounted; 2] {
     stage.pair_under(&["setpriv", "--bounding-set", "-dac_read_search"], &[])
 }

@@ -14,7 +14,7 @@ use crate::stage::{Plan, Stage};
 /// The promise is 5 s. This leaves room for a busy machine, and ends before any other timer of the node or the kernel.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Makes a durable file of one block, and returns where the volume has that.
+/// Makes a durable file of one block, and returns that block's byte offset on the volume.
 fn place(stage: &Stage, path: &Path) -> u64 {
     let block = [b'f'; PAGE_BYTES];
     fs::write(path, block).unwrap();

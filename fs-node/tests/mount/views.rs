@@ -1,4 +1,4 @@
-//! What an operator sees of a mount whose disk hangs or falters, that is paused, or that has failed.
+//! Tests how status commands, metrics and the web page show a mount that hangs on its disk, is paused, or has failed.
 
 use std::fs;
 use std::process::Child;
@@ -77,7 +77,7 @@ fn every_view_answers_and_names_a_disk_that_hangs() {
 }
 
 #[test]
-fn a_mount_outlasts_the_errors_of_a_path() {
+fn a_mount_retries_after_errors_of_a_storage_path() {
     let Some(stage) = Stage::small().filter(|_| has_installed("strace", "strace")) else {
         return;
     };
@@ -101,7 +101,7 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
     let strace = stage.inject(one.pid(), "fdatasync", "error=ENOLINK:when=1");
     stage.sh(&one.dir, "! (echo lost >file && sync file)");
     detach(strace);
-    until("it withdraws", || one.log().contains("withdrawn"));
+    until("the node withdraws", || one.log().contains("withdrawn"));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn the_status_shows_a_mount_that_waits_for_the_servers() {
         daemon = mount.spawn().ok();
         until("the status shows the wait", waits);
     });
-    until("it mounts", || is_mounted(&stage.path("one")));
+    until("the volume is mounted", || is_mounted(&stage.path("one")));
     assert!(!waits());
     run(&mut stage.fs_node(&["umount", "one"]));
     assert!(daemon.unwrap().wait().unwrap().success());

@@ -44,9 +44,12 @@ fn mount_each(flags: &[&str], usual: &str) {
         mount.unmount();
         if flags == ["--read-only"] {
             assert_eq!(free, expected["statfs"]["bfree"]);
-            assert!(fs::read(&stage.volume).unwrap() == image, "it was written");
+            assert!(
+                fs::read(&stage.volume).unwrap() == image,
+                "the volume has changed"
+            );
         } else if name != "d_2node_4096_1802" {
-            // In that one the kernel has lost a block.
+            // On that volume, the kernel itself has lost a block.
             let (status, said) = gfs2_utils::verdict(&stage.volume).unwrap();
             assert_eq!(status, 0, "{said}");
         }

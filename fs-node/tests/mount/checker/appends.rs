@@ -1,4 +1,4 @@
-//! A game in which four programs append records to a log at once, without a lock, and all six follow it.
+//! A checker workload in which four programs append records to a log at once, without a lock, and all six read it.
 
 use std::fs;
 use std::io;
@@ -97,8 +97,8 @@ pub(super) fn play(program: &Program) -> Checked {
     let measures = program.some(&Measure::ALL);
     let opened = Opened::new(program, NAME, writes)?;
     let mut follower = Follower::default();
-    // The size that this program has seen, and the part of it that every call on its mount must know.
-    let (mut seen, mut heard) = (0, 0);
+    // The size that this program has seen, and the least size that its mount's kernel must know.
+    let (mut seen, mut known) = (0, 0);
     program.repeat(usize::MAX, || {
         let least = board.get(DONE).max(seen);
         if writes && least < LOG_BYTES_MAX && program.one_in(2) {
@@ -116,7 +116,7 @@ pub(super) fn play(program: &Program) -> Checked {
         if program.one_in(2) {
             let way = program.pick(&measures);
             seen = opened.measure(program, way)?;
-            heard = if way == Measure::SeekEnd { heard } else { seen };
+            known = if way == Measure::SeekEnd { known } else { seen };
             let sizes = least..=board.get(BEGUN);
             return require(sizes.contains(&seen), || {
                 format!("{way:?} gave {seen}, not {sizes:?}")
@@ -132,9 +132,9 @@ pub(super) fn play(program: &Program) -> Checked {
         follower.take(&got.map_err(|error| format!("{way:?} failed: {error}"))?)?;
         let end = follower.end();
         seen = seen.max(end);
-        heard = if way.asks_for_size() { least } else { heard };
-        require(end >= heard.min(at + length), || {
-            format!("{way:?} stopped at {end}, though the log had {heard} bytes")
+        known = if way.asks_for_size() { least } else { known };
+        require(end >= known.min(at + length), || {
+            format!("{way:?} stopped at {end}, though the log had {known} bytes")
         })
     })
 }

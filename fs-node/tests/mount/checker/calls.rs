@@ -1,4 +1,4 @@
-//! The system calls for which our libraries have no safe form.
+//! Wraps the checker's system calls for which our libraries have no safe form.
 
 use std::ffi::CString;
 use std::fs::File;

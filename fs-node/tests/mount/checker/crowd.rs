@@ -1,4 +1,5 @@
-//! A game in which hundreds of threads read a file that another program shortens, and programs start from the volume.
+//! A checker workload in which hundreds of threads read a file that another program shortens. Meanwhile other programs
+//! run an executable on the volume.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,7 +32,7 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     symlink("program", dir.join("true"))
 }
 
-/// Programs 0 and 2 are crowds on one mount, and 1 shortens their file on the other. The rest start programs.
+/// Programs 0 and 2 read with many threads on one mount, and 1 shortens the file on the other. The rest call `execve`.
 pub(super) fn play(program: &Program) -> Checked {
     let (path, board) = (program.dir.join(NAME), &program.board);
     let mut kept = None;
@@ -42,9 +43,9 @@ pub(super) fn play(program: &Program) -> Checked {
             .open(&path)
     };
     program.call("open", || open().map(|file| kept = Some(file)))?;
-    let kept = kept.expect("it is open");
+    let kept = kept.expect("the open succeeded");
     program.repeat(BYTES / STEP_BYTES, || match program.number {
-        0 | 2 => gather(program, &path),
+        0 | 2 => measure_at_once(program, &path),
         1 => {
             let size = BYTES - STEP_BYTES * board.add(BEGUN, 1);
             program.call(format_args!("ftruncate to {size}"), || {
@@ -58,7 +59,7 @@ pub(super) fn play(program: &Program) -> Checked {
 }
 
 /// Lets many threads open and measure the file at once.
-fn gather(program: &Program, path: &Path) -> Checked {
+fn measure_at_once(program: &Program, path: &Path) -> Checked {
     let (board, callers) = (&program.board, Caller::available());
     let threads = number("GLOCKWORK_THREADS").unwrap_or(300) as usize;
     let largest = BYTES - STEP_BYTES * board.get(DONE);

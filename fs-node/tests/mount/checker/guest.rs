@@ -1,4 +1,4 @@
-//! The checker in an emulated machine with an old kernel, which lacks some of the ways to take a cache back.
+//! Runs the checker in an emulated machine with an old kernel, which lacks some of the ways to invalidate its caches.
 //! With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client.
 
 use std::env;
@@ -22,7 +22,7 @@ const WITH_NFS: &str = "GLOCKWORK_TEST_NFS";
 /// How long the programs play all games once. Booting, mounting and starting them take about as long again.
 const SECONDS: u64 = 40;
 
-/// What a stage runs, if busybox has none or takes other options.
+/// The tools that a stage needs, and that busybox lacks or has with other options.
 const TOOLS: [&str; 5] = ["mkfs.gfs2", "fsck.gfs2", "sh", "timeout", "umount"];
 
 #[test]

@@ -1,4 +1,4 @@
-//! A game in which all programs make, find, move and remove the same few names in two directories.
+//! A checker workload in which all programs make, find, move and remove the same few names in two directories.
 //!
 //! The first name of each directory is only ever replaced, so it always exists.
 
@@ -17,7 +17,7 @@ use super::ways::Lock;
 
 const DIRECTORIES: [&str; 2] = ["left", "right"];
 const LEAVES: [&str; NAMES / 2] = ["always", "x", "y"];
-/// Bounds the time of the search.
+/// Bounds the time of the search in [`order::check`].
 const STEPS_MAX: usize = 1500;
 
 // The board's counters of visits into directories.
@@ -194,7 +194,7 @@ impl Player<'_> {
         let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
         let said = result.map_or_else(|error| error.to_string(), |()| "ok".into());
         let text = format!("{verb:?} {:?}: {call:?} = {said}", relative(name));
-        // A visitor's file may be in the directory. The model does not follow these.
+        // The directory may hold the file of a visit, which the model does not track.
         let is_visited = program.board.get(VISITS_BEGUN) > visits;
         if errno != Some(libc::ENOTEMPTY) || !is_visited {
             self.record(began, call, errno.unwrap_or(0), text.clone());
@@ -267,7 +267,7 @@ impl Player<'_> {
         }
     }
 
-    /// Keeps a file open until the next one, and returns what it is.
+    /// Keeps a file open until the next one, and returns its metadata.
     fn keep(&mut self, file: io::Result<File>) -> io::Result<fs::Metadata> {
         let file = file?;
         let found = file.metadata()?;
@@ -275,7 +275,7 @@ impl Player<'_> {
         Ok(found)
     }
 
-    /// Checks that the open file is still itself: empty if `open` has made it, and otherwise signed.
+    /// Checks that the open file has its own content: none if `open` has made it, and otherwise its inode number.
     fn check_kept(&mut self) -> Checked {
         let Some((file, inode)) = self.kept.take() else {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The kernel's NFS server on one mount, and its client as a further caller. Only for a guest: it sets the machine up.
+//! Runs the kernel's NFS server on one mount, and its client as a further caller. Use it only in a virtual machine,
+//! because it changes the machine's settings.
 //!
 //! The server's threads hold a file's lock while they ask for its permissions, and they belong to no program.
 
@@ -28,8 +29,8 @@ pub(super) const MODULES: [&str; 11] = [
     "nfsv4",
 ];
 
-/// Exports `$PWD` with `fsid=0` and without leases, and mounts it on `/nfs`. The guest has no `rpc.mountd`, so this
-/// tells the kernel what that would.
+/// Exports `$PWD` with `fsid=0` and without leases, and mounts it on `/nfs`. The guest has no `rpc.mountd`, so the
+/// script fills the kernel's export caches itself.
 const SCRIPT: &str = r#"
 echo 0 >/proc/sys/fs/leases-enable
 mount -t nfsd nfsd /proc/fs/nfsd

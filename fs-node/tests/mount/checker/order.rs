@@ -1,4 +1,4 @@
-//! The model of a few names, and the search for an order of overlapping calls that explains their results.
+//! Checks that a history of calls on a few names is linearizable: some order of the calls explains their results.
 //!
 //! Each call must take effect at one moment between its beginning and its end. The search walks through the history,
 //! and keeps every state that the calls so far can have left.
@@ -61,7 +61,7 @@ impl Call {
         }
     }
 
-    /// Does what a local filesystem does, and returns the errno. Returns -1 if the call has found another entry.
+    /// Applies the call as a local filesystem would, and returns the errno, or -1 if the call has found another entry.
     fn apply(self, names: &mut Names) -> i32 {
         use Entry::{Absent, Directory, File};
         let [first, second] = self.names();
@@ -91,7 +91,7 @@ impl Call {
 }
 
 impl Event {
-    /// Returns the names after this call, if it can have had its result with these.
+    /// Returns the names after this call, or `None` if its result is impossible with `names`.
     fn after(&self, mut names: Names) -> Option<Names> {
         (self.call.apply(&mut names) == self.errno).then_some(names)
     }
@@ -147,7 +147,7 @@ pub(super) fn check(start: Names, events: &[Event]) -> Checked {
 fn settle(mut open: Vec<State>, due: usize, events: &[Event]) -> Vec<State> {
     let (mut seen, mut settled) = (HashSet::new(), Vec::new());
     while let Some((names, mut waiting)) = open.pop() {
-        // A call that changes nothing loses no order by taking the first moment that fits.
+        // A call that changes nothing can take effect at the first moment that fits, without ruling out any order.
         waiting.retain(|&one| !events[one].changes_nothing() || events[one].after(names).is_none());
         if !seen.insert((names, waiting.clone())) {
             continue;

@@ -1,4 +1,5 @@
-//! What each program of a round has: its mount, its random choices, a diary, and a board that it shares with the others.
+//! The state of one of the checker's programs: its mount, its random choices, a *diary* of its calls, and the *board*,
+//! which holds the counters that all programs share.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -68,7 +69,7 @@ impl Board {
         self.memory.word(16)
     }
 
-    /// Returns one of the counters to which a game gives a meaning.
+    /// Returns one of the counters that each workload uses in its own way.
     pub(super) fn counter(&self, index: usize) -> &AtomicU64 {
         self.memory.word(24 + 8 * index)
     }
@@ -133,7 +134,7 @@ pub(super) struct Program {
     pub(super) board: Board,
     pub(super) caller: Caller,
     pub(super) diary: RefCell<Diary>,
-    /// Gives all programs of a round the same answers, if they ask the same questions in the same order.
+    /// Gives all programs of a round the same numbers, if they draw them in the same order.
     rules: RefCell<SmallRng>,
     random: RefCell<SmallRng>,
     noted_at: Cell<Instant>,
@@ -147,7 +148,7 @@ impl Program {
             number,
             caller: *Caller::available()
                 .choose(&mut random)
-                .expect("the native one"),
+                .expect("the native caller exists"),
             dir,
             board,
             diary: RefCell::default(),
@@ -167,7 +168,7 @@ impl Program {
         *rule.expect("a choice")
     }
 
-    /// Chooses about half of the calls for the whole round. If all were made, one would often cover up for another.
+    /// Chooses about half of the calls for the whole round. If all were made, one would often hide another's bug.
     pub(super) fn some<T: Copy>(&self, all: &[T]) -> Vec<T> {
         let mut some = vec![self.rule(all)];
         some.extend(all.iter().filter(|_| self.rule(&[true, false])));

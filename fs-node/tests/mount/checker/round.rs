@@ -1,4 +1,4 @@
-//! One round: six processes play one game in a new directory, and their history is judged.
+//! One round of the checker: six processes run one workload in a new directory, and their history is checked.
 
 use std::path::{Path, PathBuf};
 use std::process::{self, Child, Stdio};
@@ -44,12 +44,12 @@ pub(super) struct Round {
     pub(super) daemons: Vec<u32>,
 }
 
-/// Never returns in the process of a program.
+/// Plays and exits if this process is one of a round's programs.
 pub(super) fn play_if_asked() {
     let Ok(order) = env::var(VARIABLE) else {
         return;
     };
-    let (round, number): (Round, usize) = serde_json::from_str(&order).expect("an order");
+    let (round, number): (Round, usize) = serde_json::from_str(&order).expect("a round in JSON");
     let (dir, board) = (round.dirs[number % 2].clone(), Board::open(&round.board));
     let program = Program::new(round.seed, number, dir, board);
     let played = match round.game {
@@ -117,7 +117,8 @@ impl Round {
         Ok(diaries)
     }
 
-    /// Waits for something that the programs do. If they hang, says where: the mounts are of no further use then.
+    /// Waits until `is_so` holds. If the programs hang, prints their kernel stacks and panics: the mounts are then
+    /// unusable.
     fn await_programs(&self, processes: &[u32], mut is_so: impl FnMut() -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !is_so() {
@@ -158,7 +159,7 @@ impl Round {
         let mut command = stage.command(env::current_exe().expect("a path"));
         command.args(["--exact", ENTRY, "--nocapture"]);
         let started = command.env(VARIABLE, order).stdout(Stdio::null()).spawn();
-        started.expect("it starts")
+        started.expect("the program starts")
     }
 }
 

@@ -1,4 +1,4 @@
-//! A series of rounds on two mounts. It goes on after a violation, so that one run shows several kinds.
+//! A series of the checker's rounds on two mounts. It goes on after a violation, so that one run shows several kinds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use super::round::{Game, Round};
 use crate::stage::{Mounted, Plan, Stage};
 
 const VIOLATIONS_MAX: usize = 10;
-/// A guest that is silent for long counts as hung.
+/// The longest time between reports, because a virtual machine that prints nothing for long counts as hung.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Series<'a> {

@@ -1,4 +1,4 @@
-//! Takes the processor from programs and daemons at random, so that a rule which rests on a delay breaks.
+//! Stalls programs and daemons at random, to break any rule that relies on timing.
 
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn stall(process: u32, random: &mut SmallRng) {
             });
             tracer.join().expect("no panic");
         }
-        // Only this holds a thread up inside the kernel, as between an answer of the daemon and its use.
+        // Only this delays a thread inside the kernel, for example between the daemon's answer and its use.
         _ => {
             some.iter()
                 .for_each(|&thread| _ = schedule(thread, libc::SCHED_IDLE));

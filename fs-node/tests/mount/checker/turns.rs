@@ -1,4 +1,4 @@
-//! A game in which four programs take turns to change a file in every way, and two read beside them without a lock.
+//! A checker workload in which four programs take turns to change a file in every way, and two read it without a lock.
 
 use std::fs::{self, File};
 use std::io;
@@ -61,7 +61,7 @@ const CHANGES: [Change; 20] = [
 struct Player<'a> {
     program: &'a Program,
     versions: Versions<'a>,
-    /// Without one, the programs agree on their turns outside the volume, and the mounts see no lock.
+    /// If `None`, the programs agree on their turns outside the volume, and the mounts see no lock.
     lock: Option<Lock>,
     outside: File,
     size_max: usize,
@@ -90,7 +90,7 @@ pub(super) fn play(program: &Program, locks: bool) -> Checked {
     };
     // Both mounts cache a file at once only while nobody has it open for writing.
     let reopens = program.rule(&[false, false, true]);
-    // A reader tells its kernel the size, which can hide that a writer would not have learnt it.
+    // A read refreshes the kernel's size, which can hide that a writer would have used an old one.
     let has_readers = program.rule(&[true, true, false]);
     // ext4 keeps direct and cached I/O coherent only if they do not overlap.
     if !has_readers && program.rule(&[true, false]) {
@@ -122,15 +122,15 @@ pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
 
 impl Player<'_> {
     /// Runs a call after which the kernel must know the size.
-    fn hearing<T>(&self, call: impl FnOnce() -> Checked<T>) -> Checked<T> {
+    fn refreshing_size<T>(&self, call: impl FnOnce() -> Checked<T>) -> Checked<T> {
         let before = self.versions.before(self.program.side());
         let result = call()?;
-        self.versions.hear(self.program.side(), before);
+        self.versions.note_refresh(self.program.side(), before);
         Ok(result)
     }
 
     fn open(&self, writes: bool) -> Checked<Opened> {
-        self.hearing(|| Opened::new(self.program, NAME, writes))
+        self.refreshing_size(|| Opened::new(self.program, NAME, writes))
     }
 
     fn set_lock(&self, opened: &Opened, kind: i32) -> Checked {
@@ -165,7 +165,7 @@ impl Player<'_> {
         let is_alone = others == 0 || (!writes && others < EXCLUSIVE);
         require(is_alone, || "the lock has another holder".into())?;
         if self.lock.is_some() {
-            self.hearing(|| Ok(()))?;
+            self.refreshing_size(|| Ok(()))?;
         }
         for _ in 0..program.within(1..=3) {
             match writes && !program.one_in(3) {
@@ -217,7 +217,7 @@ impl Player<'_> {
         let before = self.versions.before(self.program.side());
         let size = opened.measure(self.program, way)?;
         if way != Measure::SeekEnd {
-            self.versions.hear(self.program.side(), before);
+            self.versions.note_refresh(self.program.side(), before);
         }
         let checked = self.versions.check_size(before, size);
         checked.map_err(|why| format!("{way:?}: {why}"))
@@ -232,27 +232,27 @@ impl Player<'_> {
         };
         // If the other node has changed the size, it has taken the pages too, so a load that works follows a fault.
         if way.asks_for_size() {
-            self.versions.hear(self.program.side(), before);
+            self.versions.note_refresh(self.program.side(), before);
         } else if way == Get::Load && got.is_some() {
-            self.versions.hear_by_fault(before);
+            self.versions.note_fault(before);
         }
         (self.versions).check_bytes(before, way, &range, got.as_deref())
     }
 
-    /// Makes one of the calls that tell the kernel the size, unless this mount has made one since the size changed.
+    /// Makes one of the calls that refresh the kernel's size, unless this mount has made one since the size changed.
     fn learn_size(&self, opened: &Opened, opened_meanwhile: &mut Vec<File>) -> Checked {
         let program = self.program;
-        while !self.versions.has_heard(program.side()) {
+        while !self.versions.knows_size(program.side()) {
             match program.within(0..6) {
                 0 => self.measure(opened, Measure::Fstat)?,
                 1 => self.measure(opened, Measure::Stat)?,
                 2 => self.get(opened, Get::Pread, 0..1)?,
                 3 => self.get(opened, Get::Load, 0..1)?,
-                4 => self.hearing(|| {
+                4 => self.refreshing_size(|| {
                     let open = || File::open(&opened.path).map(|it| opened_meanwhile.push(it));
                     program.call("open", open)
                 })?,
-                _ => self.hearing(|| {
+                _ => self.refreshing_size(|| {
                     let lock = program.pick(&[Lock::Flock, Lock::Fcntl, Lock::Ofd]);
                     let set = |kind| lock.set(&opened.file, kind);
                     let both = || set(libc::F_RDLCK).and_then(|()| set(libc::F_UNLCK));

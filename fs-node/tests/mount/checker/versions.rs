@@ -1,4 +1,5 @@
-//! The model of a file that one program at a time changes: its last versions, and what a call beside them may see.
+//! The checker's model of a file that one program at a time changes. It keeps the last versions, and decides what a
+//! concurrent call may see.
 //!
 //! A call that overlaps no change must see exactly the newest version. Otherwise each byte may come from any version
 //! that it overlaps, as on ext4.
@@ -19,13 +20,13 @@ const KEPT: usize = 256;
 // The board's counters.
 const BEGUN: usize = 0;
 const DONE: usize = 1;
-/// For each mount, the oldest version whose size its kernel may still believe in.
-const HEARD: usize = 2;
+/// For each mount, the oldest version whose size its kernel may still have.
+const KNOWN: usize = 2;
 const SIZES: usize = 4;
-/// For each version, the mount that made it, that mount's `HEARD` before, and the fields of [`Written`].
+/// For each version, the mount that made it, that mount's `KNOWN` before, and the fields of [`Written`].
 const SIDES: usize = SIZES + KEPT;
-const HEARD_BEFORE: usize = SIDES + KEPT;
-const WRITTEN_AT: usize = HEARD_BEFORE + KEPT;
+const KNOWN_BEFORE: usize = SIDES + KEPT;
+const WRITTEN_AT: usize = KNOWN_BEFORE + KEPT;
 const APPENDED: usize = WRITTEN_AT + KEPT;
 pub(super) const COUNTERS: usize = APPENDED + KEPT;
 
@@ -34,11 +35,11 @@ pub(super) struct Versions<'a> {
     bytes: File,
 }
 
-/// The versions that were the newest before a call.
+/// The newest version before a call, and the oldest whose size the call's mount may have had.
 #[derive(Clone, Copy)]
 pub(super) struct Before {
     done: usize,
-    heard: usize,
+    known: usize,
     side: usize,
 }
 
@@ -46,11 +47,11 @@ pub(super) struct Before {
 #[derive(Default)]
 pub(super) struct Written {
     pub(super) at: usize,
-    /// Its length, if the kernel picks its offset. The kernel then adds that to whatever size it believes in.
+    /// Its length, if the kernel picks its offset. The kernel then adds that to its own size, which may be old.
     pub(super) appended: usize,
 }
 
-/// What a read may see while its mount runs a change that began without the other node's size.
+/// The zeros that a read may see while its mount runs a change that began without the other node's size.
 #[derive(Default)]
 struct Leeway {
     /// After a truncation, zeros up to this size.
@@ -86,46 +87,46 @@ impl<'a> Versions<'a> {
         self.bytes.write_all_at(to, place(new)).expect("room");
         self.board.set(SIZES + new % KEPT, to.len());
         self.board.set(SIDES + new % KEPT, side);
-        (self.board).set(HEARD_BEFORE + new % KEPT, self.board.get(HEARD + side));
+        (self.board).set(KNOWN_BEFORE + new % KEPT, self.board.get(KNOWN + side));
         self.board.set(WRITTEN_AT + new % KEPT, written.at);
         self.board.set(APPENDED + new % KEPT, written.appended);
         self.board.set(BEGUN, new);
         call()?;
         self.board.set(DONE, new);
         for mount in (0..2).filter(|&mount| mount == side || keeps_size) {
-            let heard = self.board.counter(HEARD + mount);
-            let _ = heard.compare_exchange(old as u64, new as u64, SeqCst, SeqCst);
+            let known = self.board.counter(KNOWN + mount);
+            let _ = known.compare_exchange(old as u64, new as u64, SeqCst, SeqCst);
         }
         Ok(())
     }
 
     pub(super) fn before(&self, side: usize) -> Before {
-        // In this order, `heard` is never the newer one.
-        let heard = self.board.get(HEARD + side);
+        // In this order, `known` is never the newer one.
+        let known = self.board.get(KNOWN + side);
         let done = self.board.get(DONE);
-        Before { done, heard, side }
+        Before { done, known, side }
     }
 
     /// Notes that a lock, read, `stat`, `open` or page fault has ended, after which every call must know the size.
-    pub(super) fn hear(&self, side: usize, before: Before) {
-        let heard = self.board.counter(HEARD + side);
-        heard.fetch_max(before.done as u64, SeqCst);
+    pub(super) fn note_refresh(&self, side: usize, before: Before) {
+        let known = self.board.counter(KNOWN + side);
+        known.fetch_max(before.done as u64, SeqCst);
     }
 
     /// Notes that a load has worked. Its fault cannot lower the size during a change that began with a larger one: the
     /// kernel takes no size then, and the change may be waiting for the page. Later loads find that page cached.
-    pub(super) fn hear_by_fault(&self, before: Before) {
-        let since_heard = Before {
-            done: before.heard,
+    pub(super) fn note_fault(&self, before: Before) {
+        let since_known = Before {
+            done: before.known,
             ..before
         };
-        if self.leeway(since_heard, self.board.get(BEGUN)).size == 0 {
-            self.hear(before.side, before);
+        if self.leeway(since_known, self.board.get(BEGUN)).size == 0 {
+            self.note_refresh(before.side, before);
         }
     }
 
-    pub(super) fn has_heard(&self, side: usize) -> bool {
-        self.board.get(HEARD + side) == self.board.get(DONE)
+    pub(super) fn knows_size(&self, side: usize) -> bool {
+        self.board.get(KNOWN + side) == self.board.get(DONE)
     }
 
     pub(super) fn check_size(&self, before: Before, size: usize) -> Checked {
@@ -145,7 +146,7 @@ impl<'a> Versions<'a> {
         let begun = self.board.get(BEGUN);
         let oldest = match way.asks_for_size() {
             true => before.done,
-            false => before.heard,
+            false => before.known,
         };
         let mut sizes = self.sizes(oldest..=begun);
         let leeway = self.leeway(before, begun);
@@ -186,9 +187,9 @@ impl<'a> Versions<'a> {
         };
         let shown = &got[first..got.len().min(first + 8)];
         let (count, at, last) = (wrong.len(), range.start + first, range.start + last);
-        let story = self.story(at..at + shown.len(), begun);
+        let past = self.past(at..at + shown.len(), begun);
         Err(format!(
-            "{} gave {count} wrong bytes in {at}..={last}, first {shown:02x?}; it began at version {}, and there{story}",
+            "{} gave {count} wrong bytes in {at}..={last}, first {shown:02x?}; it began at version {}, and there{past}",
             what(),
             before.done
         ))
@@ -198,13 +199,13 @@ impl<'a> Versions<'a> {
     fn leeway(&self, before: Before, begun: usize) -> Leeway {
         let mut leeway = Leeway::default();
         for version in (before.done + 1..=begun).take(KEPT) {
-            let [side, heard, written_at, appended] = [SIDES, HEARD_BEFORE, WRITTEN_AT, APPENDED]
+            let [side, known, written_at, appended] = [SIDES, KNOWN_BEFORE, WRITTEN_AT, APPENDED]
                 .map(|first| self.board.get(first + version % KEPT));
             if side != before.side {
                 continue;
             }
             let size = self.size_of(version - 1);
-            for believed in self.sizes(heard..=version - 1) {
+            for believed in self.sizes(known..=version - 1) {
                 if believed > size {
                     leeway.size = leeway.size.max(believed + appended);
                 } else if believed < size && written_at > believed {
@@ -216,7 +217,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Describes what the last changes wrote to a range.
-    fn story(&self, range: Range<usize>, newest: usize) -> String {
+    fn past(&self, range: Range<usize>, newest: usize) -> String {
         let versions = newest.saturating_sub(KEPT / 2)..=newest;
         let mut parts: Vec<_> = versions.map(|one| (one, self.part(one, &range))).collect();
         parts.dedup_by(|later, earlier| later.1 == earlier.1);
@@ -225,7 +226,7 @@ impl<'a> Versions<'a> {
         lines.concat()
     }
 
-    /// Returns whether a version's slot may have been reused. One more version may be in progress than have begun.
+    /// Returns whether a version's slot may have been reused. A slot is written before its version counts as begun.
     fn has_forgotten(&self, version: usize) -> bool {
         self.board.get(BEGUN) + 1 >= version + KEPT
     }

@@ -1,4 +1,4 @@
-//! The many ways to read, write, measure, flush and lock one file.
+//! The system calls with which the checker reads, writes, measures, flushes and locks one file.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -143,7 +143,7 @@ impl Opened {
         let mut opened = None;
         let what = format!("open {name}{}", if writes { " to write" } else { "" });
         program.call(what, || open().map(|it| opened = Some(it)))?;
-        Ok(opened.expect("it is open"))
+        Ok(opened.expect("the open succeeded"))
     }
 
     /// Reads a range, and records how many bytes it got.
@@ -224,7 +224,7 @@ impl Opened {
         let left = rustix::io::ioctl_fionread(&self.pipe.0).expect("a pipe");
         (&self.pipe.0)
             .read_exact(&mut vec![0; left as usize])
-            .expect("they are there");
+            .expect("the pipe has these bytes");
     }
 
     fn write(&self, way: Put, at: usize, bytes: &[u8]) -> io::Result<usize> {

@@ -1,5 +1,5 @@
-//! A game without any lock in one shared page. Each of four programs counts in a word of its own, and all count in a
-//! common one. Two more programs start write-back all the time, and the file's end may move through that page.
+//! A checker workload in one shared page, without any lock. Each of four programs counts in its own word, and all count
+//! in a common one. Two more programs keep starting write-back, and the file's end may move through the page.
 
 use std::fs;
 use std::io;

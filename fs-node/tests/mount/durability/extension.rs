@@ -1,4 +1,4 @@
-//! A crash can leave a lost append's bytes behind a file's end. No way to extend the file may show them.
+//! A crash can leave a lost append's bytes past a file's end. No way to extend the file may expose them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -30,7 +30,7 @@ const SHAPES: [Shape; 6] = [
     ("journaled and ahead", 5000, 400_000, true),
 ];
 
-/// Where a write behind the end begins, and how much it has. Other ways end at the same byte.
+/// The offset of a write past the end, its bytes, and the size to which every way extends the file.
 const FAR: u64 = 300_032;
 const RECORD: [u8; 512] = [b'r'; 512];
 const END: u64 = FAR + RECORD.len() as u64;
@@ -121,7 +121,7 @@ fn cases<F>(ways: &[Way<F>]) -> impl Iterator<Item = (String, &Way<F>, Shape)> {
         .flat_map(|way| SHAPES.map(|shape| (format!("{}, {}", way.0, shape.0), way, shape)))
 }
 
-/// Makes the files on a new volume, and fills all that lies behind their ends.
+/// Makes the files on a new volume, and fills their allocated space past the end with garbage.
 fn prepare<F>(stage: &Stage, block_bytes: &str, ways: &[Way<F>]) {
     fs::remove_file(&stage.volume).unwrap();
     let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j1", "-J8", "-b", block_bytes]);

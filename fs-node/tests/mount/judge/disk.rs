@@ -1,5 +1,5 @@
-//! A disk with a volatile cache, which all nodes share. They record what their writes replace, in the form that
-//! `store/fault_injection/unflushed.rs` describes, and a power cut puts some of that back.
+//! Simulates a shared disk with a volatile cache. The nodes record the bytes that their writes replace, in the form
+//! that `store/fault_injection/unflushed.rs` describes. A power cut restores some of those bytes.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -81,8 +81,8 @@ impl Disk {
         writes
     }
 
-    /// Undoes each unflushed write with a chance of `eighths` in 8: below 8 some only in part, and some in spite of a
-    /// later write to the same place, as if that had come first. All nodes must have ended.
+    /// Undoes each unflushed write with a chance of `eighths` in 8. Below 8, it tears some writes, and undoes some in
+    /// spite of a later write to the same place, as if they were reordered. All nodes must have ended.
     pub(super) fn forget(&self, eighths: u32, random: &mut StdRng) {
         let volume = File::options().write(true).open(&self.volume).unwrap();
         let mut writes = self.unflushed();

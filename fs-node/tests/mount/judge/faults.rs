@@ -1,4 +1,4 @@
-//! The faults, and the order in which a seed makes them strike.
+//! The faults that the durability test injects into nodes, servers and devices, in an order that a seed chooses.
 
 use std::hint::spin_loop;
 use std::num::NonZero;
@@ -20,14 +20,14 @@ use crate::stage::Stage;
 
 pub(super) const LEASE_MS: u32 = 5000;
 pub(super) const SERVERS: usize = 3;
-/// At this pace, the write-back of the batch lasts for several leases.
+/// With this delay, writing back the ledger's batch of small files takes several leases.
 const SLOW_WRITE_MS: u64 = 1500;
 /// A wait may span several recoveries on an overloaded machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// Lasts until another node has replayed the journal and overwritten what the daemon was writing back.
+    /// Stops the daemon until another node has replayed its journal and overwritten the files that it was writing back.
     StopInWriteBack,
     /// The same with an eviction, on a device so slow that the write-back would outlast the lease.
     EvictionInWriteBack,
@@ -38,7 +38,7 @@ enum Kind {
     SlowDevice,
     StalledDevice,
     FailingDevice,
-    /// Between a node and all servers.
+    /// Cuts the network between a node and all servers.
     ShortCut,
     LongCut,
     CutBetweenServers,
@@ -73,7 +73,7 @@ pub(super) struct Fault {
     /// Which node or server it strikes.
     victim: usize,
     length: Duration,
-    /// The writers' time before it. Without any, it strikes while the cluster recovers from the last one.
+    /// How long the writers work before it. If `None`, it strikes while the cluster recovers from the last fault.
     calm: Option<Duration>,
 }
 
@@ -145,7 +145,7 @@ impl Striker<'_> {
         });
         rest(false);
         if is_aimed {
-            // Only the victim's next mount has nothing cached, and so shows what is on the device.
+            // Only the victim's next mount has nothing cached, and so shows the device's contents.
             self.on_any(&[fault.victim], |root| self.ledger.check_batch(root));
         }
     }
@@ -224,7 +224,8 @@ impl Striker<'_> {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
-        // A slow device leaves time to strike. Before the write-back, a commit counts as four writes, and a beat as one.
+        // A slow device leaves time to strike. Before the write-back come a commit's four writes, and a heartbeat's
+        // one.
         let (delay_ms, writes) = if stops { (100, 7) } else { (SLOW_WRITE_MS, 2) };
         if self.ledger.rewrite_batch(&life.mount.dir).is_err()
             || !self.dlm(&format!(

@@ -1,4 +1,4 @@
-//! The writers' calls, and the record of what was acknowledged, which the test keeps outside the volume.
+//! The *ledger*: makes the writers' calls, and records outside the volume which changes were acknowledged.
 //!
 //! A file consists of sectors, each filled with a stamp that no other sector has ever had. So a wrong sector tells
 //! which write it came from. The stamp 0 is that of a hole.
@@ -22,7 +22,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The sectors of the largest block.
 const BLOCK_SECTORS: usize = 8;
-/// What a sector reads as if it is cut short or has several stamps.
+/// The stamp of a sector that is cut short or has several stamps.
 const GARBAGE: u64 = u64::MAX;
 
 const DIRECTORIES: usize = 3;
@@ -278,7 +278,7 @@ impl Ledger {
         if found == slot.acknowledged && slot.attempted.is_none() {
             return Ok(());
         }
-        // What a node has read counts only if it can still sync: the kernel's cache outlives a daemon's lease.
+        // A read counts only if the node can still sync, because the kernel's cache outlives a daemon's lease.
         for (path, file) in paths.iter().zip(&found) {
             if file.is_some() {
                 File::open(path)?.sync_all()?;
@@ -377,8 +377,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Appends to those files without a sync, and within their blocks. So the node that has just extended them needs
-    /// no other node for it, and the device gets the bytes before the journal gets the sizes.
+    /// Appends to the files of [`Self::extend_ends`], without a sync and within their blocks. So the node that has just
+    /// extended them needs no other node, and the device gets the bytes before the journal gets the sizes.
     pub(super) fn append_to_ends(&self, root: &Path) -> io::Result<()> {
         for slot in &self.ends {
             let slot = &mut slot.lock().unwrap();

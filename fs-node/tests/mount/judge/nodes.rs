@@ -1,4 +1,5 @@
-//! A machine with a loop device of its own, whose administrator mounts the volume again whenever the mount has failed.
+//! A node of the durability test. It has its own loop device, and mounts the volume again whenever its mount has
+//! failed.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ pub(super) struct Node<'a> {
     pub(super) mounts: AtomicUsize,
     /// Whether the writers are paused.
     pub(super) rests: AtomicBool,
-    /// Whether the administrator mounts the volume here.
+    /// Whether [`Self::keep_mounted`] mounts the volume.
     pub(super) is_wanted: AtomicBool,
     /// Where the daemons record their writes, if the disk can forget them.
     pub(super) records: Option<PathBuf>,
@@ -60,7 +61,7 @@ impl<'a> Node<'a> {
         })
     }
 
-    /// Keeps the present mount in place, if there is one.
+    /// Returns the current mount, if any. It stays mounted while the guard lives.
     pub(super) fn life(&self) -> RwLockReadGuard<'_, Option<Life>> {
         self.life.read().unwrap()
     }

@@ -1,4 +1,4 @@
-//! The power fails for all nodes and their disk at once, again and again. The volume is judged after each cut.
+//! Cuts the power of all nodes and their disk at once, repeatedly, and checks the volume after each cut.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,12 +23,12 @@ use super::nodes::Node;
 use super::{NAMES, conclude, with_all_mounted};
 use crate::stage::{LOCKSPACE, Plan, Stage, run, succeeds};
 
-/// What follows a power cut.
+/// How the volume is recovered after a power cut.
 #[derive(Clone, Copy, Debug)]
 enum Recovery {
     /// A mount replays the journals.
     Mount,
-    /// `fs-node replay` does, and then only one node mounts.
+    /// `fs-node replay` replays them, and then only one node mounts.
     Replay,
 }
 
@@ -127,7 +127,7 @@ impl Site<'_> {
         }
     }
 
-    /// Looks for a moment at which the disk's cache has so many writes, and stops the nodes there. Most moments have none.
+    /// Stops the nodes at a moment when the disk's cache has `count` writes. At most moments it has none.
     fn stop_with_unflushed(&self, count: usize) {
         for _ in 0..200 {
             self.signal_all(Signal::STOP);
@@ -148,7 +148,7 @@ impl Site<'_> {
         super::run(&self.striker, seed, |_| {
             let random = || StdRng::seed_from_u64(seed);
             (0..3).for_each(|_| self.striker.await_progress());
-            // Its writers' commits would save the appends.
+            // Commits by the victim's writers would make the appends durable.
             nodes[victim].rests.store(true, SeqCst);
             self.striker.on_any(&[victim], |root| {
                 *removed.lock().unwrap() = Some(open_and_remove(root)?);

@@ -1,5 +1,5 @@
-//! The judge of the service: three hosts, each with a lock server and a mount, come back from every fault without an
-//! operator, and no program sees an error unless its node was declared dead or its host went down.
+//! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
+//! No program may see an error unless its node was declared dead or its host went down.
 //!
 //! Together, the three clusters meet each kind of fault once. `GLOCKWORK_LONG=1` strikes each cluster 67 times, and
 //! `GLOCKWORK_STRIKES` as often as it says. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
@@ -123,7 +123,7 @@ fn try_rounds(striker: &Striker<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
     if ledger.has_findings() {
         return;
     }
-    // The verdict on the data comes from the device, not from a cache.
+    // Remount, so that the check reads the device and not a cache.
     let unmount = || hosts.each_ref().map(|host| host.stop(Unit::Mount, || ())) == [true; 3];
     unmount();
     until("the volume is checked and all journals are closed", || {

@@ -1,4 +1,5 @@
-//! A process that makes lock calls on order. It is this test program, started again.
+//! A child process that makes a lock call for each *order*, a line on its input. It is this test program, started
+//! again.
 //!
 //! | order | call |
 //! |---|---|
@@ -43,7 +44,7 @@ impl Program {
         command.args(["--exact", ENTRY]).env(VARIABLE, "1");
         command.current_dir(&mount.dir).stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("it starts");
+        let mut child = command.spawn().expect("the program starts");
         let mut program = Self {
             lines: BufReader::new(child.stderr.take().expect("a pipe")).lines(),
             child,
@@ -61,7 +62,9 @@ impl Program {
     pub(super) fn begins(&mut self, orders: &str) {
         let input = self.child.stdin.as_mut().expect("a pipe");
         let lines = orders.replace(", ", "\n") + "\n";
-        input.write_all(lines.as_bytes()).expect("it reads");
+        input
+            .write_all(lines.as_bytes())
+            .expect("the program reads its input");
     }
 
     /// Waits for the errno or 0, or for the lock that `get` found.
@@ -70,7 +73,11 @@ impl Program {
             if let Some(answer) = self.answers.remove(order) {
                 return answer;
             }
-            let line = self.lines.next().expect("it lives").expect("a line");
+            let line = self
+                .lines
+                .next()
+                .expect("the program is running")
+                .expect("a line");
             let (order, answer) = line.split_once('=').expect(&line);
             self.answers.insert(order.into(), answer.into());
         }
@@ -105,7 +112,7 @@ impl Drop for Program {
     }
 }
 
-/// Never returns in the process of a [`Program`].
+/// Serves orders and exits if this process is a [`Program`].
 pub(super) fn serve_if_asked() {
     if env::var_os(VARIABLE).is_none() {
         return;

@@ -28,7 +28,7 @@ fn with_a_removed_file(stage: &Stage) -> ([Mounted; 2], File) {
     (mounts, open)
 }
 
-/// Mounts for a moment. Checks that nothing is left then, not even a reason for the next mount to search.
+/// Mounts and unmounts. Checks that no removed file or unpublished change is left, and that all journals are settled.
 #[track_caller]
 fn assert_cleaned_up(stage: &Stage, volume: &Path, after: &str) {
     stage.mount_from("next", volume, &ALONE).unmount();

@@ -40,7 +40,7 @@ pub(super) enum Kind {
     SlowDisk,
 }
 
-/// Each kind, the least and the most milliseconds that it lasts, and the clusters that begin with it.
+/// Each kind, its least and most milliseconds, and the clusters (by their fence) that meet it first.
 #[rustfmt::skip]
 const KINDS: [(Kind, u64, u64, &[Fence]); 13] = [
     (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
@@ -106,7 +106,7 @@ pub(super) fn lease() -> Duration {
     stretched(LEASE_MS)
 }
 
-/// Draws so many faults, or else the cluster's share of all kinds. Within a round, a fault strikes while the cluster
+/// Draws `count` faults, or else the cluster's share of all kinds. Within a round, a fault strikes while the cluster
 /// recovers from the last one.
 pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> Vec<Vec<Fault>> {
     let mut kinds: Vec<_> = KINDS
@@ -156,7 +156,7 @@ impl Striker<'_> {
         match fault.kind {
             Kind::ShortOutage | Kind::LeaseOutage | Kind::LongOutage => self.cut(&HOSTS, fault),
             Kind::OutageWithHungDisk => {
-                self.spoil_disks("stall", fault)?;
+                self.disturb_disks("stall", fault)?;
                 self.cut(&HOSTS, fault);
             }
             Kind::PartitionOfOne => self.cut(&[victim], fault),
@@ -197,7 +197,7 @@ impl Striker<'_> {
             Kind::SlowDisk => {
                 // That is up to two fifths of a lease for each request.
                 let delay_ms = length.saturating_sub(lease()).as_millis() * 2 / 5 + 1;
-                self.spoil_disks(&format!("slow --delay {delay_ms}ms"), fault)?;
+                self.disturb_disks(&format!("slow --delay {delay_ms}ms"), fault)?;
                 sleep(length);
             }
         }
@@ -251,7 +251,7 @@ impl Striker<'_> {
         self.cluster.cut_power(&[number]);
     }
 
-    fn spoil_disks(&self, how: &str, fault: Fault) -> Result<(), String> {
+    fn disturb_disks(&self, how: &str, fault: Fault) -> Result<(), String> {
         let mut hosts = HOSTS
             .into_iter()
             .filter(|&host| fault.all_disks || host == fault.victim);

@@ -27,8 +27,8 @@ const MODULES: [&str; 6] = [
     "virtio_blk",
 ];
 
-/// Writes, syncs, and reads the whole disk back past the cache, until ten rounds after the outage's end. Only a
-/// stall can tell the guest of the outage.
+/// Writes, syncs, and reads the whole disk back with direct I/O, until ten rounds after the outage's end. The guest can
+/// detect the outage only as a stall.
 const SCRIPT: &str = r#"
 set +x
 for module in $modules; do insmod $module; done

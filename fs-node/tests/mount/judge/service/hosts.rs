@@ -47,7 +47,7 @@ esac
 pub(super) enum Fence {
     None,
     Power,
-    /// The mounts have `--fenced`, and the servers no command.
+    /// The mounts have `--fenced`, and the servers have no fence command.
     Confirmation,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Host {
     machine: Mutex<Machine>,
     /// How often its mount's daemon was started.
     pub(super) mounts: AtomicUsize,
-    /// Whether it has gone down since the judge last looked.
+    /// Whether it has gone down since the last check.
     pub(super) went_down: AtomicBool,
 }
 

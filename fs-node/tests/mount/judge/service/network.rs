@@ -1,4 +1,4 @@
-//! A network namespace for each host, and one for the switch between them. None has a way out.
+//! A network namespace for each host, and one for the switch between them. None is connected to the outside.
 
 use std::ffi::OsStr;
 use std::fs;

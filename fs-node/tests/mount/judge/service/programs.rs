@@ -81,7 +81,7 @@ impl Programs {
         Ok(())
     }
 
-    /// Overwrites a file through one locked handle. Most of the time a write awaits its sync.
+    /// Overwrites a file through one locked handle. Most of the time, a write is waiting to be synced.
     fn serve(
         &self,
         ledger: &Ledger,

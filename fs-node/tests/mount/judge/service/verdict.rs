@@ -1,4 +1,4 @@
-//! What must hold after each round of faults.
+//! Checks after each round of faults that the cluster has recovered, and that each error and death has a cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +14,7 @@ use crate::judge::ledger::Ledger;
 
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// What has happened to a host.
+/// The events on a host during one round.
 #[derive(Debug, Default, PartialEq)]
 struct Fate {
     went_down: bool,
@@ -43,7 +43,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Strikes, waits for the service, and adds what is wrong to the ledger's findings.
+    /// Injects the faults, waits for the recovery, and adds any violation to the ledger's findings.
     pub(super) fn try_round(&mut self, round: &[Fault]) {
         let mut failures = Vec::new();
         for &fault in round {
@@ -56,7 +56,7 @@ impl<'a> Judge<'a> {
         // An error and its cause must fall into one round, so repeat until a check finds nothing new.
         loop {
             let served = self.await_service(ended + RECOVERY_MAX);
-            self.weigh_switches(round);
+            self.check_power_fences(round);
             if let Err(lack) = served {
                 let status = self.striker.run(0, "dlm status");
                 cluster.note(&status.unwrap_or_else(|error| error));
@@ -69,7 +69,7 @@ impl<'a> Judge<'a> {
         cluster.note("all mounts work");
         self.longest_recovery = self.longest_recovery.max(ended.elapsed());
         for (host, fate) in fates.iter().enumerate() {
-            self.weigh(round, host, fate);
+            self.check_fate(round, host, fate);
         }
         for failure in failures {
             cluster.note(failure.trim());
@@ -79,7 +79,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    fn weigh_switches(&mut self, round: &[Fault]) {
+    fn check_power_fences(&mut self, round: &[Fault]) {
         let switched =
             fs::read_to_string(self.striker.cluster.stage.path("switch.log")).unwrap_or_default();
         self.counts
@@ -91,7 +91,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    fn weigh(&mut self, round: &[Fault], host: usize, fate: &Fate) {
+    fn check_fate(&mut self, round: &[Fault], host: usize, fate: &Fate) {
         let (cluster, name) = (self.striker.cluster, name(host));
         for why in &fate.deaths {
             cluster.note(&format!("{name} was declared dead: {why}"));
@@ -155,7 +155,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Adds what has happened since the last call, and returns whether there was anything.
+    /// Adds the errors, shutdowns and deaths since the last call, and returns whether there were any.
     fn gather(&mut self, fates: &mut [Fate; 3]) -> bool {
         let Striker {
             cluster, programs, ..
