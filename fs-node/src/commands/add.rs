@@ -87,7 +87,7 @@ impl Unit {
     }
 
     /// Returns the last line of the mount's log.
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let mut journal = Command::new("journalctl");
         journal.args(["--quiet", "--boot", "--lines=1", "--output=cat"]);
         let output = journal
@@ -188,7 +188,7 @@ fn add_in_turn(
     systemctl(&["enable", &unit.name()])?;
     machine::sync()?;
     if start(&unit).is_err() {
-        let why = unit.last_words();
+        let why = unit.last_log_line();
         if old.is_none() {
             take_down(&unit)?;
         }
@@ -212,11 +212,11 @@ fn add_in_turn(
     if overview.status.servers.len() == 2 {
         report += machine::TWO_SERVERS;
     }
-    Ok(tell(&report))
+    Ok(print_report(&report))
 }
 
 /// Prints the report. A write error is ignored, because the work is done.
-fn tell(report: &str) -> ExitCode {
+fn print_report(report: &str) -> ExitCode {
     let _ = io::stdout().write_all(report.as_bytes());
     ExitCode::SUCCESS
 }
@@ -340,7 +340,7 @@ fn prepare_volume(
         _ => LEASE_SECONDS,
     };
     let [by, not_against] = guard.words();
-    tell(&format!(
+    print_report(&format!(
         "fence      {by}, with a lease of {seconds} s\nrisk       {not_against}\n"
     ));
     let fenced = (fence == Some(FenceChoice::Manual)).then(|| "--fenced".to_owned());
@@ -367,7 +367,7 @@ fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
             error.to_string().replace("add -O", "run fs-node mkfs -O")
         )
     })?;
-    tell(&format!(
+    print_report(&format!(
         "volume     new, with journals for {journals} hosts\n"
     ));
     Ok(())
@@ -453,14 +453,14 @@ fn seal(path: &Path, is_sealed: bool) -> io::Result<()> {
 /// Starts the unit, and prints what it waits for, such as a free journal.
 fn start(unit: &Unit) -> io::Result<()> {
     let (name, (started, result)) = (unit.name(), mpsc::channel());
-    let mut said = unit.last_words();
+    let mut said = unit.last_log_line();
     thread::spawn(move || started.send(systemctl(&["start", &name])));
     loop {
         match result.recv_timeout(EXPLAIN_EVERY) {
             Err(RecvTimeoutError::Timeout) => {}
             ended => return ended.map_err(io::Error::other)?,
         }
-        let line = unit.last_words();
+        let line = unit.last_log_line();
         if line != said {
             offline::warn(&line);
             said = line;
@@ -488,7 +488,7 @@ pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
                 .map_err(|error| anyhow!("{}", error.to_string().replace(", or add --lazy", "")))?;
         }
         take_down(&unit)?;
-        tell(&format!(
+        print_report(&format!(
             "{} is unmounted for good. The volume keeps its files.\n",
             unit.directory.display()
         ));

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 /// A disk counts as hung if a request is this old. This is below the timeout of `dlm node`, so that it can name the
 /// disk.
 const HANGS_AFTER: Duration = Duration::from_secs(4);
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn hangs(node: &Node) -> bool {
     node.disk_wait().1 >= HANGS_AFTER
@@ -34,6 +34,6 @@ pub(super) async fn announce(node: Node) {
                 .await
                 .ok();
         }
-        sleep(LOOK).await;
+        sleep(CHECK_EVERY).await;
     }
 }

@@ -25,7 +25,7 @@ use super::mounted::{Mounted, show_state};
 const RETRY: Duration = Duration::from_secs(1);
 
 /// How often a failed mount checks whether programs have released their lost locks.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Practically forever.
 const PATIENCE: Duration = Duration::from_secs(u32::MAX as u64);
@@ -111,7 +111,7 @@ impl Failed<'_> {
             if awaited.is_none() {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(CHECK_EVERY).await;
         }
         self.stay_out().await
     }

@@ -12,7 +12,7 @@ use super::mounted::{MountConfig, show_state};
 
 /// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Makes a panic on any thread or task end the process before it unwinds. Unwinding would give up glocks over
 /// half-made changes, and leave a node that renews its lease with a part of it missing.
@@ -54,7 +54,7 @@ pub(super) async fn until_lost(
 ) -> String {
     let (mut was_stalled, mut paused, fsid) = (false, None, node.lockspace());
     loop {
-        if let Ok(lost) = timeout(LOOK, node.lost()).await {
+        if let Ok(lost) = timeout(CHECK_EVERY, node.lost()).await {
             return mount
                 .and_then(Mount::failure)
                 .unwrap_or_else(|| lost.to_string());

@@ -135,7 +135,7 @@ impl Blocks {
         let waited = tokio::select! {
             biased;
             waited = asker.caller.wait(waiting) => waited,
-            () = asker.place.deadlock(asker.caller) => Err(IoError::Deadlock),
+            () = asker.locks.deadlock(asker.caller) => Err(IoError::Deadlock),
         };
         if waited.is_err()
             && let (Some(had), Some(guard)) = (had, self.guards.get_mut(&block))

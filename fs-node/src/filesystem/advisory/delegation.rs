@@ -97,7 +97,7 @@ impl Member {
     /// Moves an owner's guards into the file's delegation, if the node has one or gets it now. The owner has only
     /// shared locks, and asks for another.
     pub(super) async fn join(asker: &Asker<'_>, blocks: &mut Blocks) -> Option<Self> {
-        let (locks, inode) = (asker.place, asker.inode);
+        let (locks, inode) = (asker.locks, asker.inode);
         if locks.delegations.earn(inode) {
             // An error can be ignored here, because the owner's own request will get it too.
             let Ok(guards) = acquire(asker).await else {
@@ -136,7 +136,7 @@ impl Member {
         if delegated.is_published {
             return Ok(false);
         }
-        asker.place.client.lease()?;
+        asker.locks.client.lease()?;
         delegated.blocks.cover.clone_from(cover);
         delegated.blocks.settle(asker).await.map(|()| true)
     }
@@ -149,7 +149,7 @@ impl Member {
         let mut delegated = self.0.lock().await;
         delegated.publish(asker).await?;
         // After a loss, the owner may have no guard that would report it.
-        asker.place.client.lease()?;
+        asker.locks.client.lease()?;
         Ok(take(&mut delegated.blocks.guards))
     }
 }

@@ -18,7 +18,7 @@ use crate::filesystem::error::IoError;
 
 /// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
 /// because each check lists all locks.
-const DEADLOCK_LOOK_FIRST: Duration = Duration::from_millis(250);
+const DEADLOCK_CHECK_FIRST: Duration = Duration::from_millis(250);
 const DEADLOCK_LOOK_EVERY_MAX: Duration = Duration::from_secs(8);
 
 /// The delay before a second listing confirms a deadlock. The lock manager's own search uses the same delay.
@@ -160,7 +160,7 @@ impl RangeLocks {
     /// Returns once the waiting `caller` is the victim of a deadlock.
     pub(super) async fn deadlock(&self, caller: Caller<'_>) {
         let me = self.named(caller.owner);
-        let mut pause = DEADLOCK_LOOK_FIRST;
+        let mut pause = DEADLOCK_CHECK_FIRST;
         loop {
             sleep(pause).await;
             pause = (2 * pause).min(DEADLOCK_LOOK_EVERY_MAX);

@@ -47,7 +47,7 @@ pub(crate) struct RangeLocks {
 
 /// Sends the requests of one owner for one file.
 pub(super) struct Asker<'a> {
-    pub(super) place: &'a Arc<RangeLocks>,
+    pub(super) locks: &'a Arc<RangeLocks>,
     pub(super) lockspace: &'a Lockspace,
     pub(super) inode: u64,
     pub(super) caller: Caller<'a>,
@@ -99,7 +99,7 @@ impl RangeLocks {
     ) -> Result<Asker<'a>, IoError> {
         let open = || self.client.lockspace_with(&self.name, self.options);
         Ok(Asker {
-            place: self,
+            locks: self,
             lockspace: self.opened.get_or_try_init(open).await?,
             inode,
             caller,
@@ -144,7 +144,7 @@ impl Asker<'_> {
 
     /// Runs an operation that waits for no other owner, once there is room for it.
     pub(super) async fn paced<T>(&self, operation: impl Future<Output = T>) -> T {
-        let _room = self.place.operations.acquire().await;
+        let _room = self.locks.operations.acquire().await;
         operation.await
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Inner {
     pub(super) pages: Pages,
     pub(super) vmas: Vec<Arc<Vma>>,
     /// Pages whose accesses were refused because the file had no such page. A refusal stays in its mapping until
-    /// `forgive`.
+    /// `clear_refusals`.
     refused: Vec<(Arc<Vma>, Refusal)>,
 }
 
@@ -215,7 +215,7 @@ impl CachedInode {
         protected: bool,
     ) -> io::Result<()> {
         let inner = self.page(index, access, 0)?;
-        self.show(inner, access, vma, addr, protected)
+        self.map_and_unlock(inner, access, vma, addr, protected)
     }
 
     /// Works like [`Self::map_page`], but returns `None` instead of waiting if the page is not resident.
@@ -234,11 +234,11 @@ impl CachedInode {
         if access == Access::Write {
             inner.pages.mark_dirty(index);
         }
-        Some(self.show(inner, access, vma, addr, protected))
+        Some(self.map_and_unlock(inner, access, vma, addr, protected))
     }
 
     /// Maps a resident page. The page lock prevents an invalidation between the lookup and the mapping.
-    fn show(
+    fn map_and_unlock(
         &self,
         inner: MutexGuard<'_, Inner>,
         access: Access,
@@ -273,10 +273,10 @@ impl CachedInode {
     }
 
     /// Clears all refusals so that the pages fault again, because the file may have grown.
-    pub(crate) fn forgive(&self) {
+    pub(crate) fn clear_refusals(&self) {
         let mut inner = self.lock();
         for (vma, refusal) in std::mem::take(&mut inner.refused) {
-            vma.forgive(refusal);
+            vma.clear_refusal(refusal);
         }
     }
 
@@ -397,9 +397,9 @@ impl CachedInode {
     }
 
     /// Returns how many pages to read ahead for a read of `bytes` at `offset`: more if it is sequential.
-    pub(crate) fn read_on(&self, offset: usize, bytes: usize) -> usize {
+    pub(crate) fn pages_to_read_ahead(&self, offset: usize, bytes: usize) -> usize {
         let pages = bytes.div_ceil(PAGE_BYTES);
-        if self.goes_on(offset, bytes) {
+        if self.continues_last_read(offset, bytes) {
             pages + AHEAD
         } else {
             pages
@@ -407,7 +407,7 @@ impl CachedInode {
     }
 
     /// Records an access, and returns true if it starts where the previous one ended.
-    pub(crate) fn goes_on(&self, offset: usize, bytes: usize) -> bool {
+    pub(crate) fn continues_last_read(&self, offset: usize, bytes: usize) -> bool {
         self.read_until.swap(offset + bytes, Ordering::Relaxed) == offset
     }
 
@@ -488,7 +488,7 @@ impl CachedInode {
             self.dropped(dropped, there);
         }
         drop(inner);
-        self.forgive();
+        self.clear_refusals();
     }
 
     /// Registers a new mapping, so that revocation reaches it.

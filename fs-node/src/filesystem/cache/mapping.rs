@@ -106,7 +106,8 @@ impl Vma {
         self.memory.replace_page(addr, page)
     }
 
-    /// Makes loads and stores of the page at `addr` fail until [`Self::forgive`]. Returns `None` if the kernel cannot.
+    /// Makes loads and stores of the page at `addr` fail until [`Self::clear_refusal`]. Returns `None` if the kernel
+    /// cannot.
     pub(super) fn refuse(&self, uffd: &Userfaultfd, addr: usize) -> Option<Refusal> {
         if uffd.poison(addr, PAGE_BYTES) {
             return Some(Refusal::Poisoned(addr));
@@ -116,7 +117,7 @@ impl Vma {
             .then_some(Refusal::Barred(addr))
     }
 
-    pub(super) fn forgive(&self, refusal: Refusal) {
+    pub(super) fn clear_refusal(&self, refusal: Refusal) {
         match refusal {
             Refusal::Poisoned(addr) => self.memory.forget_page(addr),
             Refusal::Barred(addr) => {

@@ -200,7 +200,7 @@ fn from_cache(
     let size = usize::try_from(filesystem.regular(inode.number())?.size).unwrap_or(usize::MAX);
     let len = len.min(size.saturating_sub(offset));
     let end = size.div_ceil(PAGE_BYTES);
-    let ahead = inode.read_on(offset, len);
+    let ahead = inode.pages_to_read_ahead(offset, len);
     let mut block = [0; PAGE_BYTES];
     for (from, len) in by_page(offset, len) {
         let ahead = ahead.min(end - from / PAGE_BYTES - 1);

@@ -22,7 +22,7 @@ use fs_core::limits::PAGE_BYTES;
 use crate::filesystem::cache::{AbortOnPanic, Fault, Share, Vma, page_of};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
-use crate::filesystem::volume::{Remembered, now};
+use crate::filesystem::volume::{CachedOnly, now};
 
 /// Log filters select this module by this name.
 const LOG_TARGET: &str = "fs_node::cache::fault";
@@ -200,7 +200,7 @@ impl Shared {
         let Ok(holder) = self.hold(&vma, fault, access, flags) else {
             return false;
         };
-        if !Remembered(&filesystem.volume).has_page(vma.inode(), page, writes) {
+        if !CachedOnly(&filesystem.volume).has_page(vma.inode(), page, writes) {
             return false;
         }
         let mapped = inode.map_resident_page(page, access, &vma, fault.addr, fault.protected);

@@ -41,14 +41,14 @@ impl ReadAhead {
 
     /// Records an access to `run` in an inode of `pages` pages, and reads ahead if the access is sequential.
     pub(crate) fn follow(&self, inode: &Arc<CachedInode>, run: Range<usize>, pages: usize) {
-        if !inode.goes_on(run.start * PAGE_BYTES, run.len() * PAGE_BYTES) {
+        if !inode.continues_last_read(run.start * PAGE_BYTES, run.len() * PAGE_BYTES) {
             return;
         }
         let next = run.end..pages.min(run.end + AHEAD);
         if inode.first_absent(next.clone()).is_none() {
             return;
         }
-        self.0.tell(|wants| {
+        self.0.with_sender(|wants| {
             // If the queue is full, the pages are read on demand.
             let _ = wants.try_send(Wanted {
                 inode: Arc::clone(inode),

@@ -73,13 +73,13 @@ impl Step {
 }
 
 /// The locks that make a freezer wait for this node.
-pub(super) struct Seat {
+pub(super) struct StepLocks {
     nodes: Lockspace,
     /// The locks of the steps that the node has yet to take, in reverse order.
     guards: Vec<Guard>,
 }
 
-impl Seat {
+impl StepLocks {
     /// Takes the locks, for a node that has not written to the volume yet. Waits while the volume is frozen.
     pub(super) fn take(
         client: &Client,
@@ -96,8 +96,8 @@ impl Seat {
                 tried => tried?,
             };
             let guards = Vec::new();
-            let mut seat = Self { nodes, guards };
-            seat.renew(first).await.map(|()| seat)
+            let mut step_locks = Self { nodes, guards };
+            step_locks.renew(first).await.map(|()| step_locks)
         };
         let taken = Handle::current().block_on(cancel.or(taking))?;
         taken.map_err(NodeError::Lockspace)
@@ -137,25 +137,25 @@ impl Seat {
 pub(super) struct Freezing {
     thread: VitalThread<watch::Sender<()>>,
     /// Keeps the locks after the thread has ended, so that a freezer waits until the node has closed its journal.
-    _seat: Arc<Mutex<Seat>>,
+    _step_locks: Arc<Mutex<StepLocks>>,
 }
 
 impl Freezing {
     /// Starts the thread, for the owner of `journal`.
     pub(super) fn start(
-        seat: Seat,
+        step_locks: StepLocks,
         filesystem: &Arc<Filesystem>,
         journal: usize,
     ) -> std::io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_time().build()?;
         let (stop, stopped) = watch::channel(());
-        let seat = Arc::new(Mutex::new(seat));
-        let kept = Arc::clone(&seat);
+        let step_locks = Arc::new(Mutex::new(step_locks));
+        let kept = Arc::clone(&step_locks);
         let thread = VitalThread::start("freeze", filesystem, stop, move |filesystem| {
             let mut member = Member {
                 filesystem,
                 journal,
-                seat: &mut seat.lock().unwrap_or_else(PoisonError::into_inner),
+                step_locks: &mut step_locks.lock().unwrap_or_else(PoisonError::into_inner),
                 stopped,
             };
             // The end of the session is reported elsewhere.
@@ -163,7 +163,7 @@ impl Freezing {
         })?;
         Ok(Self {
             thread,
-            _seat: kept,
+            _step_locks: kept,
         })
     }
 
@@ -174,12 +174,12 @@ impl Freezing {
 }
 
 /// A node's request for the first step's lock, which it gets back when the freeze is over.
-struct Over<'a> {
+struct ThawRequest<'a> {
     request: Pin<&'a mut dyn Future<Output = Result<Guard, LockError>>>,
     granted: Option<Result<Guard, LockError>>,
 }
 
-impl Over<'_> {
+impl ThawRequest<'_> {
     /// Runs `work`, unless the freeze ends or reaches its time limit first.
     async fn or<T>(&mut self, until: Instant, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -195,7 +195,7 @@ impl Over<'_> {
 struct Member<'a> {
     filesystem: &'a Filesystem,
     journal: usize,
-    seat: &'a mut Seat,
+    step_locks: &'a mut StepLocks,
     stopped: watch::Receiver<()>,
 }
 
@@ -203,64 +203,69 @@ impl Member<'_> {
     /// Waits for a freeze, and goes through it. Returns false if the node is leaving. The steps wait for glocks and the
     /// device, so they run outside the runtime.
     fn take_part(&mut self, runtime: &Runtime) -> Result<bool, LockError> {
-        let nodes = self.seat.nodes.clone();
+        let nodes = self.step_locks.nodes.clone();
         let request = pin!(nodes.lock(Step::Gather.resource(), Mode::Pr));
-        let mut over = Over {
+        let mut thawing = ThawRequest {
             request,
             granted: None,
         };
-        if !runtime.block_on(self.gather(&mut over))? {
+        if !runtime.block_on(self.gather(&mut thawing))? {
             return Ok(false);
         }
-        if over.granted.is_none() {
-            let until = Instant::now() + runtime.block_on(self.seat.limit())?;
-            self.take_steps(runtime, &mut over, until);
+        if thawing.granted.is_none() {
+            let until = Instant::now() + runtime.block_on(self.step_locks.limit())?;
+            self.take_steps(runtime, &mut thawing, until);
             self.thaw();
         }
         runtime.block_on(async {
-            let first = match over.granted {
+            let first = match thawing.granted {
                 Some(first) => first,
                 None => tokio::select! {
-                    granted = over.request => granted,
+                    granted = thawing.request => granted,
                     _ = self.stopped.changed() => return Ok(false),
                 },
             };
-            self.seat.renew(first?).await.map(|()| true)
+            self.step_locks.renew(first?).await.map(|()| true)
         })
     }
 
     /// Takes the first step when it is asked for, and waits for the second or the freeze's end. Returns false if the
     /// node is leaving.
-    async fn gather(&mut self, over: &mut Over<'_>) -> Result<bool, LockError> {
+    async fn gather(&mut self, thawing: &mut ThawRequest<'_>) -> Result<bool, LockError> {
         tokio::select! {
             biased;
             _ = self.stopped.changed() => return Ok(false),
-            asked = self.seat.asked() => asked?,
+            asked = self.step_locks.asked() => asked?,
         }
         // Send this request before the unlock, so that a second freezer cannot mistake the first one's steps for its
         // own.
-        over.granted = poll_once(over.request.as_mut()).await;
-        if over.granted.is_none() {
-            self.seat.guards.pop();
+        thawing.granted = poll_once(thawing.request.as_mut()).await;
+        if thawing.granted.is_none() {
+            self.step_locks.guards.pop();
             tokio::select! {
                 biased;
-                granted = &mut over.request => over.granted = Some(granted),
+                granted = &mut thawing.request => thawing.granted = Some(granted),
                 _ = self.stopped.changed() => return Ok(false),
-                asked = self.seat.asked() => asked?,
+                asked = self.step_locks.asked() => asked?,
             }
         }
         Ok(true)
     }
 
     /// Takes each step after the first when it is asked for. Returns when the freeze is over, or has failed.
-    fn take_steps(&mut self, runtime: &Runtime, over: &mut Over<'_>, until: Instant) -> Option<()> {
+    fn take_steps(
+        &mut self,
+        runtime: &Runtime,
+        thawing: &mut ThawRequest<'_>,
+        until: Instant,
+    ) -> Option<()> {
         for &step in &Step::ALL[1..] {
             loop {
                 match self.attempt(step) {
                     Ok(true) => break,
                     Ok(false) | Err(IoError::Interrupted) => {
                         let pause = async { sleep(Duration::from_millis(1)).await };
-                        runtime.block_on(over.or(until, pause))?;
+                        runtime.block_on(thawing.or(until, pause))?;
                     }
                     Err(error) => {
                         tracing::warn!(%error, "the node cannot freeze");
@@ -269,10 +274,10 @@ impl Member<'_> {
                 }
             }
             let next = async {
-                self.seat.guards.pop()?.unlock().await.ok()?;
-                self.seat.asked().await.ok()
+                self.step_locks.guards.pop()?.unlock().await.ok()?;
+                self.step_locks.asked().await.ok()
             };
-            runtime.block_on(over.or(until, next))??;
+            runtime.block_on(thawing.or(until, next))??;
         }
         Some(())
     }

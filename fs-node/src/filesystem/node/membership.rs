@@ -33,7 +33,7 @@ use crate::filesystem::volume::Volume;
 /// A joining node's first pause between two checks for a beat. Each further pause grows by this much.
 const PROOF_PAUSE: Duration = Duration::from_millis(2);
 /// After this many checks, the node requests a beat again.
-const PROOF_LOOKS: u32 = 16;
+const CHECKS_PER_REQUEST: u32 = 16;
 
 /// How long a leaving node waits for the servers to say whether it is the last.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
@@ -122,7 +122,7 @@ impl Newcomer<'_> {
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),
             }
-            for look in 1..=PROOF_LOOKS {
+            for look in 1..=CHECKS_PER_REQUEST {
                 let beat = tenure::read_beat(self.device()).map_err(|error| self.failed(error))?;
                 if mem::replace(&mut last, beat) != beat
                     && let Some(joined) = self.join(nodes, beat.tenure)?

@@ -13,11 +13,11 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Checks between commits. This bounds the work that a crash loses if tasks do not sync.
-const LOOKS_COMMIT: u32 = 5;
+const CHECKS_PER_COMMIT: u32 = 5;
 /// Checks between write-backs of the node's own page cache, as in the kernel. A mount's data bypass that cache.
-const LOOKS_WRITE: u32 = 30;
+const CHECKS_PER_WRITE_BACK: u32 = 30;
 /// Leaves time for further attempts within the 30 s of gfs2's mount option `statfs_quantum`.
 const NUMBERS_EVERY: Duration = Duration::from_secs(20);
 /// Readers of the statfs counts queue behind this wait, which a dead node would prolong until it is fenced.
@@ -48,15 +48,15 @@ pub(super) fn start_committer(filesystem: &Arc<Filesystem>) -> std::io::Result<P
 }
 
 fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
-    let mut looks = 0_u32;
-    while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-        looks = looks.wrapping_add(1);
+    let mut checks = 0_u32;
+    while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+        checks = checks.wrapping_add(1);
         filesystem.orphans.awaited.retract_if_stuck();
         let volume = &filesystem.volume;
         let _duty = filesystem.retirement.duties.begin("writing to the volume");
-        let done = if looks.is_multiple_of(LOOKS_WRITE) {
+        let done = if checks.is_multiple_of(CHECKS_PER_WRITE_BACK) {
             filesystem.sync_all()
-        } else if looks.is_multiple_of(LOOKS_COMMIT) {
+        } else if checks.is_multiple_of(CHECKS_PER_COMMIT) {
             filesystem.commit_with_data()
         } else {
             let written = volume.log().write_back_if_half_full(volume);
@@ -86,7 +86,7 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     let [mut numbers, mut times, mut quotas, mut aged] = [Instant::now(); 4];
     let mut unpublished = 0;
     let mut is_behind = false;
-    while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+    while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
         let _duty = filesystem
             .retirement
             .duties

@@ -214,8 +214,8 @@ pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
 /// Finds the journals, and refuses an index of resource groups that no replay can repair. The index may be half written
 /// if a node is growing the volume, or has died doing so.
 pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
-    let glanced = volume.glance_at_index();
-    if let Err(error) = glanced
+    let index_read = volume.read_index_unlocked();
+    if let Err(error) = index_read
         && (matches!(error, VolumeError::Index(IndexError::Cut { .. }))
             || !has_dirty_journal(volume).unwrap_or(false))
     {

@@ -12,7 +12,7 @@ use dlm_locks::{Client, ConnectOptions, SessionId};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::freeze::{Freezing, Seat};
+use super::freeze::{Freezing, StepLocks};
 use super::membership::Membership;
 use super::recover::{Recovery, look_before_replay, replay_owed};
 use super::vouching::{self, Vouching};
@@ -257,8 +257,8 @@ fn join(
     let volume = &cache.volume;
     let client = retirement.client.clone();
     let name = config.lockspace_of(volume.superblock());
-    let seat = (sharing == Sharing::Cluster).then(|| Seat::take(&client, &name, cancel));
-    let seat = seat.transpose()?;
+    let step_locks = (sharing == Sharing::Cluster).then(|| StepLocks::take(&client, &name, cancel));
+    let step_locks = step_locks.transpose()?;
     let opening = mount::open_lockspace(&client, &name, config.fenced, volume);
     let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
     let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
@@ -272,8 +272,8 @@ fn join(
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
     let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
         .inspect_err(|_| recovery.stop(runtime))?;
-    let (writers, read_ahead, faults, freezing) = begin_work(&filesystem, mounted.journal(), seat)
-        .inspect_err(|_| {
+    let (writers, read_ahead, faults, freezing) =
+        begin_work(&filesystem, mounted.journal(), step_locks).inspect_err(|_| {
             // Report the first error. If the volume fails here, the node withdraws without a goodbye.
             let _ = mounted.leave(&filesystem);
             recovery.stop(runtime);
@@ -305,7 +305,7 @@ fn join(
 fn begin_work(
     filesystem: &Arc<Filesystem>,
     journal: usize,
-    seat: Option<Seat>,
+    step_locks: Option<StepLocks>,
 ) -> Result<
     (
         Option<Writers>,
@@ -330,7 +330,8 @@ fn begin_work(
         ReadAhead::start(filesystem).map_err(no_thread)?,
         PageFaultHandler::start(Arc::clone(filesystem))
             .map_err(system("starting the fault handler"))?,
-        seat.map(|seat| Freezing::start(seat, filesystem, journal).map_err(no_thread))
+        step_locks
+            .map(|step_locks| Freezing::start(step_locks, filesystem, journal).map_err(no_thread))
             .transpose()?,
     ))
 }

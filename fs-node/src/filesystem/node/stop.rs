@@ -16,7 +16,7 @@ use super::{Inner, Node, NodeError, Sharing, vouching};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::{has_time_for_a_write, last_words};
 
-const LOOK: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// The servers count as unreachable if they have not renewed the lease for two thirds of it, or for this long.
 const UNRENEWED_MAX: Duration = Duration::from_secs(10);
@@ -147,7 +147,7 @@ impl Inner {
         }
         let mut could_write = Instant::now();
         loop {
-            if left.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
+            if left.recv_timeout(CHECK_EVERY) != Err(RecvTimeoutError::Timeout) {
                 return false;
             }
             let Ok(lease) = self.client.lease() else {

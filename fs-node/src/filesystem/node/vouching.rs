@@ -16,7 +16,7 @@ use crate::filesystem::store::last_words;
 use crate::filesystem::volume::Volume;
 
 /// A node writes its last words with a third of its lease left, so they are read before its fence begins.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const READ_EVERY: Duration = Duration::from_secs(1);
 
 /// Last words are usually followed by a goodbye, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
@@ -101,7 +101,7 @@ struct Reader {
 impl Reader {
     async fn run(mut self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(READ_EVERY).await;
             self.look(GOODBYE_WAIT).await;
         }
     }

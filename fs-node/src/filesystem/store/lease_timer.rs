@@ -24,7 +24,7 @@ use super::DeviceFile;
 const PARTS: u32 = 8;
 
 /// How many times per lease the timer's thread moves the timer while a write hangs.
-const LOOKS: u32 = 16;
+const UPDATES_PER_LEASE: u32 = 16;
 
 /// The interval at which a waiting thread rechecks the lease or the writes.
 const POLL: Duration = Duration::from_millis(5);
@@ -101,13 +101,13 @@ impl LeaseTimer {
     }
 
     fn follow(this: &Weak<Self>, whole: Duration) {
-        let mut pause = whole / LOOKS;
+        let mut pause = whole / UPDATES_PER_LEASE;
         loop {
             thread::sleep(pause);
             let Some(this) = this.upgrade() else { return };
             let (mut state, lease) = (this.state(), this.client.lease().ok());
             let usable = lease.map(time_for_writes).filter(|left| !left.is_zero());
-            pause = usable.unwrap_or(whole).min(whole / LOOKS);
+            pause = usable.unwrap_or(whole).min(whole / UPDATES_PER_LEASE);
             if state.writes == 0 || state.is_barred {
                 continue;
             }

@@ -51,7 +51,9 @@ impl Silence {
         for (servers, must_answer) in [(own, self.must_answer), (recorded.as_ref(), false)] {
             let Some(servers) = servers else { continue };
             let mut challenge = Challenge::new(servers, &owner.lockspace);
-            let objection = self.object(&mut challenge, owner, must_answer).await;
+            let objection = self
+                .find_objection(&mut challenge, owner, must_answer)
+                .await;
             challenge.end().await;
             if let Some(why) = objection {
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
@@ -74,7 +76,7 @@ impl Silence {
     }
 
     /// Returns why the volume must not be taken over, if this cluster knows a reason.
-    async fn object(
+    async fn find_objection(
         &self,
         challenge: &mut Challenge<'_>,
         owner: &Owner,
@@ -135,7 +137,7 @@ impl Silence {
 }
 
 /// Returns whether a node of `lockspace` completes a beat, on whatever device, during this call and within `patience`.
-pub(crate) async fn hears_beat(servers: &Servers, lockspace: &str, patience: Duration) -> bool {
+pub(crate) async fn any_node_beats(servers: &Servers, lockspace: &str, patience: Duration) -> bool {
     let (mut challenge, until) = (
         Challenge::new(servers, lockspace),
         Instant::now() + patience,

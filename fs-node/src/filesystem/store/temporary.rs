@@ -44,7 +44,9 @@ pub(super) fn is_path_error(error: &io::Error) -> bool {
 }
 
 /// Repeats `attempt` for as long as its error is temporary.
-pub(super) async fn outwait<T>(mut attempt: impl AsyncFnMut() -> io::Result<T>) -> io::Result<T> {
+pub(super) async fn retry_while_temporary<T>(
+    mut attempt: impl AsyncFnMut() -> io::Result<T>,
+) -> io::Result<T> {
     let mut is_first = true;
     loop {
         match attempt().await {
@@ -90,9 +92,9 @@ impl Requests {
         limit: Duration,
         mut attempt: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
-        let may_pass = |error: &io::Error| is_path_error(error) || is_temporary(error);
+        let is_retryable = |error: &io::Error| is_path_error(error) || is_temporary(error);
         let first = match attempt() {
-            Err(error) if may_pass(&error) => error,
+            Err(error) if is_retryable(&error) => error,
             done => return done,
         };
         let (_waiting, since) = (self.begin(), Instant::now());
@@ -102,9 +104,9 @@ impl Requests {
         let result = loop {
             thread::sleep(PAUSE);
             match attempt() {
-                Err(error) if may_pass(&error) && since.elapsed() < limit => {}
+                Err(error) if is_retryable(&error) && since.elapsed() < limit => {}
                 // Drop the errno, so that no outer call retries and the program gets EIO.
-                Err(error) if may_pass(&error) => {
+                Err(error) if is_retryable(&error) => {
                     break Err(io::Error::other(format!(
                         "{error}, for {} s",
                         limit.as_secs()
@@ -158,7 +160,7 @@ mod tests {
     async fn a_command_is_repeated_only_after_a_temporary_error() {
         let fatal = Err(io::Error::other("fenced"));
         let mut results = vec![Ok(()), fatal, Err(temporary("busy"))];
-        let ended = outwait(async || results.pop().unwrap()).await;
+        let ended = retry_while_temporary(async || results.pop().unwrap()).await;
         assert_eq!(ended.unwrap_err().to_string(), "fenced");
     }
 }

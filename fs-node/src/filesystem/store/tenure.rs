@@ -215,7 +215,7 @@ pub fn is_copy(path: &Path, servers: &Servers, lockspace: &str) -> io::Result<bo
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let before = read_beat(&device)?;
-    let has_beaten = runtime.block_on(silence::hears_beat(servers, lockspace, PROOF_MAX));
+    let has_beaten = runtime.block_on(silence::any_node_beats(servers, lockspace, PROOF_MAX));
     Ok(has_beaten && read_beat(&device)? == before)
 }
 

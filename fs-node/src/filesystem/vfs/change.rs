@@ -53,7 +53,7 @@ pub(crate) struct Change<'a> {
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
-    said: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
+    publishing: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
 }
 
 /// The result of running an operation, not yet committed.
@@ -138,7 +138,7 @@ impl Filesystem {
 
 impl<'a> Change<'a> {
     /// Creates a change that publishes a node's pending quota changes.
-    pub(super) fn saying(
+    pub(super) fn publishing_quotas(
         filesystem: &'a Filesystem,
         goal: u64,
         pending: &'a Mutex<Pending>,
@@ -146,7 +146,7 @@ impl<'a> Change<'a> {
     ) -> Self {
         let gone = changes.iter().map(|(&id, &change)| (id, -change)).collect();
         Self {
-            said: Some((pending, gone)),
+            publishing: Some((pending, gone)),
             ..Self::new(filesystem, Owner(0), goal)
         }
     }
@@ -167,7 +167,7 @@ impl<'a> Change<'a> {
             asking: Asking::NotYet,
             groups_known: filesystem.volume.index().groups().len(),
             quotas: BTreeMap::new(),
-            said: None,
+            publishing: None,
         }
     }
 
@@ -229,8 +229,8 @@ impl<'a> Change<'a> {
                 return Ok(value);
             }
             self.commit(changes, &used, data_of, || then(&value))?;
-            self.say()?;
-            self.say_quotas()?;
+            self.update_group_values()?;
+            self.publish_urgent_quotas()?;
             return Ok(value);
         }
     }
@@ -279,7 +279,7 @@ impl<'a> Change<'a> {
         then: impl FnOnce(),
     ) -> Result<(), IoError> {
         let volume = &self.filesystem.volume;
-        let counted = match (&self.said, &self.filesystem.quotas) {
+        let counted = match (&self.publishing, &self.filesystem.quotas) {
             (Some((pending, gone)), _) => Some((*pending, gone)),
             (None, Some(quotas)) if !used.is_empty() => Some((quotas.pending(), used)),
             _ => None,
@@ -325,7 +325,7 @@ impl<'a> Change<'a> {
         self.source = None;
         self.quotas.clear();
         let filesystem = self.filesystem;
-        Ok(self.said.is_none()
+        Ok(self.publishing.is_none()
             && (filesystem.orphans.awaited.wait(&mut self.freed)
                 || self.asking.wait(&filesystem.glocks, self.owner)?))
     }

@@ -112,7 +112,7 @@ impl Filesystem {
         };
         let step = || self.change_data(owner, dinode.goal_data, data_of, truncate, cut);
         while step()? == Progress::More {}
-        cached.forgive();
+        cached.clear_refusals();
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl Filesystem {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
             self.zero_tail(owner, &cached, &dinode, size)?;
-            cached.forgive();
+            cached.clear_refusals();
         }
         let glock = GlockName::inode(number);
         let zero = |(dinode, placed): &(Dinode, file::Allocated)| {

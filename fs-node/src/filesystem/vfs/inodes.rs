@@ -151,7 +151,7 @@ impl Filesystem {
         self.check_linked(owner, number)?;
         let holder = self.hold(owner, number, State::Sh)?;
         self.check_linked(owner, number)?;
-        let dinode = self.certain_inode(number)?;
+        let dinode = self.required_inode(number)?;
         match dinode.links == 0 || dinode.flags.contains(DinodeFlags::SYSTEM) {
             true => Err(Error::NotFound.into()),
             false => Ok((holder, dinode)),

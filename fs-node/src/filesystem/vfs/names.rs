@@ -85,7 +85,7 @@ impl Filesystem {
     /// block without an inode is [`Error::NotFound`], unless it is the root's.
     pub(crate) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
         match self.volume.inode(number) {
-            Err(Error::NotFound) if number == self.root() => self.certain_inode(number),
+            Err(Error::NotFound) if number == self.root() => self.required_inode(number),
             read => read.map_err(|error| self.broken(error)),
         }
     }
@@ -97,7 +97,7 @@ impl Filesystem {
             Err(IoError::Filesystem(Error::NotFound))
                 if self.block_state(owner, number)? == BlockState::Dinode =>
             {
-                self.certain_inode(number)
+                self.required_inode(number)
             }
             read => read,
         }
@@ -109,7 +109,7 @@ impl Filesystem {
         if !self.volume.contains(number) {
             return Err(self.broken(Corrupt::pointer(directory, number).into()));
         }
-        let dinode = self.certain_inode(number)?;
+        let dinode = self.required_inode(number)?;
         let checked = found.check(directory, &dinode);
         checked.map_err(|corrupt| self.broken(corrupt.into()))?;
         self.notice_truncation(&dinode);
@@ -117,7 +117,7 @@ impl Filesystem {
     }
 
     /// Reads a block that must hold an inode.
-    pub(super) fn certain_inode(&self, number: u64) -> Result<Dinode, IoError> {
+    pub(super) fn required_inode(&self, number: u64) -> Result<Dinode, IoError> {
         inode(&*self.volume, number).map_err(|error| self.broken(error))
     }
 

@@ -112,7 +112,7 @@ impl Objects for Hooks {
 
     fn wanted(&self, name: GlockName, to: State) {
         if name.kind == GlockType::Iopen && to == State::Un {
-            self.wanted.tell(name.number);
+            self.wanted.enqueue(name.number);
         }
     }
 

@@ -18,7 +18,7 @@ use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, Inum};
 
 pub(super) use self::awaited::Asking;
-use self::queues::{BACKLOG_MAX, USERS_LOOK, Work, next};
+use self::queues::{BACKLOG_MAX, USERS_CHECK_EVERY, Work, next};
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::sweeper::Sweeper;
 use super::inodes::iopen;
@@ -29,7 +29,7 @@ impl Orphans {
     /// Starts both threads.
     pub(crate) fn start(filesystem: &Arc<Filesystem>) -> std::io::Result<()> {
         // The filesystem owns the threads, so they hold only weak references to it.
-        let (freeing, giving) = (Arc::downgrade(filesystem), Arc::downgrade(filesystem));
+        let (freeing, evicting) = (Arc::downgrade(filesystem), Arc::downgrade(filesystem));
         let orphans = &filesystem.orphans;
         let (entries, backlog) = sync_channel(BACKLOG_MAX);
         orphans.backlog.set(entries).expect("it begins once");
@@ -39,19 +39,19 @@ impl Orphans {
             sweeper.run(&freeing, &work, &backlog);
         };
         orphans.free.start("orphans", free)?;
-        let give = move |wanted| {
-            let _vital = Vital::new(giving.clone());
-            give_up(&wanted, &giving);
+        let evict = move |wanted| {
+            let _vital = Vital::new(evicting.clone());
+            evict_wanted(&wanted, &evicting);
         };
-        orphans.wanted.start("wanted", give)
+        orphans.wanted.start("wanted", evict)
     }
 }
 
 /// Evicts inodes that other nodes want to free. If one is still in use here, this node frees it after the last use.
-fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
+fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
     let mut used = BTreeSet::new();
     let look = Some(0);
-    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_LOOK), look) {
+    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), look) {
         let Some(filesystem) = filesystem.upgrade() else {
             return;
         };
@@ -62,7 +62,7 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
         used.retain(|&number| {
             let is_used = !filesystem.evict_idle(number);
             if !is_used {
-                filesystem.orphans.tell(Work::Left(number));
+                filesystem.orphans.enqueue(Work::Left(number));
             }
             is_used
         });
@@ -91,7 +91,7 @@ impl Filesystem {
         if let Some(backlog) = self.orphans.backlog.get()
             && backlog.send(()).is_ok()
         {
-            self.orphans.tell(Work::Free(inum));
+            self.orphans.enqueue(Work::Free(inum));
         }
     }
 
@@ -111,7 +111,7 @@ impl Filesystem {
     /// until a node comes across one. The caller holds the inode's glock.
     pub(super) fn notice_truncation(&self, dinode: &Dinode) {
         if dinode.flags.contains(DinodeFlags::TRUNCATING) && self.volume.writable().is_ok() {
-            self.orphans.tell(Work::Truncate(dinode.inum.address));
+            self.orphans.enqueue(Work::Truncate(dinode.inum.address));
         }
     }
 
@@ -126,6 +126,6 @@ impl Filesystem {
     /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The
     /// caller cannot do it: the work may need locks of another dead node, whose journal the caller must replay.
     pub(crate) fn after_replay(&self) {
-        self.orphans.tell(Work::Inherit);
+        self.orphans.enqueue(Work::Inherit);
     }
 }

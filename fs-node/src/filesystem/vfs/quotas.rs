@@ -81,9 +81,10 @@ impl Filesystem {
         let all = self.volume.system().quota;
         let mut quotas: BTreeMap<QuotaId, QuotaRecord> = {
             let _all = self.hold(Owner(0), all, State::Sh)?;
-            let said = quota::records(&*self.volume, all, from);
-            let said = said.and_then(|said| said.take(count + 1).collect::<Result<_, _>>());
-            said.map_err(|error| self.broken(error))?
+            let on_disk = quota::records(&*self.volume, all, from);
+            let on_disk =
+                on_disk.and_then(|on_disk| on_disk.take(count + 1).collect::<Result<_, _>>());
+            on_disk.map_err(|error| self.broken(error))?
         };
         if let Some(own) = &self.quotas {
             let pending = locked(&own.pending);
@@ -192,16 +193,16 @@ impl Filesystem {
             let changes = ids.iter().map(|&id| (id, pending.change(id)));
             changes.filter(|&(_, change)| change != 0).collect()
         };
-        let said = Change::saying(self, all, pending, &changes).run(
+        let published = Change::publishing_quotas(self, all, pending, &changes).run(
             None,
             |tx| quota::publish(tx, all, &changes),
             |_| {},
         );
-        let now = match said {
+        let now = match published {
             // The global quota file may need a block on a full volume. The changes then stay in this node's file, and
             // pass to its next owner if necessary.
             Err(IoError::Filesystem(Error::NoSpace)) => return Ok(()),
-            said => said?,
+            published => published?,
         };
         for (id, record) in now {
             holders[&id].set_value(record.to_value())?;

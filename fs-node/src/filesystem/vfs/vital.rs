@@ -30,16 +30,16 @@ impl Drop for Vital {
 }
 
 /// A thread with a `Vital` guard, and the sender of its channel. The thread ends when the sender is dropped.
-pub(crate) struct VitalThread<Teller> {
-    running: Mutex<Option<(Teller, JoinHandle<()>)>>,
+pub(crate) struct VitalThread<Sender> {
+    running: Mutex<Option<(Sender, JoinHandle<()>)>>,
 }
 
-impl<Teller> VitalThread<Teller> {
+impl<Sender> VitalThread<Sender> {
     /// Starts the thread. `run` owns the channel's receiver.
     pub(crate) fn start(
         name: &str,
         filesystem: &Arc<Filesystem>,
-        teller: Teller,
+        sender: Sender,
         run: impl FnOnce(&Filesystem) + Send + 'static,
     ) -> std::io::Result<Self> {
         let filesystem = Arc::clone(filesystem);
@@ -49,27 +49,27 @@ impl<Teller> VitalThread<Teller> {
             run(&filesystem);
         })?;
         Ok(Self {
-            running: Mutex::new(Some((teller, thread))),
+            running: Mutex::new(Some((sender, thread))),
         })
     }
 
-    /// Calls `tell` with the sender, unless the thread was stopped.
-    pub(crate) fn tell(&self, tell: impl FnOnce(&Teller)) {
-        if let Some((teller, _)) = &*self.running() {
-            tell(teller);
+    /// Calls `send` with the sender, unless the thread was stopped.
+    pub(crate) fn with_sender(&self, send: impl FnOnce(&Sender)) {
+        if let Some((sender, _)) = &*self.running() {
+            send(sender);
         }
     }
 
     /// Drops the sender and joins the thread.
     pub(crate) fn stop(&self) {
         let running = self.running().take();
-        if let Some((teller, thread)) = running {
-            drop(teller);
+        if let Some((sender, thread)) = running {
+            drop(sender);
             let _ = thread.join();
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, Option<(Teller, JoinHandle<()>)>> {
+    fn running(&self) -> MutexGuard<'_, Option<(Sender, JoinHandle<()>)>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -158,7 +158,7 @@ impl Filesystem {
             false => self.write_through(owner, cached, offset, data)?,
         };
         if end > dinode.size {
-            cached.forgive();
+            cached.clear_refusals();
         }
         Ok(written)
     }

@@ -273,7 +273,7 @@ impl WriteBehind {
     }
 
     /// Returns whether there is a write that no flush covers, not even one under way.
-    pub(super) fn is_written(&self) -> bool {
+    pub(super) fn needs_flush(&self) -> bool {
         self.covering.load(Ordering::SeqCst) > self.flushes.load(Ordering::SeqCst)
     }
 

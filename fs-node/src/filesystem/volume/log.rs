@@ -20,7 +20,7 @@ use super::{Volume, now};
 use crate::filesystem::store::write_blocks;
 
 /// Up to this many committed blocks are all written back when one glock is released: 16 MiB at the largest block size.
-const ALONG_MAX: usize = 4096;
+const WRITE_ALL_MAX: usize = 4096;
 
 /// The most threads in one write-back. A large directory's leaves are scattered over the volume, so writing them
 /// serially would cost each new file a round trip to the device.
@@ -183,7 +183,7 @@ impl Log {
 
     /// Writes a header that drops the journal's copies of blocks already written in place.
     fn trim(&self, volume: &Volume) -> io::Result<()> {
-        let _one = self.one();
+        let _flushing = self.lock_flushing();
         // This also commits any operations added meanwhile.
         self.write_batch(volume, |machine| {
             machine.begin_trim(now(), LogFlags::NORMAL)
@@ -222,7 +222,7 @@ impl Log {
     }
 
     /// Serializes journal writes and in-place writes, so that an older version of a block never overwrites a newer one.
-    fn one(&self) -> MutexGuard<'_, ()> {
+    fn lock_flushing(&self) -> MutexGuard<'_, ()> {
         self.flushing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -230,7 +230,7 @@ impl Log {
     /// unknown.
     pub(crate) fn flush(&self, volume: &Volume, flags: LogFlags) -> io::Result<()> {
         let wanted = self.state().machine.newest();
-        let _one = self.one();
+        let _flushing = self.lock_flushing();
         if self.state().machine.durable() >= wanted {
             // Another thread's flush has committed them.
             return Ok(());
@@ -288,7 +288,7 @@ impl Log {
 
     /// Writes committed blocks in place. If that fails, they stay in the journal.
     pub(crate) fn write_back(&self, volume: &Volume, which: Which) -> io::Result<()> {
-        let _one = self.one();
+        let _flushing = self.lock_flushing();
         let blocks = self.state().machine.to_write_back(which);
         if blocks.is_empty() {
             return Ok(());
@@ -362,7 +362,7 @@ impl Log {
             match next {
                 Release::Ready => return Ok(()),
                 Release::Flush => self.flush(volume, LogFlags::NORMAL)?,
-                Release::WriteBack => self.write_back(volume, self.along(name))?,
+                Release::WriteBack => self.write_back(volume, self.blocks_for_release(name))?,
                 Release::Revoke => self.revoke(volume, name)?,
             }
         }
@@ -370,9 +370,9 @@ impl Log {
 
     /// Chooses the blocks to write back for a glock's release. Prefers all: a node that wants one file will want
     /// others, and many sorted blocks cost little more than one, which already needs a device flush.
-    fn along(&self, name: GlockName) -> Which {
+    fn blocks_for_release(&self, name: GlockName) -> Which {
         match self.state().machine.usage().committed {
-            0..=ALONG_MAX => Which::All,
+            0..=WRITE_ALL_MAX => Which::All,
             _ => Which::One(name),
         }
     }
@@ -393,7 +393,7 @@ impl Log {
 
     /// Writes a header that names this session as the journal's owner.
     pub(crate) fn claim(&self, volume: &Volume) -> io::Result<()> {
-        let _one = self.one();
+        let _flushing = self.lock_flushing();
         let claim = self.state().machine.begin_claim(now(), LogFlags::NORMAL);
         self.commit(volume, claim)
     }
@@ -429,7 +429,7 @@ impl Log {
     fn end_with(&self, volume: &Volume, flags: LogFlags) -> io::Result<bool> {
         self.flush(volume, flags)?;
         self.write_back(volume, Which::All)?;
-        let _one = self.one();
+        let _flushing = self.lock_flushing();
         let end = {
             let machine = &mut self.state().machine;
             let is_clean = machine.is_clean();

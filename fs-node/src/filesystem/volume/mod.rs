@@ -9,9 +9,9 @@
 mod behind;
 mod blocks;
 mod buffer;
+mod cached_only;
 mod data;
 mod log;
-mod remembered;
 mod shape;
 mod uncached;
 
@@ -27,9 +27,9 @@ use self::behind::WriteBehind;
 use self::blocks::BlockCache;
 use self::buffer::BUFFER_BYTES;
 pub(crate) use self::buffer::Buffer;
+pub(crate) use self::cached_only::CachedOnly;
 pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
-pub(crate) use self::remembered::Remembered;
 use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
 use crate::filesystem::store::reservations::Registration;
@@ -207,7 +207,7 @@ impl Volume {
 
     /// Makes all queued and written blocks durable, if there are any.
     pub(crate) fn flush_if_written(&self) -> io::Result<()> {
-        match self.store.is_written() {
+        match self.store.needs_flush() {
             true => self.store.flush(),
             false => Ok(()),
         }

@@ -108,7 +108,7 @@ impl Volume {
     }
 
     /// Reads the index without its glock, so that a replay can check pointers. The node stays in doubt.
-    pub(crate) fn glance_at_index(&self) -> Result<(), VolumeError> {
+    pub(crate) fn read_index_unlocked(&self) -> Result<(), VolumeError> {
         let index = self.read_index(&Uncached::new(self))?;
         self.shape.change().index = index;
         Ok(())

@@ -366,12 +366,12 @@ mod tests {
 
     #[test]
     fn a_status_is_temporary_if_it_allows_a_retry_or_blames_a_path() {
-        let passes = |status| is_temporary(&check(status).unwrap_err());
+        let fails_temporarily = |status| is_temporary(&check(status).unwrap_err());
         // Internal error, aborted, interrupted with a delay, namespace not ready, and ANA's and the host's path errors.
         let temporary = [0x6, 0x7, 0x821, 0x82, 0x302, 0x303, 0x370, DNR | 0x301];
-        assert!(temporary.into_iter().all(passes));
+        assert!(temporary.into_iter().all(fails_temporarily));
         let lasting = [INVALID_OPCODE, DNR | INVALID_FIELD, DNR | 0x6, DNR | 0x82];
-        assert!(!lasting.into_iter().any(passes));
+        assert!(!lasting.into_iter().any(fails_temporarily));
     }
 
     #[test]

@@ -13,8 +13,8 @@ use fs_core::reservations::{self, Failure, Key, Mending, Watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Paths, SharedDisk, kernel, to_error};
-use crate::filesystem::store::silence::hears_beat;
-use crate::filesystem::store::temporary::{is_temporary, outwait, temporary};
+use crate::filesystem::store::silence::any_node_beats;
+use crate::filesystem::store::temporary::{is_temporary, retry_while_temporary, temporary};
 
 /// The lock that a node holds while it removes keys. A key disappears before its owner's writes have ended, so no other
 /// node may rely on the list of keys meanwhile.
@@ -142,7 +142,7 @@ impl Registration {
         tokio::select! {
             biased;
             lost = self.nodes.client().ended() => Err(io::Error::other(lost)),
-            done = outwait(attempt) => done,
+            done = retry_while_temporary(attempt) => done,
         }
     }
 
@@ -177,7 +177,7 @@ impl Registration {
     /// Makes the disk refuse the writes of `dead`. Also removes the keys of all sessions that have ended, because a path
     /// of the dead node that was down when it mounted can still have one of those. Blocks its thread.
     pub(crate) async fn fence(&self, dead: Option<SessionId>) -> io::Result<()> {
-        let removing = patiently(|| self.nodes.lock(REMOVING, Mode::Ex)).await;
+        let removing = retry_while_busy(|| self.nodes.lock(REMOVING, Mode::Ex)).await;
         let _removing = removing.map_err(io::Error::other)?;
         tokio::select! {
             biased;
@@ -193,7 +193,7 @@ impl Registration {
         // The dead node's lock may not be free yet.
         let mut victims = Vec::from_iter(dead.map(|dead| Key::of(self.tenure, dead.0)));
         for key in state.others(self.key) {
-            match patiently(|| self.nodes.try_lock(lock_of(key), Mode::Pr)).await {
+            match retry_while_busy(|| self.nodes.try_lock(lock_of(key), Mode::Pr)).await {
                 Ok(_) => victims.push(key),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(io::Error::other(error)),
@@ -211,7 +211,7 @@ impl Registration {
         let mut heard = 0;
         while heard < 2 {
             sleep(COMPARE_EVERY).await;
-            let has_beaten = hears_beat(servers, volume, BEAT_MAX).await;
+            let has_beaten = any_node_beats(servers, volume, BEAT_MAX).await;
             heard = if has_beaten { heard + 1 } else { 0 };
         }
     }
@@ -261,7 +261,7 @@ impl Registration {
 }
 
 /// Repeats a request while the session is busy, because a survivor whose fence fails has to withdraw.
-async fn patiently<F>(request: impl Fn() -> F) -> Result<Guard, LockError>
+async fn retry_while_busy<F>(request: impl Fn() -> F) -> Result<Guard, LockError>
 where
     F: Future<Output = Result<Guard, LockError>>,
 {

@@ -133,7 +133,7 @@ fn judge(result: &ScsiResult) -> io::Result<bool> {
     let (status, host, (key, code)) = (result.status, result.host_status, sense_of(result));
     // A deferred error concerns an earlier command, and this one has not run.
     let is_deferred = matches!(result.sense[0] & 0x7f, 0x71 | 0x73);
-    let may_pass = match (status, key, code) {
+    let is_retryable = match (status, key, code) {
         (CONFLICT, ..) => return Ok(false),
         _ if host != 0 && !HOST_FAILURES.contains(&host) => true,
         (CHECK_CONDITION, ..) if is_deferred => true,
@@ -155,7 +155,7 @@ fn judge(result: &ScsiResult) -> io::Result<bool> {
         "a reservation command failed with status {status:#x}, host status {host:#x}, sense key {key:#x} and code \
          {code:02x?}; check the paths to the device"
     );
-    Err(match may_pass {
+    Err(match is_retryable {
         true => temporary(why),
         false => io::Error::other(why),
     })
@@ -251,7 +251,7 @@ mod tests {
         judge(&result(status, host_status, sense))
     }
 
-    fn passes(result: io::Result<bool>) -> bool {
+    fn fails_temporarily(result: io::Result<bool>) -> bool {
         is_temporary(&result.unwrap_err())
     }
 
@@ -383,7 +383,7 @@ mod tests {
         assert_eq!(commands, vec![commands[0].clone(); 4]);
 
         let busy = ScriptedDisk::new((0..17).map(|_| without_data(0x08, &[])));
-        assert!(passes(send(&busy, call)));
+        assert!(fails_temporarily(send(&busy, call)));
         assert_eq!(busy.commands.into_inner().len(), 16);
     }
 
@@ -438,11 +438,15 @@ mod tests {
         ] {
             let fixed = [0x70, 0, key, 0, 0, 0, 0, 10, 0, 0, 0, 0, code, qualifier];
             for sense in [&fixed[..], &[0x72, key, code, qualifier]] {
-                let found = passes(ended(CHECK_CONDITION, 0, sense));
+                let found = fails_temporarily(ended(CHECK_CONDITION, 0, sense));
                 assert_eq!(found, is_temporary, "{sense:02x?}");
             }
         }
-        assert!(passes(ended(CHECK_CONDITION, 0, &[0x73, RECOVERED_ERROR])));
+        assert!(fails_temporarily(ended(
+            CHECK_CONDITION,
+            0,
+            &[0x73, RECOVERED_ERROR]
+        )));
         assert!(ended(CHECK_CONDITION, 0, &[0x72, RECOVERED_ERROR]).unwrap());
     }
 
@@ -450,13 +454,13 @@ mod tests {
     fn a_busy_disk_and_a_broken_transport_are_temporary() {
         // BUSY, TASK SET FULL, ACA ACTIVE and TASK ABORTED.
         for status in [0x08, 0x28, 0x30, 0x40] {
-            assert!(passes(ended(status, 0, &[])));
+            assert!(fails_temporarily(ended(status, 0, &[])));
         }
         // No connection, a timeout, a reset, and a transport that is disrupted, fails fast or is marginal.
         for host in [1, 3, 8, 0xe, 0xf, 0x14] {
-            assert!(passes(ended(GOOD, host, &[])));
+            assert!(fails_temporarily(ended(GOOD, host, &[])));
         }
-        assert!(!passes(ended(GOOD, 0x10, &[])));
+        assert!(!fails_temporarily(ended(GOOD, 0x10, &[])));
         assert!(!ended(CONFLICT, 0x11, &[]).unwrap());
         assert!(ended(GOOD, 0, &[]).unwrap());
     }

@@ -135,9 +135,9 @@ impl Change<'_> {
     /// Returns a held group's free block count, from its value block if that is valid, or else from its header.
     pub(super) fn free(&self, group: usize) -> Result<u32, IoError> {
         let value = self.held[&group].value();
-        let said = GroupValue::decode(&value.bytes).filter(|_| value.valid);
-        let free = match said {
-            Some(said) if !said.flags.contains(GroupFlags::NO_ALLOCATION) => said.free,
+        let decoded = GroupValue::decode(&value.bytes).filter(|_| value.valid);
+        let free = match decoded {
+            Some(decoded) if !decoded.flags.contains(GroupFlags::NO_ALLOCATION) => decoded.free,
             Some(_) => 0,
             None => self.header(group)?.free,
         };
@@ -154,7 +154,7 @@ impl Change<'_> {
     }
 
     /// Updates the value blocks of the held groups from their headers.
-    pub(super) fn say(&self) -> Result<(), IoError> {
+    pub(super) fn update_group_values(&self) -> Result<(), IoError> {
         for (&group, holder) in &self.held {
             let value = GroupValue::of(&self.header(group)?);
             holder.set_value(value.encode())?;

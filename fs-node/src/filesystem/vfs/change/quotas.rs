@@ -33,7 +33,7 @@ impl Change<'_> {
     }
 
     /// Publishes the changes to quotas that other nodes need for their checks.
-    pub(super) fn say_quotas(self) -> Result<(), IoError> {
+    pub(super) fn publish_urgent_quotas(self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         let Some(quotas) = &filesystem.quotas else {
             return Ok(());

@@ -126,9 +126,9 @@ impl Filesystem {
     fn free(&self, owner: Owner, number: u64, formal: Option<u64>) -> Result<Attempt, IoError> {
         let holder = self.hold(owner, number, State::Ex)?;
         let value = holder.value();
-        let said = InodeValue::decode(&value.bytes).filter(|_| value.valid);
+        let decoded = InodeValue::decode(&value.bytes).filter(|_| value.valid);
         // Compare for equality only: formal numbers from an old kernel may be greater than later ones.
-        let is_freed = said.is_some_and(|said| Some(said.deleted) == formal);
+        let is_freed = decoded.is_some_and(|decoded| Some(decoded.deleted) == formal);
         if is_freed || !self.is_unlinked(owner, number)? {
             return Ok(Attempt::Done);
         }

@@ -14,7 +14,7 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 
 /// How often to recheck inodes that are still in use on this node.
-pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
+pub(super) const USERS_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
 /// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
@@ -28,7 +28,7 @@ pub(super) const DOUBTFUL_MAX: usize = 16_384;
 pub(crate) struct Wanted(Sender<Option<u64>>);
 
 impl Wanted {
-    pub(crate) fn tell(&self, number: u64) {
+    pub(crate) fn enqueue(&self, number: u64) {
         // Once the thread has stopped, no inode is cached.
         let _ = self.0.send(Some(number));
     }
@@ -136,7 +136,7 @@ impl Orphans {
         Wanted(self.wanted.queue.clone())
     }
 
-    pub(super) fn tell(&self, work: Work) {
+    pub(super) fn enqueue(&self, work: Work) {
         // Once the thread has stopped, the next node to mount the volume frees the inode.
         let _ = self.free.queue.send(work);
     }
@@ -163,7 +163,7 @@ impl Orphans {
     /// Finishes the queued work, then stops freeing inodes.
     pub(crate) fn stop(&self) {
         for number in std::mem::take(&mut *self.unnamed()).into_keys() {
-            self.tell(Work::Left(number));
+            self.enqueue(Work::Left(number));
         }
         self.free.stop(Work::End);
         self.awaited.close();

@@ -10,7 +10,7 @@ use dlm_locks::Owner;
 
 use super::free::Attempt;
 use super::inheritance::Inheritance;
-use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_LOOK, Work, next};
+use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_CHECK_EVERY, Work, next};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
@@ -207,7 +207,7 @@ impl Sweeper {
             }
             Ok(Attempt::Done) => filesystem.orphans.end_doubt(number),
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
-                self.plan(number, orphan, USERS_LOOK);
+                self.plan(number, orphan, USERS_CHECK_EVERY);
             }
             Ok(_) if orphan.refusals < pauses => {
                 let pause = Duration::from_millis(PAUSES_MS[orphan.refusals]);
@@ -267,7 +267,7 @@ impl Sweeper {
                 self.searched = Some(at + 1);
             }
             Err(IoError::Interrupted) if !self.is_leaving => {
-                sleep(USERS_LOOK);
+                sleep(USERS_CHECK_EVERY);
                 self.searched = Some(at);
             }
             Err(error) => tracing::warn!(%error, "cannot search for unlinked inodes"),

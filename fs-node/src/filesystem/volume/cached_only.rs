@@ -9,9 +9,9 @@ use fs_core::limits::PAGE_BYTES;
 use super::{Volume, is_plain};
 
 /// Results are valid under the glocks that the caller holds. An error only means a cache miss.
-pub(crate) struct Remembered<'a>(pub(crate) &'a Volume);
+pub(crate) struct CachedOnly<'a>(pub(crate) &'a Volume);
 
-impl Remembered<'_> {
+impl CachedOnly<'_> {
     /// Returns whether an inode has page `index` and, if `writes`, whether the page's blocks are allocated. Returns
     /// `false` on a cache miss.
     pub(crate) fn has_page(&self, number: u64, index: usize, writes: bool) -> bool {
@@ -34,7 +34,7 @@ impl Remembered<'_> {
     }
 }
 
-impl Blocks for Remembered<'_> {
+impl Blocks for CachedOnly<'_> {
     fn geometry(&self) -> Geometry {
         self.0.geometry()
     }
