@@ -116,7 +116,7 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
     let client = runtime.block_on(Client::connect(options))?;
     let mut interrupts = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
     let leaving = client.clone();
-    // Without a goodbye, the session would die, and the servers would run their fence command for it.
+    // If it is not closed, the session would expire, and the servers would run their fence command for it.
     runtime.spawn(async move {
         interrupts.recv().await;
         leaving.close().await;
@@ -351,14 +351,14 @@ fn prepare_volume(
 
 /// Makes a volume on a device that has no other data.
 fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
-    // If this process is stopped for a lease, another host gets the turn and may mount its own volume there.
+    // If this process is stopped for a lease, another host gets the lock and may mount its own volume there.
     let timer = LeaseTimer::start(client)?;
     let _permit = timer.permit()?;
     let count = journals.to_string();
     let words = ["fs-node", "mkfs", "-q", "--if-missing", "-j", &count, "--"].map(Into::into);
     let words = words.into_iter().chain([path.as_os_str().to_owned()]);
     let cli::Command::Mkfs(mkfs) = Cli::try_parse_from(words)?.command else {
-        unreachable!("the words name that command")
+        unreachable!("these arguments select mkfs")
     };
     let made = mkfs.command.make();
     made.map_err(|error| {

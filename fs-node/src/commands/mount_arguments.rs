@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::commands::cli::{MountArgs, Switch};
 
-/// Options that are meant for mount(8) or systemd, or that ask for what always holds.
+/// Options that are meant for mount(8) or systemd, or that ask for a behaviour that every mount has.
 const IGNORED: [&str; 19] = [
     "",
     "defaults",

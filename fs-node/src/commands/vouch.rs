@@ -1,4 +1,6 @@
-//! `fs-node vouch`. A mount vouches by itself, but starts only once its disk is there, and by then a fence may have begun.
+//! `fs-node vouch`: tells the cluster that this machine's former sessions have stopped writing, so that they need no
+//! fence ([`vouching`]). A mount does that too, but starts only once its disk is there, and by then a fence may have
+//! begun.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;

@@ -24,7 +24,8 @@ use crate::commands::cli::{FreezeArgs, FrozenArgs};
 use crate::commands::host::background::Caller;
 use crate::commands::{EXIT_INTERRUPTED, config};
 
-/// The freezer holds this in EX. `thaw` asks for it, and reads from its value whether the freeze has held.
+/// The *freezer*, the session of `fs-node freeze`, holds this lock in EX. `thaw` asks for it, and reads from its value
+/// whether the freeze has held.
 const FREEZER: &str = "freezer";
 const HELD: [u8; 1] = [1];
 
@@ -117,7 +118,7 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
     Ok(code)
 }
 
-/// Goes through a freeze, up to the moment at which the nodes may thaw.
+/// Runs a freeze until the nodes may thaw.
 async fn hold(
     session: &Session,
     args: &FreezeArgs,
@@ -244,7 +245,7 @@ impl Session {
         }
     }
 
-    /// Has all nodes take all steps, and returns the freezer's lock. `next` is the step under way.
+    /// Makes all nodes take all steps, and returns the freezer's lock. `next` is the step under way.
     async fn freeze(
         &self,
         seconds: u32,
@@ -296,7 +297,7 @@ impl Session {
         )
     }
 
-    /// Says why the owner of a journal has not frozen.
+    /// Explains why the owner of a journal has not frozen.
     async fn explain_dirty(&self, mark: &Mark) -> anyhow::Error {
         let status = timeout(ASKING_MAX, inspect::cluster(&self.servers)).await;
         let mut sessions = status

@@ -62,7 +62,7 @@ impl Record {
         let _ = write!(self.state, "{servers}\0");
     }
 
-    /// Publishes the mount's present trouble, or that it has none.
+    /// Publishes the mount's current problem, or clears it.
     pub(crate) fn state(self, line: Option<&str>) {
         let mut bytes = line.unwrap_or_default().replace('\n', " ").into_bytes();
         bytes.truncate(LINE_BYTES - 1);
@@ -183,7 +183,8 @@ pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends a request only if the daemon is not visible, because one that is stopped or hangs would never answer.
+/// Returns whether the mount's daemon has ended. Sends a request only if the daemon is not visible, because one that is
+/// stopped or hangs would never answer.
 pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
     let since = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! What is mounted on a directory, and unmounting it.
+//! Finds the mount on a directory in the mount table, and unmounts it.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{self, Path, PathBuf};
@@ -11,7 +11,7 @@ use rustix::mount::UnmountFlags;
 
 /// A line of a process's mount table.
 pub(crate) struct Entry {
-    /// With the table's escapes.
+    /// The mount point, with the table's escapes.
     directory: Vec<u8>,
     /// The device number and the source, if the mount is of our type. Bind mounts share them. The number alone is
     /// reused at once.

@@ -2,8 +2,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `background.rs` | leaves the caller once the mount is usable |
-//! | `directory.rs` | what is mounted on a directory, and unmounting it |
+//! | `background.rs` | detaches from the caller once the mount is usable |
+//! | `directory.rs` | finds the mount on a directory, and unmounts it |
 //! | `daemons.rs` | finds this machine's daemons, waits for them, and clears the mounts of dead ones |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
 //! | `hazards.rs` | guards the daemon against this machine's settings, or warns of them |

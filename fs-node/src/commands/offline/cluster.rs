@@ -1,4 +1,4 @@
-//! Asking the lock servers whether other machines use a volume. `store/exclusion.rs` is the nodes' side of this.
+//! Asks the lock servers whether other machines use a volume. `store/exclusion.rs` is the nodes' side of this.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -30,7 +30,7 @@ use crate::commands::config;
 /// How long a command that only reads waits for the lock servers.
 const GLANCE_MAX: Duration = Duration::from_secs(2);
 
-/// How often a command that writes looks at its lease.
+/// How often a command that writes checks its lease.
 const LEASE_POLL: Duration = Duration::from_millis(50);
 
 /// The servers to query about a volume, and how to recognize its users.
@@ -215,8 +215,8 @@ impl Inquiry {
     }
 }
 
-/// Refuses a volume on which the nodes of any cluster beat, or may write again. Not even --no-cluster-check skips this
-/// if a journal shows a node, because the operator may have been wrong.
+/// Refuses a volume on which the nodes of any cluster write beats ([`fs_core::tenure`]), or may write again. Not even
+/// --no-cluster-check skips this if a journal shows a node, because the operator may have been wrong.
 pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
     let Some(device) = find_volume(path) else {
         return Ok(());
@@ -251,7 +251,8 @@ fn find_volume(path: &Path) -> Option<Device> {
     (!is_pipe).then(|| Device::find(path, Access::Read).ok())?
 }
 
-/// Reads the newest header of each journal, with its number. Ignores damage: the command itself reports or overwrites it.
+/// Reads the newest header of each journal, with its number. Ignores damage: the command itself reports or overwrites
+/// it.
 fn heads(device: &Device) -> impl Iterator<Item = (Head, u64)> {
     let journals = device.system().map(|system| system.journals);
     let journals = journals.into_iter().flatten().zip(0..);

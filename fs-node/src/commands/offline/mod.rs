@@ -63,7 +63,7 @@ pub(crate) fn reservations(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Turns reservations on for an unmounted volume. The inner error says why its disk has none.
+/// Turns reservations on for an unmounted volume. The inner error explains why its disk does not support them.
 pub(crate) fn try_reservations(
     path: &Path,
     cluster: &ClusterArgs,

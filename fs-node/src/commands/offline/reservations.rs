@@ -59,7 +59,7 @@ pub(super) fn turn_on(path: &Path) -> io::Result<()> {
     try_on(path).map_err(refusal)
 }
 
-/// Works like [`turn_on`], but keeps the kind of error that [`is_unsupported`] knows.
+/// Works like [`turn_on`], but keeps the error's kind for [`is_unsupported`].
 pub(super) fn try_on(path: &Path) -> io::Result<()> {
     let _usage = Usage::begin(path, Use::Write)?;
     check_volume(path)?;

@@ -1,5 +1,5 @@
-//! A dedicated mount after its node has ended. It stays mounted, so that programs get errors and do not write into the
-//! directory beneath. If the cluster has only let the session expire, it may join again.
+//! A mount of `fs-node mount` after its node has ended. It stays mounted, so that programs get errors and do not write
+//! into the directory beneath. If the cluster has only let the session expire, it may join again.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::member::{Member, ServiceConfig};
 use super::mounted::{Mounted, show_state};
 
-/// How often a failed mount tries to tell the cluster, and to join it.
+/// How often a failed mount tries to report its failure to the cluster, and to join again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// How often a failed mount checks whether programs have released their lost locks.
@@ -37,7 +37,8 @@ struct Failed<'a> {
     why: &'a str,
 }
 
-/// Keeps the failed mount until `ending`, or rejoins and returns the new node. Takes the `old` node out if it stops it.
+/// Keeps the failed mount until `ending`, or rejoins and returns the new node. If it stops the old node, it sets `old`
+/// to `None`.
 pub(super) async fn stay(
     config: &ServiceConfig,
     address: Option<&str>,

@@ -1,4 +1,4 @@
-//! Brings a node into its cluster, and out of it again.
+//! Makes a node join and leave its cluster.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::mounted::{MountConfig, show_state};
 
-/// How often a node that has yet to join checks what it is waiting for.
+/// How often a node that has yet to join checks why it is waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
 /// How long a node waits for its name before it logs the wait.

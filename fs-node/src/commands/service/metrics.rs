@@ -37,7 +37,7 @@ pub(super) fn scraper(
     let registry = Arc::new(registry);
     move || {
         let mut text = String::new();
-        encode(&mut text, &registry).expect("a text takes all that is written to it");
+        encode(&mut text, &registry).expect("writing to a String cannot fail");
         text
     }
 }

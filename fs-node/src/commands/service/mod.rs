@@ -1,4 +1,5 @@
-//! The node as a service: it joins a cluster, announces its address, and takes orders over gRPC.
+//! The node as a service: it joins a cluster, announces its address, and takes *orders*, which are
+//! gRPC requests such as those of `dlm workload`.
 //!
 //! | file | job |
 //! |---|---|
@@ -6,10 +7,10 @@
 //! | `member.rs` | joins and leaves the cluster |
 //! | `mounted.rs` | the node's mount, if it has one |
 //! | `failed.rs` | a mount whose node has ended, and which may join again |
-//! | `orders.rs` | carries out orders |
+//! | `orders.rs` | handles orders |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
-//! | `disk.rs` | says that the disk hangs |
+//! | `disk.rs` | reports that the disk hangs |
 //! | `watch.rs` | detects threads that die or hang |
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 

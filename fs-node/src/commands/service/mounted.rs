@@ -1,4 +1,4 @@
-//! A mount's life in the daemon: it starts, may fail, and is unmounted.
+//! Starts, fails and unmounts the daemon's mount.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -42,7 +42,7 @@ pub(crate) struct MountConfig {
 }
 
 impl MountConfig {
-    /// Readies the directory, and returns the settings of `run --mount`.
+    /// Prepares the directory, and returns the settings of `run --mount`.
     pub(crate) fn new(volume: &Path, at: &Path, mut options: MountOptions) -> anyhow::Result<Self> {
         let directory = directory::resolve(at)?;
         vacate(&directory)?;
@@ -86,7 +86,7 @@ impl MountConfig {
     }
 }
 
-/// Tells the log, systemd and `dlm status` what the node waits for or why it has failed, or that this is over.
+/// Tells the log, systemd and `dlm status` why the node waits or has failed. `None` clears that state.
 pub(super) fn show_state(mount: Option<&MountConfig>, line: Option<&str>) {
     if let Some(line) = line {
         Stderr::line(format_args!("fs-node: {line}"));

@@ -1,4 +1,4 @@
-//! Carries out the orders that a node receives over gRPC.
+//! Handles a node's *orders*: the gRPC requests for its status, workloads, quotas and injected faults.
 
 use std::process;
 use std::sync::Arc;

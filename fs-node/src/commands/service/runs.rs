@@ -131,7 +131,7 @@ impl Runs {
             _ => return Err(OrderError::NoRun { run }),
         }
         let State::Prepared { workload, crew } = std::mem::replace(&mut *state, State::Idle) else {
-            unreachable!("it was looked at under the same lock");
+            unreachable!("the phase was checked under the same lock");
         };
         let progress = crew.progress();
         *state = State::Running {

@@ -61,10 +61,10 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
 async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     let mut stop_signal = pin!(stop_signal()?);
     glockwork_net::log::redirect(|line| Stderr::line(line));
-    // Also without TLS, so that a hang-up does not end the node.
+    // Do this also without TLS, so that SIGHUP does not end the node.
     tokio::spawn(Tls::renew_on_hangup(config.tls.as_ref())?);
     let listener = match &config.mount {
-        // Without lock servers, nobody could find the node or check a caller's rights.
+        // Without lock servers, no client could find the node, and the node could not check a caller's rights.
         Some(mount) if mount.sharing != Sharing::Cluster => None,
         _ => Some(NodeService::bind(config.listen).await?),
     };

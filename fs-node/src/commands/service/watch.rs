@@ -14,8 +14,8 @@ use super::mounted::{MountConfig, show_state};
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Makes a panic on any thread or task end the process before it unwinds. Unwinding would give up glocks over
-/// half-made changes, and leave a node that renews its lease with a part of it missing.
+/// Makes a panic on any thread or task end the process before it unwinds. Unwinding would release glocks that cover
+/// incomplete changes, and leave a node that renews its lease with a part of it missing.
 pub(super) fn end_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panicked| {
@@ -38,15 +38,15 @@ pub(super) fn stall(node: &Node) -> Option<String> {
     ))
 }
 
-/// Says why the node cannot go on, if so.
+/// Returns why the node has failed, if it has.
 pub(super) fn failure(node: &Node, mount: Option<&Mount>) -> Option<String> {
     // If the session's thread hangs, only the clock shows that the lease has expired.
     let lost = || node.lease().err().map(|lost| lost.to_string());
     mount.and_then(Mount::failure).or_else(lost)
 }
 
-/// Reports stalls and pauses until the session ends or the mount fails. A stalled node keeps running: a hung volume often recovers,
-/// and exiting would lose dirty data.
+/// Reports stalls and pauses until the session ends or the mount fails. A stalled node keeps running: a hung volume
+/// often recovers, and exiting would lose dirty data.
 pub(super) async fn until_lost(
     node: &Node,
     mount: Option<&Mount>,

@@ -1,4 +1,5 @@
-//! The block locks of one owner in one file.
+//! The block locks of one owner in one file. A *block* is a node in the tree of byte ranges, and a *cover* the set of
+//! blocks that an owner's ranges need ([`fs_core::ranges`]).
 //!
 //! A change acquires before it releases, so the owner never loses a range that it keeps. It tries all missing locks at
 //! once, and releases them if any is refused. **An owner never waits while it holds provisional locks**, since these
@@ -35,7 +36,8 @@ pub(super) type Want = (Block, Access);
 type Answered = (Want, Option<Guard>, Result<(), LockError>);
 
 impl Blocks {
-    /// Acquires what the cover lacks, under a delegation. Only locks that are about to go can be in the way.
+    /// Acquires the missing locks of the cover, under a delegation. Only locks that are about to be released can
+    /// conflict.
     pub(super) async fn complete(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         let wants = Vec::from_iter(self.cover.iter().map(|(&block, &access)| (block, access)));
         self.ask_all(asker, &wants, WAIT).await.map(drop)

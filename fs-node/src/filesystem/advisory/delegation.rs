@@ -1,10 +1,10 @@
 //! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
 //!
 //! A *delegation* is two ordinary locks in PR: the file's serialization lock ([`Asker::serialize`]), and the block of
-//! the whole file. The second keeps every exclusive lock out. The first makes even a try wait, because a try fails only
-//! while it holds the serialization lock. On a blocking callback the node *publishes*: it takes the block locks that
-//! its owners would have had. Only then does it release the two. So a try still fails only for a real holder, and other
-//! nodes need not know of delegations.
+//! the whole file ([`fs_core::ranges`]). The second keeps every exclusive lock out. The first makes even a try wait,
+//! because a try fails only while it holds the serialization lock. On a blocking callback the node *publishes*: it
+//! takes the block locks that its owners would have had. Only then does it release the two. So a try still fails only
+//! for a real holder, and other nodes need not know of delegations.
 //!
 //! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has the table.
 
@@ -71,7 +71,7 @@ impl Delegations {
         }
     }
 
-    /// Counts a shared lock, and returns whether the caller is to ask for a delegation.
+    /// Counts a shared lock, and returns whether the caller should ask for a delegation.
     fn earn(&self, inode: u64) -> bool {
         let mut files = locked(&self.0);
         if files.len() >= DELEGATIONS_MAX && !files.contains_key(&inode) {
@@ -148,7 +148,7 @@ impl Member {
     ) -> Result<BTreeMap<Block, Guard>, LockError> {
         let mut delegated = self.0.lock().await;
         delegated.publish(asker).await?;
-        // After a loss, the owner may have no guard that would report it.
+        // If the session is lost, the owner may have no guard that would report that.
         asker.locks.client.lease()?;
         Ok(take(&mut delegated.blocks.guards))
     }
@@ -184,7 +184,7 @@ async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]
         () = sleep(DELEGATION_TIME_MAX) => {}
     }
     let Some(Delegation::Held(members)) = locked(&locks.delegations.0).remove(&inode) else {
-        unreachable!("only this task ends it");
+        unreachable!("only this task ends the delegation");
     };
     for member in members {
         // The owner can unlock between two attempts, which makes room.

@@ -20,7 +20,7 @@ use crate::filesystem::error::IoError;
 pub(crate) struct HeldRanges {
     ranges: Ranges,
     blocks: Blocks,
-    /// The owner's place in a delegation, which has its guards meanwhile.
+    /// The owner's entry in a delegation (`delegation.rs`), which keeps the owner's guards meanwhile.
     member: Option<Member>,
     /// Keeps the file open, so that it is not freed while it has locks. A mount does that itself.
     _inode: Option<Arc<CachedInode>>,

@@ -39,7 +39,7 @@ pub struct RangeLock {
 }
 
 impl RangeLocks {
-    /// Makes all nodes show the lock manager the locks that they have granted by themselves.
+    /// Makes all nodes end their delegations of the file (`delegation.rs`), so that the lock manager sees all locks.
     pub(crate) async fn end_delegations(
         self: &Arc<Self>,
         inode: u64,

@@ -56,7 +56,7 @@ pub(super) struct Asker<'a> {
 }
 
 impl RangeLocks {
-    /// Takes the name and the `fenced` option of the volume's own lockspace.
+    /// Derives the lockspace from the name and the `fenced` option of the volume's own.
     pub(crate) fn new(client: &Client, volume: &str, fenced: bool, runtime: &Handle) -> Self {
         Self {
             client: client.clone(),
@@ -75,12 +75,12 @@ impl RangeLocks {
         }
     }
 
-    /// While `on`, waits end with [`IoError::Interrupted`].
+    /// Makes waits end with [`IoError::Interrupted`] while `on`.
     pub(crate) fn interrupt(&self, on: bool) {
         self.interrupted.send_replace(on);
     }
 
-    /// Describes a task of the library, which has one thread.
+    /// Returns the caller for a task of the library, which has one thread.
     pub(super) fn task(&self, owner: Owner) -> Caller<'_> {
         Caller {
             owner,

@@ -1,7 +1,7 @@
 //! The flock(2) lock of a file that is open in a mount: an uncached lock on the resource of the file's flock glock.
 //!
-//! It excludes the glock's holders, but differs from them where programs expect Linux's rules: the lock is free on
-//! all nodes when an unlock returns, a waiter blocks nobody, and a downgrade is atomic.
+//! It excludes the glock's holders, but unlike them it follows Linux's rules, as programs expect: the lock is free on
+//! all nodes when an unlock returns, a waiter blocks no other request, and a downgrade is atomic.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::ranges::{TRY, WAIT, mode};
 use super::{IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 
-/// Dropping it unlocks.
+/// The flock(2) lock of one open file, if it has one. Dropping it unlocks.
 #[derive(Default)]
 pub(crate) struct HeldFile(Option<Guard>);
 
@@ -24,7 +24,7 @@ impl HeldFile {
         self.0.is_some()
     }
 
-    /// Takes or converts the lock. As in Linux, a conversion that meets a conflict gives up the old lock.
+    /// Takes or converts the lock. As in Linux, a conversion that conflicts releases the old lock.
     pub(crate) async fn lock(
         &mut self,
         volume: &Lockspace,
@@ -48,7 +48,7 @@ impl HeldFile {
             self.0 = Some(caller.wait(ask(WAIT)).await?);
             return Ok(());
         }
-        // The retries also give another mount time to hear of a close, which its kernel reports late.
+        // The retries also give another mount time to learn of a close, which its kernel reports late.
         for pause in TRIES_AFTER_MS {
             if !matches!(tried, Err(LockError::TryFailed)) {
                 break;

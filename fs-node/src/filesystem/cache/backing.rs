@@ -37,7 +37,7 @@ struct Windows {
     free: Vec<usize>,
 }
 
-/// Opens the shared file, before the process runs out of files.
+/// Opens the shared file, before the process runs out of descriptors.
 pub(super) fn prepare() {
     // With a limit on file sizes, the kernel would kill the process for creating such a long file.
     if SHARED.get().is_none()
@@ -56,7 +56,7 @@ impl SharedFile {
     }
 }
 
-/// Where the bytes of one memory are.
+/// The file, or the part of a file, that holds the bytes of one `Memory`.
 #[derive(Debug)]
 pub(super) enum Backing {
     Own(OwnedFd),

@@ -406,7 +406,7 @@ impl CachedInode {
         }
     }
 
-    /// Records an access, and returns true if it starts where the previous one ended.
+    /// Records an access, and returns whether it starts where the previous one ended.
     pub(crate) fn continues_last_read(&self, offset: usize, bytes: usize) -> bool {
         self.read_until.swap(offset + bytes, Ordering::Relaxed) == offset
     }

@@ -13,7 +13,7 @@ use super::{BusError, Cache, CachedInode, Protection, Share, Userfaultfd, access
 #[derive(Debug)]
 pub(crate) struct Vma {
     memory: UserMemory,
-    /// It stays in the cache as long as it is mapped.
+    /// Keeps the inode in the cache while it is mapped.
     inode: Arc<CachedInode>,
     /// The file page at which the mapping starts.
     first_page: usize,

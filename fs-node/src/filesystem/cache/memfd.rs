@@ -121,7 +121,9 @@ impl Memory {
     }
 
     fn backing(&self) -> &Backing {
-        self.backing.get().expect("a memory with bytes has a file")
+        self.backing
+            .get()
+            .expect("a memory that is not empty has a file")
     }
 
     /// Returns the alias's length in bytes.
@@ -217,7 +219,7 @@ impl Memory {
         usize::try_from(done).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Like [`Self::fetch_user`], but copies from this file to the address.
+    /// Works like [`Self::fetch_user`], but copies from this file to the address.
     ///
     /// # Errors
     /// EFAULT if not even the first byte is accessible.
@@ -254,12 +256,10 @@ pub(crate) struct UserMemory {
 }
 
 impl UserMemory {
-    /// Returns the start address.
     pub(crate) const fn addr(&self) -> usize {
         self.addr
     }
 
-    /// Returns the length in bytes.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }

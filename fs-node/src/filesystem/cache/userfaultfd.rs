@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_what_the_kernel_lacks() {
+    fn the_error_names_the_missing_kernel_feature() {
         let old_arm64 = lack(REQUIRED & !(FEATURE_FLAG_WP | FEATURE_WP_SHMEM), PAGE_BYTES);
         assert!(old_arm64.contains("lacks write protection") && old_arm64.contains("6.10"));
         assert!(lack(FEATURE_THREAD_ID, PAGE_BYTES).contains("lacks minor faults"));

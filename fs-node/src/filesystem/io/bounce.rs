@@ -175,7 +175,7 @@ mod tests {
         chunk.memory.copy_from(0, b"used");
         let other = Bounce::chunk().expect("memory");
         other.memory.copy_from(0, b"more");
-        assert_eq!(&word(&chunk), b"used", "each has its own");
+        assert_eq!(&word(&chunk), b"used", "two chunks share no memory");
         drop((chunk, other));
         let new = Bounce::new(CHUNK_BYTES).expect("memory");
         assert_eq!(word(&new), [0; 4]);

@@ -1,8 +1,8 @@
 //! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
 //!
-//! The I/O holds its target's glock in DF, walks the buffer, and pins each mapped page under the rules of its policy
-//! ([`fs_core::direct_io`]). The kernel then moves the bytes between the device and the pinned pages. It uses the
-//! node's own mapping of those pages, which never faults.
+//! The I/O holds the glock of its *target*, the file that it reads or writes, in DF. It walks the buffer, and pins each
+//! mapped page under the rules of its policy ([`fs_core::direct_io`]). The kernel then moves the bytes between the
+//! device and the pinned pages. It uses the node's own mapping of those pages, which never faults.
 
 mod pass;
 

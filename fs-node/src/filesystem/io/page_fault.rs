@@ -123,7 +123,7 @@ impl Shared {
         self.end_workers();
     }
 
-    /// Lets the workers finish, and goes on reading the messages that they may wait for.
+    /// Lets the workers finish. Keeps reading userfaultfd messages meanwhile, because a worker may wait for that.
     fn end_workers(&self) {
         let mut queue = self.queue.lock().expect("the fault queue");
         queue.stopped = true;

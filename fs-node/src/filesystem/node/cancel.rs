@@ -29,7 +29,7 @@ impl Cancel {
         work: impl Future<Output = T>,
     ) -> Result<T, IoError> {
         let cancelled = async {
-            // It cannot fail: `self` is a sender.
+            // This cannot fail, because `self` keeps the sender.
             let _ = self.0.subscribe().wait_for(|&cancelled| cancelled).await;
             sleep(grace).await;
         };

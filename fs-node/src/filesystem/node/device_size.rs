@@ -1,8 +1,8 @@
 //! Lets a node that grows the volume check that all other nodes can use the new space.
 //!
-//! Before a node opens the volume's lockspace, it takes a lock in the nodes' lockspace whose name contains the size of
-//! its device. If another node asks for that lock, the holder measures its device again. A node without such a lock
-//! runs a version that notices neither new resource groups nor new journals.
+//! Before a node opens the volume's lockspace, it takes a lock in the nodes' lockspace ([`nodes_lockspace`]) whose name
+//! contains the size of its device. If another node asks for that lock, the holder measures its device again. A node
+//! without such a lock runs a version that notices neither new resource groups nor new journals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,14 +1,16 @@
 //! A node's part in a freeze, which stops all writes to the volume and leaves every journal clean.
 //!
-//! Every node holds one lock in PR for each [`Step`], in the nodes' lockspace. The freezer asks for them in EX, one
-//! after the other. A node answers the blocking callback by taking the step and unlocking. So a step begins only after
-//! all nodes have taken the one before, and never needs a glock that another node can no longer give up.
+//! Every node holds one lock in PR for each [`Step`], in the nodes' lockspace ([`nodes_lockspace`]). The *freezer*,
+//! which is `fs-node freeze`, asks for them in EX, one after the other. A node answers the blocking callback by taking
+//! the step and unlocking. So a step begins only after all nodes have taken the one before, and never needs a glock
+//! that another node can no longer give up.
 //!
 //! Meanwhile each node waits for the first lock again, and thaws when it gets that, or at the freezer's time limit. A
 //! node that is about to mount waits for the same lock.
 //!
 //! The locks prove nothing to the freezer, because a node may be dead or too old to take them. The journals do: a
-//! mounted node's is clean only while it is frozen, and a node writes a new header before anything else when it thaws.
+//! mounted node's journal is clean only while the node is frozen, and a node writes a new header before anything else
+//! when it thaws.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -35,18 +37,18 @@ const PATIENCE: Duration = Duration::from_millis(250);
 /// another node.
 const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// What all nodes do in a freeze, in this order.
+/// The steps that all nodes take in a freeze, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing. This step waits for nodes that are mounting or unmounting, and blocks further mounts.
     Gather,
-    /// Writes what programs have stored into mappings.
+    /// Writes back the programs' stores into mappings.
     Save,
-    /// Holds removals back, and frees the removed files.
+    /// Blocks removals, and frees the removed files.
     Free,
-    /// Holds allocations back, and publishes the statfs counts.
+    /// Blocks allocations, and publishes the statfs counts.
     Count,
-    /// Holds all changes back, and marks the journal clean.
+    /// Blocks all changes, and marks the journal clean.
     Stop,
 }
 

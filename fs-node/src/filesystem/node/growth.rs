@@ -12,7 +12,7 @@ use super::{Node, Sharing};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::GrowthError;
 
-/// What to add to a volume.
+/// An addition to a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Growth {
@@ -34,7 +34,7 @@ pub struct Grown {
 }
 
 impl Node {
-    /// Adds space or a journal, while all nodes go on working. The change is durable when this returns.
+    /// Adds space or a journal, while all nodes keep working. The change is durable when this returns.
     ///
     /// # Errors
     /// [`GrowthError`]. The volume stays sound, and may have gained a part of the space.

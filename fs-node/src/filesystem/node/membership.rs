@@ -1,12 +1,13 @@
-//! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`].
+//! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`], which
+//! defines tenures, bids and beats.
 //!
 //! Every node holds one lock in PR, whose value is the tenure's number and whether it uses reservations. A node that
 //! gets it in EX is the first, and bids for the volume. Any other node's failed try makes the holders write a beat, and
 //! it joins once it has seen that beat on its own device. A copy of the volume has the same UUID, journals and tenure,
 //! but no beat arrives on it.
 //!
-//! The lock lies in the nodes' lockspace. In the volume's own, a node could be assigned a replay before it has proved
-//! that it has the right device.
+//! The lock lies in the nodes' lockspace ([`nodes_lockspace`]). In the volume's own, a node could be assigned a replay
+//! before it has proved that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -241,7 +242,7 @@ impl Newcomer<'_> {
         Ok((guard, Arc::new(tenure)))
     }
 
-    /// Runs the bid, and returns whether it is won. With a key, the node has then fenced all former nodes.
+    /// Runs the bid, and returns whether the node has won it. With a key, the node has then fenced all former nodes.
     fn bid(&self, bid: Bid, owner: &Owner, key: Option<&Registration>) -> io::Result<bool> {
         let pause = |length| self.wait(sleep(length)).map_err(io::Error::other);
         let silence = Silence {
@@ -290,7 +291,7 @@ impl Newcomer<'_> {
         )))
     }
 
-    /// Lists the sessions that have the volume's lockspace open, or none if the servers do not say.
+    /// Lists the sessions that have the volume's lockspace open, or none if the servers do not answer.
     fn sessions(&self) -> Result<Vec<ClusterSession>, NodeError> {
         let status = self.wait(inspect::cluster(self.client.servers()))?;
         let mut sessions = status.map(|status| status.sessions).unwrap_or_default();

@@ -94,7 +94,7 @@ pub struct NodeCounters {
     pub journals_found_dirty: u64,
 }
 
-/// The committer and the publisher.
+/// The threads of `periodic.rs`: the committer and the publisher.
 type Writers = (PeriodicThread, PeriodicThread);
 
 pub(crate) struct Inner {
@@ -191,7 +191,7 @@ impl Node {
         all.max_by_key(|&(_, age)| age)
     }
 
-    /// Returns the volume's file or device, and the age of the oldest request that this has yet to serve.
+    /// Returns the volume's file or device, and the age of the oldest request that the device has yet to serve.
     #[must_use]
     pub fn disk_wait(&self) -> (&Path, Duration) {
         let oldest = self.inner.filesystem.volume.oldest_request();
@@ -339,7 +339,9 @@ impl Inner {
     }
 
     fn runtime(&self) -> &tokio::runtime::Runtime {
-        self.runtime.as_ref().expect("it goes with the node")
+        self.runtime
+            .as_ref()
+            .expect("the runtime lives as long as the node")
     }
 
     fn messages(&self) -> u64 {

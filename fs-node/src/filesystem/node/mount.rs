@@ -6,8 +6,8 @@
 //! ([`super::recover`]).
 //!
 //! A clean journal does not show that a dead node's removed files are freed: a tool or a kernel may have replayed it.
-//! Only a *settled* one does ([`journal::Head::is_settled`]). A node that finds any other takes the work over and
-//! settles that journal. Its own stays unsettled until it has done the work and leaves.
+//! Only a *settled* one does ([`journal::Head::is_settled`]). A node that finds an unsettled journal takes the work
+//! over and settles that journal. The node's own journal stays unsettled until the node has done the work and leaves.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};

@@ -24,7 +24,7 @@ use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
 
-/// How long a cancelled start keeps trying to fence. A session that owes a replay cannot say goodbye.
+/// How long a cancelled start keeps trying to fence. A session with an assigned replay cannot close cleanly.
 const FENCING_MAX: Duration = Duration::from_secs(5);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -91,8 +91,8 @@ impl Recovery {
         self.shared.replayed.load(Ordering::Relaxed)
     }
 
-    /// Waits for a replay in progress. Programs go on as soon as the servers have its report, and can unmount before the
-    /// task has queued the dead node's unfinished work.
+    /// Waits for a replay in progress. Programs continue as soon as the servers have its report, and can unmount before
+    /// the task has queued the dead node's unfinished work.
     pub(super) fn await_replay(&self, runtime: &Runtime) {
         drop(runtime.block_on(self.shared.replaying.lock()));
     }
@@ -121,7 +121,7 @@ async fn wait(
 ) {
     loop {
         let order = tokio::select! {
-            // The cluster refuses the goodbye of a session that owes a replay.
+            // The cluster refuses to close a session that has an assigned replay.
             biased;
             order = lockspace.replay_wanted() => order,
             () = shared.stopping.notified() => return,
@@ -316,8 +316,8 @@ pub(super) fn replay_owed(
         let fenced = runtime.block_on(cancel.or_within(FENCING_MAX, fence(volume, order.dead)))?;
         fenced.map_err(VolumeError::Write)?;
         let heads = heads(volume)?;
-        // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
-        // loses nothing: its first node replays every dirty journal.
+        // No node is alive, so the volume may have been repaired or created again. If this is a copy instead, the
+        // original loses nothing: its first node replays every dirty journal.
         if let Err(error) = check_found(&heads, lockspace, order.dead) {
             tracing::warn!(%error, "the journal of {} is not replayed", order.name);
         }

@@ -64,8 +64,8 @@ impl Node {
         Self::start_on_terms(config, sharing, Terms::default(), cancel)
     }
 
-    /// Works like [`Self::start_for_mount`]. A node that may pause must serve nothing but its mount, since its tasks
-    /// would use their cache without a lease.
+    /// Works like [`Self::start_for_mount`]. A node that may pause (outlive its lease, and wait for a renewal) must
+    /// serve only its mount, since its tasks would use their cache without a lease.
     ///
     /// # Errors
     /// As [`Self::start_unless`].
@@ -119,7 +119,8 @@ impl Node {
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
-            // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
+            // Only the later check is free of races, but by then the node may have an assigned replay, and be unable to
+            // leave.
             check_no_offline_writer(&config, &volume, &client, cancel)?;
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
@@ -274,7 +275,7 @@ fn join(
         .inspect_err(|_| recovery.stop(runtime))?;
     let (writers, read_ahead, faults, freezing) =
         begin_work(&filesystem, mounted.journal(), step_locks).inspect_err(|_| {
-            // Report the first error. If the volume fails here, the node withdraws without a goodbye.
+            // Report the first error. If the volume fails here, the node withdraws without closing its session.
             let _ = mounted.leave(&filesystem);
             recovery.stop(runtime);
         })?;

@@ -21,8 +21,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The servers count as unreachable if they have not renewed the lease for two thirds of it, or for this long.
 const UNRENEWED_MAX: Duration = Duration::from_secs(10);
 
-/// How long a node waits for a pause to end, and then for a leader to receive its goodbye. Each is longer than an
-/// election.
+/// How long a node waits for a pause to end, and then for a leader to receive its *goodbye*, the message that closes
+/// the session. Each is longer than an election.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 
@@ -97,7 +97,7 @@ impl Node {
 }
 
 impl Inner {
-    /// Ends the node's threads, and releases all that it holds.
+    /// Ends the node's threads, and releases its journal and its locks.
     fn leave(&self, is_saved: &AtomicBool) -> Result<(), IoError> {
         let filesystem = &self.filesystem;
         filesystem.cache.revoke_mappings();
@@ -139,7 +139,7 @@ impl Inner {
         }
     }
 
-    /// Aborts all waits of [`Self::leave`] if the servers are unreachable. Returns whether it had to, before `left`
+    /// Aborts all waits of [`Self::leave`] if the servers are unreachable. Returns whether it did so before `left`
     /// reported the end.
     fn cut_short(&self, left: &Receiver<()>, is_saved: &AtomicBool) -> bool {
         if self.sharing != Sharing::Cluster {

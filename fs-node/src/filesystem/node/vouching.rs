@@ -1,5 +1,5 @@
 //! A node's part in [`dlm_admin::vouching`]: it vouches for its predecessors and for nodes that have left their last
-//! words on the volume, and lets others vouch for it.
+//! words on the volume (`store/last_words.rs`), and lets others vouch for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::filesystem::volume::Volume;
 /// A node writes its last words with a third of its lease left, so they are read before its fence begins.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// Last words are usually followed by a goodbye, which is cheaper for the cluster.
+/// Last words are usually followed by the closing of the session, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct Vouching {

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 type Begun = (Instant, &'static str);
 
-/// The work under way: one entry for each busy thread.
+/// The jobs in progress: one entry for each busy thread.
 #[derive(Debug, Default)]
 pub(crate) struct Duties(Mutex<Vec<Begun>>);
 
-/// A piece of that work, which ends when this is dropped.
+/// One job, which ends when this is dropped.
 pub(crate) struct Duty<'a> {
     duties: &'a Duties,
     begun: Begun,
@@ -26,7 +26,7 @@ impl Duties {
         }
     }
 
-    /// Returns the oldest piece of work and its age.
+    /// Returns the oldest job and its age.
     pub(crate) fn oldest(&self) -> Option<(&'static str, Duration)> {
         let (since, what) = *self.all().iter().min()?;
         Some((what, since.elapsed()))

@@ -32,7 +32,8 @@ pub(crate) fn mark_mounted(path: &Path) -> Result<Usage, VolumeError> {
 }
 
 /// Returns the volume's disk if it is set to use reservations. A key belongs to a machine, so the node must then be
-/// this machine's only one. A predecessor counts until its last write has ended, which the new key would let through.
+/// this machine's only one. An earlier node counts until its last write has ended, because the new key would let that
+/// write through.
 pub(crate) fn disk_with_reservations(
     path: &Path,
     device: &dyn Store,
@@ -54,8 +55,8 @@ pub(crate) fn mark_exclusive(path: &Path, writes: bool) -> Result<Usage, VolumeE
 }
 
 /// Checks that no command on another machine is writing the volume. The result is final only once the volume's
-/// lockspace is open. But a session that owes a replay there cannot leave cleanly, so a node should also check before
-/// it opens the lockspace.
+/// lockspace is open. But from then on the cluster may assign a replay to the session, which then cannot leave cleanly.
+/// So a node should also check before it opens the lockspace.
 pub(crate) async fn check_no_offline_writer(
     path: &Path,
     superblock: &Superblock,

@@ -1,4 +1,5 @@
-//! A node's only access to its device. Every write and discard passes the same checks here.
+//! A node's only access to its device. Every write and discard passes the same checks here: the freeze barrier, the
+//! cluster's tenure of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the reservation key.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::tenure::Tenure;
 use super::{DeviceFile, RawBuf, Store};
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
-/// the node is paused, no write starts and no operation returns.
+/// the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts and no
+/// operation returns.
 pub(crate) struct GuardedDevice {
     device: Arc<DeviceFile>,
     is_shared: bool,
@@ -85,7 +87,7 @@ impl GuardedDevice {
         self.closed.get_or_init(|| why.to_owned());
     }
 
-    /// Makes all further writes fail, and waits for those in progress. The session may say goodbye only after this,
+    /// Makes all further writes fail, and waits for those in progress. The node may close its session only after this,
     /// because the cluster then releases the node's locks at once.
     pub(crate) fn stop_writes(&self) {
         self.close("the node has left");

@@ -1,5 +1,5 @@
 //! A node's *last words*: a sector in which a leaving node attests that it has stopped writing, in case no lock server
-//! receives its goodbye.
+//! receives its *goodbye*, the message that closes its session.
 //!
 //! A node writes its session's number and nonce as its very last write. They prove that it has stopped, also on any
 //! copy of the volume. If the sector is overwritten or erased, the only cost is a fence.

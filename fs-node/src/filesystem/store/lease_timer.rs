@@ -4,9 +4,10 @@
 //! is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing has
 //! no such gap, because its next write must read the clock again. Its timer is off, and it outlives its lease.
 //!
-//! A node that may pause has to outlive a write that hangs, since one outage often cuts both the servers and the
-//! storage off. So if it still runs when no write may begin any more, it *bars* its descriptor and turns the timer off.
-//! That stops the same writes as SIGKILL: all that have not entered the kernel.
+//! A node that may *pause* (wait for a renewal after its lease has expired) has to outlive a write that hangs, since
+//! one outage often cuts off both the servers and the storage. So if it still runs when no write may begin any more, it
+//! *bars* the device: it replaces its descriptor with one that fails all writes, and turns the timer off. That stops
+//! the same writes as SIGKILL: all that have not entered the kernel.
 //!
 //! The kernel drops a timer's SIGKILL if the process is the first of a container. There each writing thread also gets
 //! a timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
@@ -230,7 +231,7 @@ pub(crate) fn has_time_for_a_write(lease: Lease) -> bool {
 }
 
 impl Permit {
-    /// Returns whether the write may have met a barred device, so that it has to be repeated.
+    /// Returns whether the device was barred during the write, which the caller must then repeat.
     pub(super) fn was_revoked(&self) -> bool {
         self.timer.state().bars != self.bars
     }

@@ -1,5 +1,6 @@
-//! Asks the lock servers why a volume has no beat. Its nodes may be dead, or their writes may be stuck in flight and
-//! arrive later. Or the device is a copy, and the nodes write their beats to the original.
+//! Asks the lock servers why a volume shows no *beat*, the periodic write of [`fs_core::tenure`]. Its nodes may be
+//! dead, or their writes may be stuck in flight and arrive later. Or the device is a copy, and the nodes write their
+//! beats to the original.
 //!
 //! | the servers know | the device is |
 //! |---|---|
@@ -28,7 +29,7 @@ pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags
 const ANSWERS_NEEDED: u32 = 2;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The lock servers to ask about a volume without beats, besides those that the volume records.
+/// The lock servers to ask about a volume without beats, besides those that its owner sector names.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
@@ -208,7 +209,7 @@ impl<'a> Challenge<'a> {
                 .filter(|one| one.granted == Some(Mode::Pr))
             {
                 let key = (resource.epoch, lock.session, lock.lock);
-                // A callback marks the lock, and only a conversion takes the mark off.
+                // A callback marks the lock, and only a conversion clears the mark.
                 let has_answered = u32::from(lock.told.is_none());
                 answers.insert(
                     key,

@@ -69,7 +69,7 @@ fn warn(error: &io::Error) {
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     waiting: Duties,
-    /// How many are being repeated. Only the first is logged.
+    /// How many requests are being retried. Only the first is logged.
     repeated: AtomicUsize,
 }
 

@@ -21,7 +21,7 @@ use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
 /// The interval between two reads of the recorded owner's beat.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long the original's nodes have to show that a device is a copy.
+/// How long [`is_copy`] waits for a node to complete a beat on the original device.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
 /// After this many slow beats in a row, a node marks its tenure as slow. A single one may be due to a path failover.
@@ -139,7 +139,7 @@ impl Tenure {
     }
 }
 
-/// Starts a bid from what the device shows now.
+/// Starts a bid from the device's current beat.
 pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
     let beat = read_beat(device)?;
     Ok(Bid::new(now_us(), beat))
@@ -206,7 +206,7 @@ pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Ow
     find_owner(path, true, |owner| runtime.block_on(silence.check(owner)))
 }
 
-/// Returns whether the nodes of `lockspace` are seen to beat on another device than the one at `path`.
+/// Returns whether a node of `lockspace` completes a beat that does not arrive on the device at `path`.
 ///
 /// # Errors
 /// If the device cannot be opened or read.

@@ -45,7 +45,7 @@ pub(crate) struct Change<'a> {
     patient: bool,
     /// Whether the current search for space began with all frees committed.
     is_last_search: bool,
-    /// The last step of the background freeing that the operation has seen.
+    /// The last step of the background freeing of unlinked inodes that the operation has seen.
     freed: u64,
     asking: Asking,
     /// How many groups the node knew when the operation began, or last caught up.
@@ -302,7 +302,7 @@ impl<'a> Change<'a> {
         added.map_err(|error| self.filesystem.failed(&error))
     }
 
-    /// Provides what the operation needs for its next attempt.
+    /// Meets the `need` that ended the last attempt.
     fn satisfy(&mut self, need: Need) -> Result<(), IoError> {
         match need {
             Need::Inode(_) => unreachable!("the caller's"),

@@ -1,4 +1,5 @@
-//! Adds resource groups and journals, and catches up with those that other nodes have added.
+//! Adds resource groups and journals, and *catches up*: reads those that other nodes have added. A node that may have
+//! missed some is *in doubt* (`volume/shape.rs`).
 //!
 //! The glock of `rindex` is the last in the lock order: its holder waits only for groups that no other task knows. So
 //! any operation may catch up. The master directory's glock is the first, and only a task that adds a journal takes it.

@@ -165,7 +165,8 @@ impl Filesystem {
         }
     }
 
-    /// Leaves out `jindex` and `per_node`, which move when a journal is added, and whose glocks no node keeps.
+    /// Returns whether the inode is a system file, except for `jindex` and `per_node`, which move when a journal is
+    /// added, and whose glocks no node keeps.
     fn is_system_file(&self, number: u64) -> bool {
         let system = self.volume.system();
         let common = [

@@ -27,14 +27,14 @@ const RENAME: GlockName = GlockName {
 /// The most entries in one batch of a listing.
 const BATCH_MAX: usize = 1024;
 
-/// The inodes that a rename has moved in each direction, and the one that has lost its last name.
+/// The inodes that a rename has moved in each direction, and the inode that has lost its last name.
 pub(crate) struct Moved {
     pub(crate) forth: Option<u64>,
     pub(crate) back: Option<u64>,
     pub(crate) gone: Option<Inum>,
 }
 
-/// After each change, the node keeps a directory's glock for `1 / PAUSES_PER_TURN` of its turn.
+/// After each change, the node keeps a directory's glock for `1 / PAUSES_PER_TURN` of `Filesystem::directory_turn`.
 const PAUSES_PER_TURN: u32 = 5;
 
 /// Holds a directory for a change. Moving it to another node costs a commit and a write-back, so it stays while further
@@ -90,8 +90,8 @@ impl Filesystem {
         }
     }
 
-    /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller holds
-    /// no resource group.
+    /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller
+    /// holds no resource group.
     pub(crate) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         match self.inode(number) {
             Err(IoError::Filesystem(Error::NotFound))
@@ -333,9 +333,9 @@ impl Filesystem {
             .gone)
     }
 
-    /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
-    /// name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names' inodes before any other node
-    /// can see the change.
+    /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout that they own under
+    /// the old name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names' inodes before any
+    /// other node can see the change.
     pub(crate) fn move_name_leaving(
         &self,
         owner: Owner,

@@ -1,5 +1,6 @@
-//! The statfs counts. As in gfs2, each node counts its allocations and frees locally, and adds them to the global
-//! counts periodically and when it leaves. If a node dies, the one that replays its journal adds its counts.
+//! The statfs counts. As in gfs2, each node counts its allocations and frees locally, and *publishes* them: it adds
+//! them to the global counts periodically and when it leaves. If a node dies, the one that replays its journal adds its
+//! counts.
 
 use std::time::Duration;
 

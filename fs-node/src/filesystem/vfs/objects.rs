@@ -28,15 +28,15 @@ pub(crate) struct Retirement {
     pub(crate) kernel: OnceLock<Weak<dyn KernelCaches>>,
 }
 
-/// What the kernel caches above a mount.
+/// The kernel's caches above a mount.
 pub(crate) trait KernelCaches: Send + Sync {
     /// Drops the attributes that are cached under an inode's glock.
     fn invalidate(self: Arc<Self>, inode: u64);
 
-    /// Begins to drop an inode's pages, in order to return the loan of its glock.
+    /// Begins to drop an inode's pages, so that the kernel's cache no longer needs the glock.
     fn recall(self: Arc<Self>, inode: u64);
 
-    /// Waits until the node has all that programs have stored into mappings so far.
+    /// Waits until the kernel has written back all earlier stores into mappings.
     fn save(self: Arc<Self>);
 
     /// See [`Objects::describe`].

@@ -32,7 +32,10 @@ impl Orphans {
         let (freeing, evicting) = (Arc::downgrade(filesystem), Arc::downgrade(filesystem));
         let orphans = &filesystem.orphans;
         let (entries, backlog) = sync_channel(BACKLOG_MAX);
-        orphans.backlog.set(entries).expect("it begins once");
+        orphans
+            .backlog
+            .set(entries)
+            .expect("the threads start once");
         let sweeper = Sweeper::new(filesystem.glocks.task("orphans"));
         let free = move |work| {
             let _vital = Vital::new(freeing.clone());
@@ -107,8 +110,8 @@ impl Filesystem {
         Ok(exists)
     }
 
-    /// Queues the rest of a truncation that a crash has interrupted. No list has such inodes, so as in gfs2 that waits
-    /// until a node comes across one. The caller holds the inode's glock.
+    /// Queues the rest of a truncation that a crash has interrupted. The volume keeps no list of such inodes, so as in
+    /// gfs2 the truncation waits until a node accesses the inode. The caller holds the inode's glock.
     pub(super) fn notice_truncation(&self, dinode: &Dinode) {
         if dinode.flags.contains(DinodeFlags::TRUNCATING) && self.volume.writable().is_ok() {
             self.orphans.enqueue(Work::Truncate(dinode.inum.address));

@@ -3,8 +3,8 @@
 //! Each quota has a glock, whose value block holds the limits and the published usage. An operation that changes the
 //! usage holds it in SH, so that no node publishes meanwhile. A node keeps its unpublished changes in its own file
 //! ([`quota::Pending`]). As in gfs2, it publishes them periodically, when it leaves, and as soon as the limit could be
-//! exceeded if every node had used as much. Until then, the nodes together can exceed the limit. Unlike gfs2, it
-//! never keeps freed space of a limited quota to itself, so no node counts more than the true usage.
+//! exceeded if every node had used as much. Until then, the nodes together can exceed the limit. Unlike gfs2, a node
+//! publishes freed space of a limited quota at once, so no node counts more than the true usage.
 
 mod state;
 

@@ -1,5 +1,5 @@
-//! File data that bypass the node's page cache: the kernel above a mount has its own, and a memory file cannot be as
-//! long as a sparse file.
+//! Reads and writes that bypass the node's page cache. The kernel above a mount has its own, and a memory file cannot
+//! be as long as a sparse file.
 
 use std::io;
 use std::ops::Range;
@@ -29,7 +29,8 @@ impl Filesystem {
         self.read_held(cached, offset, len, with)
     }
 
-    /// Works like [`Self::read_bytes`] for a reader that caches nothing, and so can run beside [`Self::overwrite`].
+    /// Works like [`Self::read_bytes`] for a reader that caches nothing, and so can run concurrently with
+    /// [`Self::overwrite`].
     pub(crate) fn read_direct(
         &self,
         owner: Owner,

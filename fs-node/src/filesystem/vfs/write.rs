@@ -118,8 +118,8 @@ impl Filesystem {
         Ok(offset..offset + done as u64)
     }
 
-    /// Makes an inode's transactions and its queued data durable. That needs no glock: a node that has given it up has
-    /// written both.
+    /// Makes an inode's transactions and its queued data durable. That needs no glock: a node that has released the
+    /// glock has written both.
     pub(crate) fn sync_changes(&self, number: u64) -> Result<(), IoError> {
         let synced = self.volume.sync(GlockName::inode(number));
         synced.map_err(|error| self.failed(&error))

@@ -4,8 +4,9 @@
 //! and a flush for all earlier ones. So the journal's flush before each header also puts the data of new blocks before
 //! their commit, and the last write to a freed block before its reuse.
 //!
-//! Background threads write long runs at once. Short runs stay queued, so that adjacent writes can be merged into them.
-//! A thread that waits for a run writes it itself, so an `fsync` wakes no other thread.
+//! A *run* is a range of consecutive bytes that belongs to one file. Background threads write long runs at once. Short
+//! runs stay queued, so that adjacent writes can be merged into them. A thread that waits for a run writes it itself,
+//! so an `fsync` wakes no other thread.
 
 use std::io;
 use std::ops::Range;
@@ -20,7 +21,7 @@ use crate::filesystem::store::{RawBuf, Store};
 
 /// The queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
 const RUNS_MAX: usize = 32;
-/// How many of the newest runs may stay because they are short: one for each file that grows at the same time.
+/// How many of the newest runs may stay queued because they are short: one for each file that grows at the same time.
 const STAYING_MAX: usize = 8;
 /// The most threads, and so the depth of the device's queue.
 const WRITERS_MAX: usize = 4;
@@ -153,7 +154,10 @@ impl WriteBehind {
             }
         };
         let run = &mut queue.runs[nth];
-        let buffer = run.data.as_mut().expect("no thread writes it");
+        let buffer = run
+            .data
+            .as_mut()
+            .expect("no other thread is writing this run");
         buffer[(at - run.bytes.start) as usize..][..data.len()].copy_from_slice(data);
         run.bytes.end = run.bytes.end.max(bytes.end);
         self.note_write();
@@ -170,7 +174,7 @@ impl WriteBehind {
         } else if queue.writers < WRITERS_MAX {
             let this = Arc::clone(self);
             let thread = std::thread::Builder::new().name("write-behind".into());
-            // If no thread can be started, those that wait do the writing.
+            // If no thread can be started, the waiting threads do the writing.
             queue.writers += usize::from(thread.spawn(move || this.work()).is_ok());
         }
     }
@@ -193,7 +197,10 @@ impl WriteBehind {
 
     fn write_run<'a>(&'a self, mut queue: Locked<'a>, nth: usize) -> Locked<'a> {
         let run = &mut queue.runs[nth];
-        let data = run.data.take().expect("no thread writes it");
+        let data = run
+            .data
+            .take()
+            .expect("no other thread is writing this run");
         let (ticket, at, len) = (run.ticket, run.bytes.start, run.len());
         drop(queue);
         let addr = data.as_ptr() as usize;
@@ -209,7 +216,7 @@ impl WriteBehind {
         queue
     }
 
-    /// Writes one of the `wanted` runs, or waits for a write to end if other threads have them all.
+    /// Writes one of the `wanted` runs, or waits for a write to end if other threads are writing them all.
     fn advance<'a>(&'a self, queue: Locked<'a>, wanted: impl Fn(&Run) -> bool) -> Locked<'a> {
         match queue
             .runs

@@ -8,7 +8,7 @@ use crate::filesystem::store::AlignedBuf;
 /// The size of a reused buffer, and of the kernel's largest request to a mount.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
-/// Enough for a full queue of writes and for the readers beside it.
+/// Enough for a full queue of writes and for concurrent readers.
 const SPARE_MAX: usize = 48;
 
 static SPARE: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());

@@ -8,7 +8,8 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::{Volume, is_plain};
 
-/// Results are valid under the glocks that the caller holds. An error only means a cache miss.
+/// A volume that reads only from its cache. Results are valid under the glocks that the caller holds. An error only
+/// means a cache miss.
 pub(crate) struct CachedOnly<'a>(pub(crate) &'a Volume);
 
 impl CachedOnly<'_> {

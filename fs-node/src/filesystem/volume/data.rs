@@ -57,8 +57,11 @@ impl Volume {
         let _inside = self.barriers.changes.enter();
         for segment in segments {
             let (part, rest) = data.split_at(length(segment) as usize);
-            self.store
-                .put(under, segment.at.expect("its blocks are allocated"), part)?;
+            self.store.put(
+                under,
+                segment.at.expect("the caller has allocated the blocks"),
+                part,
+            )?;
             data = rest;
         }
         Ok(())
@@ -81,7 +84,7 @@ impl Volume {
         let shift = self.geometry().block_shift();
         let _inside = self.barriers.changes.enter();
         extents.iter().try_for_each(|extent| {
-            let at = extent.address.expect("its blocks are allocated") << shift;
+            let at = extent.address.expect("the caller has allocated the blocks") << shift;
             self.store
                 .put(under, at, &vec![0; (extent.length() << shift) as usize])
         })

@@ -332,7 +332,7 @@ impl Log {
         store.flush()
     }
 
-    /// Notes an inode that the caller is about to add.
+    /// Records a new inode, whose transaction the caller is about to add.
     pub(crate) fn creating(&self, number: u64) {
         self.state().created.insert(number);
     }
@@ -407,8 +407,8 @@ impl Log {
         }
     }
 
-    /// Works like [`Self::end`], and then blocks all other threads' writes. The caller has closed the volume's
-    /// freeze barriers.
+    /// Works like [`Self::end`], and then blocks all other threads' writes. The caller has closed the volume's freeze
+    /// barriers.
     pub(crate) fn freeze(&self, volume: &Volume) -> io::Result<bool> {
         let is_clean = self.end_with(volume, LogFlags::FREEZE)?;
         if is_clean {
@@ -418,7 +418,7 @@ impl Log {
         Ok(is_clean)
     }
 
-    /// Undoes the clean header of [`Self::freeze`], if it got that far. The caller opens the barriers afterwards.
+    /// Undoes the clean header of [`Self::freeze`], if that has written one. The caller opens the barriers afterwards.
     pub(crate) fn thaw(&self, volume: &Volume) -> io::Result<()> {
         match volume.device().barrier.is_closed() {
             true => self.claim(volume),

@@ -119,14 +119,14 @@ impl Volume {
         &self.barriers
     }
 
-    /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.
+    /// Ends all writing, and waits for the writes in progress. The node may close its session only after this.
     pub(crate) fn stop_writes(&self) {
         self.device.as_ref().inspect(|device| device.stop_writes());
     }
 
     /// Returns this node's journal.
     pub(crate) fn log(&self) -> &Log {
-        self.log.get().expect("it was claimed when it was mounted")
+        self.log.get().expect("the mount has claimed a journal")
     }
 
     /// Sets the journal for all further changes.
@@ -153,7 +153,7 @@ impl Volume {
     }
 
     /// Caches the blocks of these inodes, with one read for those that lie close together. The caller holds their
-    /// glocks, and the numbers are sorted. Any error is left to the read of a single block.
+    /// glocks, and the numbers are sorted. Ignores errors, which the later read of a single block reports.
     pub(crate) fn read_inodes(&self, mut numbers: Vec<u64>) {
         /// Reading a longer gap costs more than a separate request.
         const GAP_BYTES_MAX: u64 = 64 << 10;

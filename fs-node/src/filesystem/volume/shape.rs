@@ -1,8 +1,9 @@
-//! What a node knows of the volume's size, resource groups and journals. All three only grow.
+//! The volume's *shape* as this node knows it: its size, resource groups and journals. All three only grow.
 //!
 //! A node that adds groups holds the glock of `rindex` in EX. So while a node has that glock cached, it knows all
-//! groups. Once it has lost it, it is *in doubt*: it accepts pointers to any block of the device behind its last group,
-//! which lets it read without waiting. Before it needs such a block's group, it takes the glock and catches up.
+//! groups. After it has lost the glock, the node is *in doubt*: it accepts pointers to any block of the device behind
+//! its last group, which lets it read without waiting. Before it needs such a block's group, it takes the glock and
+//! *catches up*: it reads the index again.
 //!
 //! The journals are read without a glock, because a replay cannot wait for one. [`fs_core::gfs2::journal::add`] keeps
 //! them readable at all times.
@@ -81,7 +82,7 @@ impl Volume {
     /// Returns the locations of the system files, with the journals that this node knows.
     pub(crate) fn system(&self) -> Arc<System> {
         let system = self.shape.known().system.clone();
-        system.expect("it was found when it was mounted")
+        system.expect("the mount has found the system files")
     }
 
     /// Returns whether the volume may have resource groups that this node does not know.

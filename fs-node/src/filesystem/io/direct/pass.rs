@@ -1,4 +1,5 @@
-//! One pass of a direct I/O: drives one [`LockSet`], from locking the target to releasing all locks.
+//! One pass of a direct I/O: drives one [`LockSet`], from locking the *target* (the file that is read or written) to
+//! releasing all locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -363,7 +364,7 @@ impl<'a> Pass<'a> {
         self.submit()?;
         match self.drive(Event::ChunkDone)? {
             Flow::Go => Ok(()),
-            _ => unreachable!("nothing follows a chunk but the next"),
+            _ => unreachable!("the lock set answers a chunk only by starting the next"),
         }
     }
 
@@ -502,7 +503,10 @@ impl<'a> Pass<'a> {
         }
         let at = (self.offset + self.done) as u64;
         let volume = &self.task.filesystem.volume;
-        let dinode = self.dinode.as_ref().expect("the target was taken");
+        let dinode = self
+            .dinode
+            .as_ref()
+            .expect("the pass has locked the target");
         let result = match self.direction {
             Direction::Read => volume.read_data(dinode, at, &self.iov, zero_user),
             Direction::Write => volume.write_data(dinode, at, &self.iov),

@@ -51,7 +51,7 @@ struct ScsiRequest {
 #[derive(Default)]
 pub(super) struct ScsiResult {
     pub(super) status: u8,
-    /// Not 0 if the command or its answer was lost on the way.
+    /// Not 0 if the adapter or the transport has lost the command or its answer.
     pub(super) host_status: u16,
     pub(super) sense: [u8; 32],
 }

@@ -31,12 +31,13 @@ const CONFLICT: u32 = 0x83;
 /// Room for 2,047 keys.
 const REPORT_BYTES: usize = 128 << 10;
 
-/// The size of an entry and the place of its key, which depend on the size of a host's ID. The header is as long.
+/// The size of a report's entry and the offset of its key, which depend on the size of a host's ID. The report's header
+/// is as long as an entry.
 type Form = (usize, usize);
 const LONG_IDS: Form = (64, 8);
 const SHORT_IDS: Form = (24, 16);
 
-/// Carries commands to a disk. Tests replace the kernel with it.
+/// Sends commands to a disk. Tests implement it with a scripted disk.
 pub(super) trait Transport {
     /// Works like [`kernel::nvme`].
     fn execute(

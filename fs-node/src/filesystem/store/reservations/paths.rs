@@ -21,7 +21,7 @@ pub struct SharedDisk {
     is_map: bool,
 }
 
-/// The paths that a [`SharedDisk`] had at one time.
+/// The open paths of a [`SharedDisk`], as they were when [`SharedDisk::paths`] ran.
 #[derive(Debug)]
 pub struct Paths {
     open: Vec<OpenPath>,

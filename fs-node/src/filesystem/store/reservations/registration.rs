@@ -1,7 +1,8 @@
-//! A node's reservation key, and the fencing of other nodes by removing theirs.
+//! A node's reservation key, and the fencing of other nodes by removing theirs. [`fs_core::reservations`] has the
+//! rules, and [`fs_core::tenure`] defines tenures, bids and beats.
 //!
-//! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace.
-//! So a key whose lock is free belongs to no live node of the cluster, and never will again.
+//! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace
+//! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
 
 use std::io;
 use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
@@ -32,7 +33,7 @@ const BEAT_MAX: Duration = Duration::from_secs(5);
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// How often a refused write is repeated. Each time, another path may have appeared.
+/// How many times a refused write is retried. Each time, another path may have appeared.
 const REPEATS_MAX: usize = 8;
 
 /// A node's right to write to its disk.
@@ -91,7 +92,7 @@ impl Registration {
         Ok(())
     }
 
-    /// Registers in place of this machine's keys, each of which has to pass `may_replace`.
+    /// Registers in place of this machine's keys, if `may_replace` accepts each of them.
     async fn register(&self, may_replace: impl AsyncFn(Key) -> io::Result<()>) -> io::Result<()> {
         let (mut former, mut is_refused) = (Vec::new(), false);
         // A path that was down during one search shows its key only in the next.
@@ -125,7 +126,7 @@ impl Registration {
         }
     }
 
-    /// Runs `call` on the present paths, and again after each temporary error, until the session ends.
+    /// Runs `call` on the current paths, and again after each temporary error, until the session ends.
     async fn ask<T>(
         &self,
         call: impl Fn(&Paths) -> Result<T, Failure<io::Error>>,
@@ -174,8 +175,8 @@ impl Registration {
         }
     }
 
-    /// Makes the disk refuse the writes of `dead`. Also removes the keys of all sessions that have ended, because a path
-    /// of the dead node that was down when it mounted can still have one of those. Blocks its thread.
+    /// Makes the disk refuse the writes of `dead`. Also removes the keys of all sessions that have ended, because a
+    /// path that was down when the dead node mounted can still have such a key. Blocks its thread.
     pub(crate) async fn fence(&self, dead: Option<SessionId>) -> io::Result<()> {
         let removing = retry_while_busy(|| self.nodes.lock(REMOVING, Mode::Ex)).await;
         let _removing = removing.map_err(io::Error::other)?;

@@ -43,7 +43,7 @@ const REPORT_BYTES: u16 = 16 << 10;
 /// A disk reports each unit attention, such as for a removed key, by rejecting one command.
 const ATTEMPTS: usize = 16;
 
-/// Carries commands to a disk. Tests replace the kernel with it.
+/// Sends commands to a disk. Tests implement it with a scripted disk.
 pub(super) trait Transport {
     /// Works like [`kernel::scsi`].
     fn execute(&self, command: &[u8; 10], data: &mut [u8], reads: bool) -> io::Result<ScsiResult>;

@@ -1,4 +1,5 @@
-//! Reads and writes a volume's [`Marks`].
+//! Reads and writes the setting that makes a volume's nodes use reservations. The volume stores it as several
+//! [`Marks`].
 
 use std::io;
 use std::path::Path;
@@ -16,7 +17,7 @@ pub(super) struct Setting {
     pub(super) is_on: bool,
     is_volume: bool,
     marks: Marks,
-    /// The number and the content of the block for the copy, unless it is damaged.
+    /// The number and the content of the block that holds the setting's copy, unless that block is damaged.
     home: Option<(u64, Block)>,
 }
 

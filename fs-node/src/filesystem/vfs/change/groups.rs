@@ -1,4 +1,4 @@
-//! The resource groups of an operation.
+//! Finds and locks the resource groups that an operation needs.
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{HolderFlags, Role, State};

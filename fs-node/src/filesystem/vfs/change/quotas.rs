@@ -1,4 +1,4 @@
-//! The quotas that an operation affects.
+//! Locks, checks and publishes the quotas that an operation affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Space that is about to become free. Unlinked inodes are freed in the background, but a program that has removed a
-//! file counts on its blocks at once, on every node.
+//! Makes allocations wait for space that is about to become free. Unlinked inodes are freed in the background, but a
+//! program that has removed a file expects to reuse its blocks at once, on every node.
 //!
 //! So a node holds [`FREEING`] in SH from before an unlink returns until the inode is freed. A node that finds no space
 //! gives up only after it has had that glock in EX and has searched once more.
@@ -123,7 +123,7 @@ impl Awaited {
         }
     }
 
-    /// Releases the glock for good.
+    /// Releases the glock permanently.
     pub(super) fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;

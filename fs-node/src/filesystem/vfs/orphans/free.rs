@@ -155,12 +155,12 @@ impl Filesystem {
     }
 
     /// Checks whether a block holds an inode that has no links and is not freed yet. If the caller has opened that
-    /// inode, it stays so. The caller may hold the inode's glock, but no resource group.
+    /// inode, no node can free it afterwards. The caller may hold the inode's glock, but no resource group.
     pub(crate) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
         Ok(self.block_state(owner, number)? == BlockState::Unlinked)
     }
 
-    /// Returns what the bitmap says of a block.
+    /// Returns a block's state in the bitmap.
     pub(in crate::filesystem::vfs) fn block_state(
         &self,
         owner: Owner,
@@ -193,7 +193,8 @@ impl Filesystem {
         self.check_group(at).map(|()| holder)
     }
 
-    /// Lists the unlinked inodes in the group with index `at` that no living node is trying to free, and perhaps others.
+    /// Lists the unlinked inodes in the group with index `at` that no living node is trying to free, and perhaps
+    /// others.
     pub(super) fn find_orphans(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
         // The search ends with the last group that the node knows.
         if at + 1 == self.volume.index().groups().len() {

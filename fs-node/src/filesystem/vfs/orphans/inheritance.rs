@@ -1,4 +1,4 @@
-//! Publishes the statfs and quota changes that dead nodes left with their journals.
+//! Publishes the statfs and quota changes that dead nodes left with their journals: adds them to the volume's totals.
 //!
 //! That needs the journal's glock. A node only tries it, because an owner never releases it and publishes the changes
 //! itself. But a failed try does not prove that there is an owner: the lock's master may not have purged the dead
@@ -10,7 +10,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
 /// The pause between attempts doubles from the first value to the last, which makes about a minute in all. After that,
-/// the next node to mount the volume publishes what is left.
+/// the next node to mount the volume publishes the remaining changes.
 const PAUSE_FIRST: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_secs(40);
 /// The longest pause of a node that is leaving.

@@ -20,7 +20,7 @@ pub(super) const USERS_CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
 pub(super) const BACKLOG_MAX: usize = 128;
 
-/// The most inodes that a node remembers for its unmount. With more, it searches all groups then.
+/// The most inodes that a node remembers for its unmount. If there are more, the unmount searches all groups.
 pub(super) const DOUBTFUL_MAX: usize = 16_384;
 
 /// Reports inodes that another node wants to free.
@@ -76,7 +76,7 @@ impl<T: Send + 'static> Worker<T> {
         name: &str,
         run: impl FnOnce(Receiver<T>) + Send + 'static,
     ) -> std::io::Result<()> {
-        let work = locked(&self.work).take().expect("it begins once");
+        let work = locked(&self.work).take().expect("a worker starts once");
         let thread = std::thread::Builder::new().name(name.into());
         *locked(&self.thread) = Some(thread.spawn(move || run(work))?);
         Ok(())
@@ -175,7 +175,7 @@ impl Orphans {
     }
 }
 
-/// Waits for work, and returns `look` if none comes within `pause`.
+/// Waits for work, and returns `look` if none arrives within `pause`.
 pub(super) fn next<T>(work: &Receiver<T>, pause: Option<Duration>, look: T) -> Option<T> {
     let Some(pause) = pause else {
         return work.recv().ok();

@@ -18,7 +18,7 @@ use crate::filesystem::vfs::Filesystem;
 /// holds it for longer has it open, and frees it after the last close.
 const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 
-/// How many of those pauses are short. A node that leaves makes only these.
+/// How many of those pauses are short. A node that is leaving skips the others.
 const PAUSES_SHORT: usize = 4;
 
 /// Retries of older inodes after a batch of new ones: enough that they do not pile up, but not all, because unlinks may
@@ -300,7 +300,7 @@ impl Sweeper {
     }
 }
 
-/// Runs one step under the node's watch for work that hangs. A whole batch may rightly take longer than that allows.
+/// Runs one step as a job that the node checks for hangs. A whole batch may take longer than that check allows.
 fn on_duty<T>(filesystem: &Filesystem, step: impl FnOnce() -> T) -> T {
     let _duty = filesystem.retirement.duties.begin("freeing unlinked files");
     step()

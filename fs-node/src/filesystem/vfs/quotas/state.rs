@@ -110,9 +110,9 @@ impl Quotas {
         }
     }
 
-    /// Lists the quotas to publish at once: those that would be at their limit if each of `nodes` nodes had allocated as
-    /// much as this one (gfs2's `need_sync`), and those of which this node has freed more than it has allocated. Other
-    /// nodes would refuse that space.
+    /// Lists the quotas to publish at once: those that would be at their limit if each of `nodes` nodes had allocated
+    /// as much as this one (gfs2's `need_sync`), and those of which this node has freed more than it has allocated.
+    /// Other nodes would refuse that space.
     pub(crate) fn urgent(&self, held: &BTreeMap<QuotaId, HeldQuota>, nodes: usize) -> Vec<QuotaId> {
         let pending = locked(&self.pending);
         let is_urgent = |(id, held): &(&QuotaId, &HeldQuota)| {
