@@ -22,9 +22,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch::Receiver;
 use tokio::time::timeout;
 
-use super::disk;
 use super::metrics::scraper;
-use super::watch::{failure, stall};
+use super::watch::{disk_hang, failure, stall};
 
 /// The most concurrent connections, of all users and hosts. Prometheus uses one.
 const CONNECTIONS_MAX: u64 = 128;
@@ -119,7 +118,7 @@ fn health(node: &Node, mount: Option<&Mount>) -> Result<String, String> {
             age.as_secs()
         ));
     }
-    match (stall(node), disk::hang(node)) {
+    match (stall(node), disk_hang(node)) {
         (None, None) => Ok("well".into()),
         // A probe that restarts the node would lose its changes over a path's failover.
         (None, Some(hang)) => Ok(format!("slow: {hang}")),

@@ -10,11 +10,9 @@
 //! | `orders.rs` | handles orders |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
-//! | `disk.rs` | reports that the disk hangs |
-//! | `watch.rs` | detects threads that die or hang |
+//! | `watch.rs` | detects threads that die or hang, and a disk that hangs |
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
-mod disk;
 mod failed;
 mod http;
 mod member;

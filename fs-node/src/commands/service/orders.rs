@@ -15,9 +15,9 @@ use fs_node::node::Sharing;
 use fs_node::{Node, Policy, QuotaMode, StoreFault};
 use tokio::task::JoinSet;
 
-use super::disk;
 use super::runs::Runs;
 use super::space::LastSpace;
+use super::watch::{announce_disk_hangs, disk_hang, disk_hangs};
 
 /// The time allowed for sending the reply before the process exits.
 const FAREWELL: Duration = Duration::from_millis(200);
@@ -46,7 +46,7 @@ impl OrderHandler {
     ) -> Self {
         let mut announcing = JoinSet::new();
         if node.sharing() == Sharing::Cluster {
-            announcing.spawn(disk::announce(node.clone()));
+            announcing.spawn(announce_disk_hangs(node.clone()));
         }
         Self {
             node,
@@ -70,7 +70,7 @@ impl OrderHandler {
         }
         let why = match self.is_paused() {
             true => Some("it is paused; check dlm status".into()),
-            false => disk::hang(&self.node).map(|hang| hang + "; check its paths"),
+            false => disk_hang(&self.node).map(|hang| hang + "; check its paths"),
         };
         why.map_or(Ok(()), |why| Err(OrderError::Failed(why)))
     }
@@ -111,7 +111,7 @@ impl Orders for OrderHandler {
                 glock_hits: glocks.cached,
                 demotions: glocks.demotions,
             },
-            store_fault: match disk::hangs(&self.node) {
+            store_fault: match disk_hangs(&self.node) {
                 true => nodes::StoreFault::Stall,
                 false => store_fault_name(self.node.store_fault()),
             },

@@ -1,18 +1,24 @@
-//! Detects node threads that die or hang, and a mount that pauses.
+//! Detects and reports node threads that die or hang, a disk that hangs, and a mount that pauses.
 
 use std::time::Duration;
 use std::{mem, panic, process, thread};
 
+use dlm_admin::nodes::announce_stall;
 use dlm_admin::terminal::Stderr;
 use fs_node::Node;
 use fs_node::mount::Mount;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::mounted::{MountConfig, show_state};
 
 /// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// A disk counts as hung if a request is this old. This is below the timeout of `dlm node`, so that it can name the
+/// disk.
+const DISK_HANGS_AFTER: Duration = Duration::from_secs(4);
+const DISK_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Makes a panic on any thread or task end the process before it unwinds. Unwinding would release glocks that cover
 /// incomplete changes, and leave a node that renews its lease with a part of it missing.
@@ -36,6 +42,33 @@ pub(super) fn stall(node: &Node) -> Option<String> {
         "stalled: the node has been {what} for {} s; check the volume, and dlm status for a node that is not fenced",
         age.as_secs()
     ))
+}
+
+pub(super) fn disk_hangs(node: &Node) -> bool {
+    node.disk_wait().1 >= DISK_HANGS_AFTER
+}
+
+/// Describes the disk's hang, if there is one.
+pub(super) fn disk_hang(node: &Node) -> Option<String> {
+    let (path, age) = node.disk_wait();
+    let (path, seconds) = (path.display(), age.as_secs());
+    (age >= DISK_HANGS_AFTER).then(|| format!("the disk {path} has not answered for {seconds} s"))
+}
+
+/// Shows each hang of the disk to the cluster, until the session ends.
+pub(super) async fn announce_disk_hangs(node: Node) {
+    let why = format!("the disk {} hangs", node.disk_wait().0.display());
+    let mut announced = None;
+    while node.lease().is_ok() {
+        if !disk_hangs(&node) {
+            announced = None;
+        } else if announced.is_none() {
+            announced = announce_stall(node.client(), node.lockspace(), &why)
+                .await
+                .ok();
+        }
+        sleep(DISK_CHECK_EVERY).await;
+    }
 }
 
 /// Returns why the node has failed, if it has.
