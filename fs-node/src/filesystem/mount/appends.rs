@@ -16,7 +16,7 @@ use std::time::Instant;
 use fs_core::gfs2::disk::Inum;
 
 use super::caller::Caller;
-use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
+use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};
 use super::inodes::{Inode, Reply, Write};
 use super::own_calls::{Errand, OwnCall, touch};
 use super::pages::InService;
@@ -65,7 +65,7 @@ impl Daemon {
                 inode.state().overdue = Some(Overdue { ends, queued });
                 return;
             }
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
     }
 }

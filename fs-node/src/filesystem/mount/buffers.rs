@@ -24,7 +24,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::caller::{Caller, has_moved_on, read};
-use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use crate::filesystem::locked;
 
@@ -71,7 +71,7 @@ impl Daemon {
         drop(copying);
         for (reader, since) in readers {
             while since.elapsed() < ASLEEP_MAX && !reader.thread().is_some_and(has_moved_on) {
-                sleep(LOOK);
+                sleep(POLL_INTERVAL);
             }
         }
         work();
@@ -123,7 +123,7 @@ impl Call {
             } else if is_lost || since.elapsed() > ASLEEP_MAX {
                 return reply(Err(self.refusal()));
             } else {
-                sleep(LOOK);
+                sleep(POLL_INTERVAL);
             }
         }
     }
@@ -195,7 +195,7 @@ fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Ran
     let since = Instant::now();
     let mut call = read(thread, "syscall")?;
     while call.starts_with("running") && since.elapsed() < FALLING_ASLEEP_MAX {
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
         call = read(thread, "syscall")?;
     }
     let mut words = call.split(' ');

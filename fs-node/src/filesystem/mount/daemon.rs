@@ -47,7 +47,7 @@ const THREADS_MAX: usize = 512;
 const HELPERS_MAX: usize = 1 << 15;
 
 /// How often the daemon looks at a thread whose progress no request would show.
-pub(super) const LOOK: Duration = Duration::from_micros(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// How long the daemon keeps a file or an answer for a thread that makes no progress in the kernel. That thread may be
 /// waiting for a file that another node keeps for the same reason.

@@ -11,7 +11,7 @@ use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 
 use super::caller::{Caller, has_moved_on, is_stuck};
-use super::daemon::{Call, Daemon, LOOK};
+use super::daemon::{Call, Daemon, POLL_INTERVAL};
 use super::own_calls::{NO_NAME, own_thread};
 use crate::filesystem::locked;
 
@@ -119,7 +119,7 @@ impl Daemon {
             (names.iter()).for_each(|name| daemon.kernel().drop_name(number, name));
         });
         let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
-        let pause = || (since.elapsed() / 2).clamp(LOOK, PAUSE_MAX);
+        let pause = || (since.elapsed() / 2).clamp(POLL_INTERVAL, PAUSE_MAX);
         while events.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
             if is_stuck(thread, since) {
                 self.confirm_sleepers();

@@ -31,7 +31,7 @@ use crate::filesystem::locked;
 const LOCK_WAITS_MAX: usize = 4096;
 
 /// How often a result that is held back looks whether the pause is over.
-const PAUSED_LOOK: Duration = Duration::from_millis(50);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct LockRequest {
     /// The number by which the kernel interrupts the request.
@@ -194,7 +194,7 @@ impl FileLocks {
             };
             // A grant is worth nothing unless the lease runs.
             while result.is_ok() && node.is_paused() {
-                sleep(PAUSED_LOOK).await;
+                sleep(PAUSE_POLL_INTERVAL).await;
             }
             done(node.lease().map_err(|_| EIO).and(result));
         });

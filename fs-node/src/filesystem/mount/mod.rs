@@ -73,7 +73,7 @@ use crate::filesystem::node::Node;
 use crate::filesystem::vfs::KernelCaches;
 
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
-const LOOK: Duration = Duration::from_millis(250);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pause between two savings of the stores. It leaves a second of the promised five for the work.
 const SAVE: Duration = Duration::from_secs(4);
@@ -268,10 +268,10 @@ impl Mount {
 
     /// Pauses and resumes the mount with its lease, and fails it if the node is lost.
     fn watch(&self, daemon: &Arc<Daemon>, runtime: &tokio::runtime::Runtime) {
-        let (node, mut look, mut stuck_at) = (&daemon.node, Duration::ZERO, None);
+        let (node, mut interval, mut stuck_at) = (&daemon.node, Duration::ZERO, None);
         let mut ticked_at = Instant::now();
         loop {
-            let lost = runtime.block_on(async { timeout(look, node.lost()).await.ok() });
+            let lost = runtime.block_on(async { timeout(interval, node.lost()).await.ok() });
             if self.flags.is_drained.load(Ordering::SeqCst) {
                 return;
             }
@@ -282,7 +282,7 @@ impl Mount {
                     return fail(daemon, withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
-            look = daemon.follow_lease(lease).min(LOOK);
+            interval = daemon.follow_lease(lease).min(LEASE_POLL_INTERVAL);
             (daemon.is_closing).fetch_or(daemon.kernel().readers.has_ended(), Ordering::SeqCst);
             let is_stuck = daemon.is_closing.load(Ordering::SeqCst) && daemon.pause.is_on();
             stuck_at = is_stuck.then(|| stuck_at.unwrap_or_else(Instant::now));

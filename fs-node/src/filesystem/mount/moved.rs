@@ -22,7 +22,7 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
-use super::daemon::{Call, Daemon, LOOK, until};
+use super::daemon::{Call, Daemon, POLL_INTERVAL, until};
 use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{Errand, OwnCall, look_up};
@@ -240,7 +240,7 @@ fn is_kept_out(fetch: &OwnCall) -> bool {
         if fetch.is_stuck(since) {
             return true;
         }
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
     false
 }

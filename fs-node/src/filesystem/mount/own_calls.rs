@@ -25,7 +25,7 @@ use rustix::process::geteuid;
 use rustix::thread::gettid;
 
 use super::caller::{Caller, is_stuck};
-use super::daemon::{Daemon, LOOK};
+use super::daemon::{Daemon, POLL_INTERVAL};
 use super::names::{CACHED, Entry};
 use crate::filesystem::locked;
 
@@ -315,7 +315,7 @@ pub(super) fn look_up(
             found => found,
         };
         match found {
-            Err(Errno::STALE) if since.elapsed() < patience => thread::sleep(LOOK),
+            Err(Errno::STALE) if since.elapsed() < patience => thread::sleep(POLL_INTERVAL),
             found => return Ok(found.map(drop)?),
         }
     }

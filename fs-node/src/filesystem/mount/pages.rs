@@ -14,7 +14,7 @@ use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 use fs_core::{kernel_names, kernel_size};
 
 use super::caller::{Caller, is_asleep_in, is_running};
-use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
+use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
 use crate::filesystem::vfs::KernelCaches;
@@ -276,7 +276,7 @@ impl Daemon {
             if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
                 return;
             }
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
     }
 

@@ -2,11 +2,11 @@
 //!
 //! | in a pause | so that |
 //! |---|---|
-//! | New requests wait at the *gate*. Those for pages wait in their file's machine, which has to know the locked pages. | Nothing is answered from the node's caches. |
+//! | New requests wait in the *admission queue*. Those for pages wait in their file's machine, which has to know the locked pages. | Nothing is answered from the node's caches. |
 //! | The kernel loses its pages and attributes. Without a directory's attributes it uses none of its names. | Nothing is answered from the kernel's. |
 //! | Requests that began earlier go on until they need the device or a server. | Each has a result that was right while the lease ran. |
 //! | Write-backs and the requests of killed programs are answered early (`fuse/waiters.rs`). | Dirty pages can be dropped, and programs can end. |
-//! | The gate opens after a beat has shown that the volume is still the cluster's, and the early answers are applied. | No `fsync` or unlock overtakes them. |
+//! | Requests are admitted again after a beat has shown that the volume is still the cluster's, and the early answers are applied. | No `fsync` or unlock overtakes them. |
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,27 +23,27 @@ use crate::filesystem::locked;
 use crate::filesystem::store::time_for_writes;
 
 /// How often a paused mount looks at its lease, and at the waiting programs.
-const LOOK: Duration = Duration::from_millis(100);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long after a pause all requests wait for those of killed programs. One of these may be waiting for a node that
-/// is not fenced, or for a request at the gate.
+/// is not fenced, or for a request in the admission queue.
 const KILLED_MAX: Duration = Duration::from_secs(1);
 
-/// Which requests pass the gate.
+/// Which requests the mount admits. Each level includes the ones before it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Gate {
-    Shut,
+pub(super) enum Admission {
+    None,
     /// All but those about file locks, which must not be released before a killed holder's last write has landed.
-    Ajar,
+    AllButLocks,
     #[default]
-    Open,
+    All,
 }
 
-/// A request at the gate.
+/// A request in the admission queue.
 struct Held {
     /// The kernel's number, if the request is to be dropped once it is answered early.
     id: Option<u64>,
-    needs: Gate,
+    needs: Admission,
     work: Work,
 }
 
@@ -62,11 +62,11 @@ pub(super) struct Pause {
 
 #[derive(Default)]
 struct State {
-    gate: Gate,
+    admission: Admission,
     /// Bounded by the programs that wait, and by their open files.
     held: VecDeque<Held>,
-    /// When the gate was shut, and when the machines last went on.
-    shut_at: Option<Instant>,
+    /// When admission stopped, and when the machines last went on.
+    paused_at: Option<Instant>,
     resumed_at: Option<Instant>,
     /// The end of the lease for which the changes were last saved.
     saved_for: Duration,
@@ -77,9 +77,9 @@ impl Pause {
         self.is_on.load(Ordering::SeqCst)
     }
 
-    /// Returns how long requests have been waiting at the gate.
+    /// Returns how long requests have been waiting for admission.
     pub(super) fn length(&self) -> Option<Duration> {
-        locked(&self.state).shut_at.map(|at| at.elapsed())
+        locked(&self.state).paused_at.map(|at| at.elapsed())
     }
 
     pub(super) fn note_answer(&self) {
@@ -88,7 +88,7 @@ impl Pause {
         }
     }
 
-    /// Drops a request from the gate, if it is there.
+    /// Drops a request from the admission queue, if it is there.
     pub(super) fn cancel(&self, id: u64) {
         let mut state = locked(&self.state);
         let at = state.held.iter().position(|held| held.id == Some(id));
@@ -107,22 +107,22 @@ impl Daemon {
         }
         let mut state = locked(&pause.state);
         if self.failure.get().is_none() {
-            state.gate = Gate::Shut;
-            state.shut_at.get_or_insert_with(Instant::now);
+            state.admission = Admission::None;
+            state.paused_at.get_or_insert_with(Instant::now);
             pause.is_on.store(true, Ordering::SeqCst);
             pause.has_news.store(true, Ordering::SeqCst);
         }
     }
 
-    /// Runs `work` now or in its turn, once the gate is as open as it `needs`. It must not block.
+    /// Runs `work` now or in its turn, once admission has reached the level that it `needs`. It must not block.
     pub(super) fn admit(
         self: &Arc<Self>,
         id: Option<u64>,
-        needs: Gate,
+        needs: Admission,
         work: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
         let mut state = locked(&self.pause.state);
-        if state.gate < needs {
+        if state.admission < needs {
             let work = Box::new(work);
             return state.held.push_back(Held { id, needs, work });
         }
@@ -137,7 +137,7 @@ impl Daemon {
         if self.pause.length().is_none() {
             return Some(time_for_writes(lease))
                 .filter(|left| !left.is_zero())
-                .unwrap_or(LOOK);
+                .unwrap_or(PAUSE_POLL_INTERVAL);
         }
         self.end_waits(lease);
         if self.pause.is_on() {
@@ -145,9 +145,9 @@ impl Daemon {
             self.resume_after_beat();
         }
         if !self.pause.is_on() {
-            self.open_after_early_answers();
+            self.admit_after_early_answers();
         }
-        LOOK
+        PAUSE_POLL_INTERVAL
     }
 
     /// Saves all changes if half a lease has passed without a renewal, so that a death or an unmount loses little.
@@ -179,7 +179,7 @@ impl Daemon {
             return Ok(());
         }
         while self.pause.is_on() {
-            sleep(LOOK);
+            sleep(PAUSE_POLL_INTERVAL);
         }
         self.failure.get().map_or(Ok(()), |_| Err(EIO))
     }
@@ -231,27 +231,27 @@ impl Daemon {
         }
     }
 
-    fn open_after_early_answers(self: &Arc<Self>) {
+    fn admit_after_early_answers(self: &Arc<Self>) {
         let state = locked(&self.pause.state);
-        let (gate, resumed_at) = (state.gate, state.resumed_at);
+        let (admission, resumed_at) = (state.admission, state.resumed_at);
         drop(state);
         let (write_backs, changes) = self.waiters.unapplied();
         if write_backs > 0 {
             return;
         }
         if changes == 0 {
-            if gate == Gate::Ajar {
+            if admission == Admission::AllButLocks {
                 // The kernel has not heard of those changes, and may have cached what they have outdated.
                 self.spawn(&self.recalls, |daemon, _| daemon.refresh());
             }
-            self.open_gate(Gate::Open);
+            self.admit_held(Admission::All);
         } else if resumed_at.is_some_and(|at| at.elapsed() > KILLED_MAX) {
-            self.open_gate(Gate::Ajar);
+            self.admit_held(Admission::AllButLocks);
         }
     }
 
     /// Lets the requests in, unless another pause begins. New ones queue behind them meanwhile.
-    fn open_gate(self: &Arc<Self>, to: Gate) {
+    fn admit_held(self: &Arc<Self>, to: Admission) {
         loop {
             self.look_at_lease();
             let mut state = locked(&self.pause.state);
@@ -260,8 +260,8 @@ impl Daemon {
             }
             let next = state.held.iter().position(|held| held.needs <= to);
             let Some(held) = next.and_then(|at| state.held.remove(at)) else {
-                state.gate = to;
-                state.shut_at.take_if(|_| to == Gate::Open);
+                state.admission = to;
+                state.paused_at.take_if(|_| to == Admission::All);
                 return;
             };
             drop(state);
@@ -269,11 +269,11 @@ impl Daemon {
         }
     }
 
-    /// Ends the pause of a mount that has failed, and with it the requests at the gate.
+    /// Ends the pause of a mount that has failed, and with it the requests in the admission queue.
     pub(super) fn end_pause(self: &Arc<Self>) {
         let state = locked(&self.pause.state);
         self.pause.is_on.store(false, Ordering::SeqCst);
         drop(state);
-        self.open_gate(Gate::Open);
+        self.admit_held(Admission::All);
     }
 }

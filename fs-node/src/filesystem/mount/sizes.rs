@@ -18,7 +18,7 @@ use fs_core::kernel_cache::Tick;
 use fs_core::kernel_size::{self as size, Attributes, Input, Need, Outcome, Output, Verdict};
 
 use super::caller::{Caller, is_running};
-use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, InodeState, Job, Reply};
 use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
 use super::pages::InService;
@@ -152,7 +152,7 @@ impl Daemon {
                 let changer = || inode.state().size.changer();
                 let is_starved = || changer().is_some_and(is_running);
                 while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
-                    sleep(LOOK);
+                    sleep(POLL_INTERVAL);
                 }
                 let outcome = daemon.make_call(inum, call);
                 let mut state = inode.state();

@@ -15,7 +15,7 @@ use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::Errand;
-use crate::filesystem::mount::pause::Gate;
+use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
@@ -116,7 +116,7 @@ impl Arrival {
     pub(super) fn admit(&self, work: impl FnOnce(&Arc<Daemon>) + Send + 'static) {
         match self.caller.is_own {
             true => work(&self.daemon),
-            false => (self.daemon).admit(Some(self.caller.request), Gate::Ajar, work),
+            false => (self.daemon).admit(Some(self.caller.request), Admission::AllButLocks, work),
         }
     }
 
@@ -207,7 +207,7 @@ impl Arrival {
             return reply(Err(errno));
         }
         let id = Some(self.caller.request);
-        (self.daemon).admit(id, Gate::Open, |daemon| submit(&daemon.locks, reply));
+        (self.daemon).admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
     }
 
     /// Works like [`Self::lock_with`] for a request that may get a lock, and with it the file's size.

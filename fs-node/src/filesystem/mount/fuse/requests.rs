@@ -31,7 +31,7 @@ use crate::filesystem::mount::inodes::{ENOENT, Errno, Job, Write};
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::moved::behind_stand_in;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
-use crate::filesystem::mount::pause::Gate;
+use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
 /// Linux 6.1 has all of these. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO` is an
@@ -75,10 +75,10 @@ impl fuser::Filesystem for Requests {
     }
 
     fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), fuser::Errno> {
-        // Programs expect EINTR only from a wait for a file lock. That may have begun, or be behind a pause's gate.
+        // Programs expect EINTR only from a wait for a file lock. That may have begun, or still await admission.
         let daemon = self.daemon();
         daemon.locks.interrupt(id.0);
-        daemon.admit(None, Gate::Open, move |it| it.locks.interrupt(id.0));
+        daemon.admit(None, Admission::All, move |it| it.locks.interrupt(id.0));
         Ok(())
     }
 
@@ -437,8 +437,8 @@ impl fuser::Filesystem for Requests {
         let done = Box::new(move |result| reply(stale.and(result)));
         // A close without locks need not wait in a pause, and that of a killed program still has to unlock.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
-            true => Gate::Open,
-            false => Gate::Shut,
+            true => Admission::All,
+            false => Admission::None,
         };
         (it.daemon).admit(None, needs, move |it| it.locks.flush(node.0, owner.0, done));
     }
@@ -456,7 +456,7 @@ impl fuser::Filesystem for Requests {
         let daemon = self.daemon();
         if handle.0 != OWN_HANDLE {
             daemon.counters.requests.count("release");
-            daemon.admit(None, Gate::Open, move |it| it.release(node.0, handle.0));
+            daemon.admit(None, Admission::All, move |it| it.release(node.0, handle.0));
         }
         reply.ok();
     }

@@ -16,7 +16,7 @@ use crate::filesystem::locked;
 const MOUNT_LOCKS_MAX: usize = 1 << 17;
 
 /// How often `F_GETLK` looks for the holder of a range that changes hands, or whose holder is unknown in a recovery.
-const LOOKS: usize = 3;
+const GETLK_ATTEMPTS: usize = 3;
 
 /// The state that all requests share.
 pub(super) struct Table {
@@ -115,7 +115,7 @@ impl Call {
     ) -> Result<Option<Conflict>, IoError> {
         let Self { inode, who, .. } = self;
         self.releases.closed().await;
-        for _ in 0..LOOKS {
+        for _ in 0..GETLK_ATTEMPTS {
             if self.is_free(range.clone(), kind).await? {
                 return Ok(None);
             }
