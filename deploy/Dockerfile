@@ -19,7 +19,7 @@ RUN cargo build --release --locked -p dlm-server -p dlm-client -p fs-node --bins
 
 FROM ${GLOCKWORK_BASE_IMAGE:-debian:bookworm-slim}
 # The lock servers run as this user, and their logs belong to it. The number is the same everywhere, so that a
-# volume can be moved. A node and the fence agent are root: /dev/userfaultfd, /dev/fuse and the engine's
+# volume can be moved. A node and the container fencer are root: /dev/userfaultfd, /dev/fuse and the engine's
 # socket belong to root.
 RUN groupadd --gid 7170 glockwork \
     && useradd --uid 7170 --gid 7170 --no-create-home --home-dir / --shell /usr/sbin/nologin glockwork \

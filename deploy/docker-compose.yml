@@ -1,5 +1,5 @@
-# Three lock servers, four filesystem nodes on one volume, and a fence agent. Start them with deploy/cluster, or with
-# docker compose up in the repository's root, whose .env names this file. docker-compose 1.29 works too.
+# Three lock servers, four filesystem nodes on one volume, and a container fencer. Start them with deploy/cluster, or
+# with docker compose up in the repository's root, whose .env names this file. docker-compose 1.29 works too.
 #
 # Variables:
 #   GLOCKWORK_CLUSTER   what the cluster is called: the project, its containers and its network [glockwork]
@@ -11,7 +11,7 @@
 #   GLOCKWORK_POLICY    the policy of direct I/O that nodes begin with [ordered]
 #   GLOCKWORK_FENCE     what becomes of a dead node's container: reboot or off [reboot]
 #   GLOCKWORK_FAULTS    whether dlm fault may make servers and nodes fail [true]
-#   GLOCKWORK_ENGINE_SOCKET   the container engine's socket, for the fence agent [/var/run/docker.sock]
+#   GLOCKWORK_ENGINE_SOCKET   the container engine's socket, for the container fencer [/var/run/docker.sock]
 #
 # A member's last number is the same in the network and where it is published: servers from .11 on, nodes from .21 on.
 # Members tell others the network's addresses, which the host of the containers reaches, too.

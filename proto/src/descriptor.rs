@@ -4,7 +4,7 @@
 /// The services of a lock server.
 pub const SERVER_DESCRIPTORS: &[u8] = include_bytes!("../generated/server.bin");
 
-/// The services of a fence agent.
+/// The services of a container fencer.
 pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!("../generated/fence.bin");
 
 /// The services of a filesystem node.

@@ -1,4 +1,4 @@
-//! Decoded requests to a fence agent, and its replies.
+//! Decoded requests to a container fencer, and its replies.
 
 use std::fmt;
 

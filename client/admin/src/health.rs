@@ -1,4 +1,4 @@
-//! A client of the standard gRPC health service, which lock servers, nodes and fence agents provide.
+//! A client of the standard gRPC health service, which lock servers, nodes and container fencers provide.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The health service gives no reason, so this text lists all that our programs can have.
-const NOT_YET: &str = "it is not ready (a lock server has not found its cluster yet or is stopping, a fence agent cannot reach its \
-     engine); see its log";
+const NOT_YET: &str = "it is not ready (a lock server has not found its cluster yet or is stopping, \
+     a container fencer cannot reach its engine); see its log";
 
 /// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -33,7 +33,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 /// The cache is cleared when it reaches this many replies.
 const REMEMBERED_MAX: usize = 256;
 
-/// How often a node or an agent refreshes its list of servers.
+/// How often a node or a container fencer refreshes its list of servers.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
 
 /// Fails if the servers deny our own certificate a right. An empty `lockspace` stands for any. A command with several
@@ -118,7 +118,7 @@ pub(crate) async fn require_trusted_user<T: Sync>(request: &Request<T>) -> Resul
     )))
 }
 
-/// Checks the callers of a node or a fence agent. If it cannot learn a caller's rights, it refuses.
+/// Checks the callers of a node or a container fencer. If it cannot learn a caller's rights, it refuses.
 #[derive(Debug)]
 pub(crate) struct Warden {
     servers: Servers,
@@ -255,7 +255,7 @@ fn unanswered(failures: &[(String, Status)]) -> String {
     let advice = if are_older(failures) {
         "upgrade the lock servers"
     } else {
-        "give the agent or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"
+        "give the fencer or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"
     };
     format!("no lock server answered the access check; {advice}; asked {tried}")
 }

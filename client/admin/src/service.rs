@@ -1,4 +1,4 @@
-//! The gRPC server that nodes and fence agents share: socket, TLS, rights, health and reflection.
+//! The gRPC server that nodes and container fencers share: socket, TLS, rights, health and reflection.
 
 use std::io;
 use std::net::SocketAddr;

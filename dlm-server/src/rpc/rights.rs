@@ -1,4 +1,4 @@
-//! Questions about rights, from nodes, fence agents and the other servers.
+//! Questions about rights, from nodes, container fencers and the other servers.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl wire::rights_server::Rights for RightsService {
         &self,
         request: Request<wire::CheckRightRequest>,
     ) -> Result<Response<wire::CheckRightReply>, Status> {
-        // A fence agent's certificate needs no rule.
+        // A container fencer's certificate needs no rule.
         let mut holder = self.0.caller(&request)?;
         let asked = request.into_inner();
         if !asked.certificate.is_empty() {

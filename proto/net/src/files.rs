@@ -40,7 +40,7 @@ pub(crate) fn shortage(party: Party) -> String {
 pub(crate) enum Share {
     /// Connections to a lock server or an HTTP port.
     Clients,
-    /// Connections to a node or a fence agent, which need most descriptors for other purposes.
+    /// Connections to a node or a container fencer, which need most descriptors for other purposes.
     Orders,
     /// For a party over its limit: connections that have not yet shown whether they come from a server.
     Unknown,

@@ -31,7 +31,7 @@ pub(crate) const OPENING_MAX: Duration = Duration::from_secs(10);
 pub enum Port {
     /// gRPC of a lock server.
     Locks,
-    /// gRPC of a node or a fence agent.
+    /// gRPC of a node or a container fencer.
     Orders,
     /// A page or metrics.
     Http,

@@ -1,4 +1,4 @@
-//! Decodes requests to a fence agent, and its replies.
+//! Decodes requests to a container fencer, and its replies.
 
 use dlm_core::SessionId;
 

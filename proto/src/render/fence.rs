@@ -1,4 +1,4 @@
-//! Encodes requests to a fence agent, and its replies.
+//! Encodes requests to a container fencer, and its replies.
 
 use super::fields::nonce;
 use crate::fence::{FenceAnswer, FenceOrder, FenceOutcome};

@@ -38,7 +38,7 @@ const SERVICES: [ServiceInfo; 13] = [
     public(
         "Rights",
         LOCK_SERVER,
-        "nodes and fence agents, to check their callers' rights",
+        "nodes and container fencers, to check their callers' rights",
     ),
     public("Fault", LOCK_SERVER, "tests through `dlm fault`"),
     public(
@@ -48,7 +48,7 @@ const SERVICES: [ServiceInfo; 13] = [
     ),
     public(
         "Fence",
-        "fence agent",
+        "container fencer",
         "lock servers through `dlm fence call`",
     ),
     public("Agent", "agent (`dlm agent`)", "programs that hold a lock"),

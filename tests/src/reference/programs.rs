@@ -154,7 +154,7 @@ pub(super) fn index() -> Page {
         let _ = writeln!(text, "| [{0}]({0}.md) | {1} |", program.name, program.what);
     }
     text.push_str(
-        "| [gRPC](grpc.md) | services, calls, messages and enums of lock servers, nodes and fence agents; how to \
+        "| [gRPC](grpc.md) | services, calls, messages and enums of lock servers, nodes and container fencers; how to \
          call them without a `.proto` file |\n\n\
          The [README](../../README.md#documentation) lists the other pages.\n\n\
          ## Regenerating these pages\n\n\

@@ -1,6 +1,6 @@
-//! The fence agent, which stops the containers of a dead session.
+//! The container fencer, which stops the containers of a dead session.
 //!
-//! **The agent reports success only when the session's processes are certainly gone.** It spares a container that
+//! **The fencer reports success only when the session's processes are certainly gone.** It spares a container that
 //! started after the session joined, because that container runs a later session of the same name. Otherwise a node
 //! that restarted by itself would be killed for its previous session, again and again.
 //!
@@ -28,7 +28,7 @@ const ORDERS_MAX: usize = 64;
 /// The limit on nodes whose last fenced session is remembered. A forgotten node may be stopped once more than needed.
 const REMEMBERED_MAX: usize = 4096;
 
-/// How the agent treats a dead node's container.
+/// How the fencer treats a dead node's container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Kill the container and restart it.
@@ -37,7 +37,7 @@ pub enum Action {
     Off,
 }
 
-/// How the agent treats sessions that have no container.
+/// How the fencer treats sessions that have no container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Others {
     /// Trust the session to honour its lease, and wait until the lease has expired.
@@ -46,14 +46,14 @@ pub enum Others {
     Refuse,
 }
 
-/// An agent's settings.
+/// A container fencer's settings.
 #[derive(Clone)]
 pub struct AgentConfig {
     /// The treatment of containers.
     pub action: Action,
     /// The treatment of sessions without a container.
     pub others: Others,
-    /// Restricts the agent to containers with this value of [`CLUSTER_LABEL`].
+    /// Restricts the fencer to containers with this value of [`CLUSTER_LABEL`].
     pub cluster: Option<String>,
     /// Receives one log line for each action.
     pub tell: fn(&str),
@@ -77,8 +77,8 @@ pub enum FenceError {
     /// Too many orders are queued.
     #[error("{ORDERS_MAX} sessions are already waiting to be fenced; try again later")]
     Busy,
-    /// The agent is shutting down.
-    #[error("the fence agent is stopping; try again when it is back")]
+    /// The fencer is shutting down.
+    #[error("the container fencer is stopping; try again when it is back")]
     Stops,
     /// A killed process did not exit in time.
     #[error("container {container} was killed but still runs after {} s; check its host", GONE_MAX.as_secs())]
@@ -88,7 +88,7 @@ pub enum FenceError {
     },
 }
 
-/// A fence agent. Clones share their state.
+/// A container fencer. Clones share their state.
 #[derive(Clone)]
 pub struct Agent {
     engine: Engine,
@@ -110,7 +110,7 @@ impl fmt::Debug for Agent {
 }
 
 impl Agent {
-    /// Creates an agent that controls `engine`.
+    /// Creates a fencer that controls `engine`.
     #[must_use]
     pub fn new(engine: Engine, config: AgentConfig) -> Self {
         Self {
@@ -121,7 +121,7 @@ impl Agent {
         }
     }
 
-    /// Returns the agent's container engine.
+    /// Returns the fencer's container engine.
     #[must_use]
     pub const fn engine(&self) -> &Engine {
         &self.engine

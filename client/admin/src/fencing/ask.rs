@@ -1,4 +1,4 @@
-//! The client of a fence agent.
+//! The client of a container fencer.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use tokio::time::timeout;
 /// Why a fence was not confirmed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AskError {
-    /// The agent's address is invalid.
+    /// The fencer's address is invalid.
     #[error(transparent)]
     Address(#[from] ConnectError),
-    /// No agent accepted a connection.
+    /// No fencer accepted a connection.
     #[error(
-        "cannot reach a fence agent at {agents}: {why}{}",
+        "cannot reach a container fencer at {agents}: {why}{}",
         advice(why, "; start one with dlm fence agent")
     )]
     Unreachable {
@@ -27,28 +27,28 @@ pub enum AskError {
         why: String,
     },
     /// The request timed out.
-    #[error("the fence agent at {agents} does not answer within {} s", within.as_secs_f64())]
+    #[error("the container fencer at {agents} does not answer within {} s", within.as_secs_f64())]
     Late {
         /// The addresses that were tried.
         agents: String,
         /// The time limit.
         within: Duration,
     },
-    /// The agent refused the order or failed to carry it out.
-    #[error("the fence agent says: {why}")]
+    /// The fencer refused the order or failed to carry it out.
+    #[error("the container fencer says: {why}")]
     Refused {
-        /// The agent's error message.
+        /// The fencer's error message.
         why: String,
     },
     /// The reply is malformed.
-    #[error("cannot decode the fence agent's answer: {why}; is the agent a newer version?")]
+    #[error("cannot decode the container fencer's answer: {why}; is it a newer version?")]
     Answer {
         /// The decoding error.
         why: WireError,
     },
 }
 
-/// Sends a fence order to the first reachable agent, and returns once the session certainly cannot write.
+/// Sends a fence order to the first reachable fencer, and returns once the session certainly cannot write.
 ///
 /// # Errors
 /// [`AskError`] if the session may still write.

@@ -1,8 +1,8 @@
-//! Fences nodes that run in containers. An agent beside the container engine ensures that a dead session's node
-//! cannot write. The servers' fence command calls that agent.
+//! Fences nodes that run in containers. The *container fencer* (`dlm fence agent`) runs beside the container engine,
+//! and ensures that a dead session's node cannot write. The servers' fence command calls it.
 //!
 //! [`Agent`] stops containers through the [`Engine`], so no other program needs access to the engine. [`AgentService`]
-//! serves the agent over gRPC, and [`ask`] is its client.
+//! serves the fencer over gRPC, and [`ask`] is its client.
 
 mod agent;
 mod ask;

@@ -1,4 +1,4 @@
-//! The fence agent's gRPC service.
+//! The container fencer's gRPC service.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,10 +17,10 @@ use super::engine::EngineError;
 use crate::rights::{Right, Warden};
 use crate::service::{ServiceSocket, standard_routes};
 
-/// How often the agent pings the container engine to update its health status.
+/// How often the fencer pings the container engine to update its health status.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Why an agent's service failed.
+/// Why a container fencer's service failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentServiceError {
     /// The socket could not be bound.
@@ -32,14 +32,16 @@ pub enum AgentServiceError {
         source: io::Error,
     },
     /// The TLS configuration is incomplete.
-    #[error("cannot set up TLS for the agent: {0}; check --tls-ca, --tls-cert and --tls-key")]
+    #[error(
+        "cannot set up TLS for the container fencer: {0}; check --tls-ca, --tls-cert and --tls-key"
+    )]
     Tls(String),
     /// The gRPC server failed.
-    #[error("the fence agent's listener failed: {0}; restart the agent")]
+    #[error("the container fencer's listener failed: {0}; restart the fencer")]
     Broken(String),
 }
 
-/// A fence agent's gRPC service, bound to a socket.
+/// A container fencer's gRPC service, bound to a socket.
 #[derive(Debug)]
 pub struct AgentService(ServiceSocket);
 
@@ -67,7 +69,7 @@ impl AgentService {
         self.0.addr
     }
 
-    /// Takes orders until the future is dropped. The agent is healthy while its engine answers.
+    /// Takes orders until the future is dropped. The fencer is healthy while its engine answers.
     ///
     /// # Errors
     /// [`AgentServiceError::Tls`], [`AgentServiceError::Broken`].

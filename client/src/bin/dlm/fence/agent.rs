@@ -84,7 +84,7 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     // After a panic in any task the fencer may not work, so exit. The servers retry once it has restarted.
     panic::set_hook(Box::new(|panic| {
         let panic = panic.to_string().replace('\n', " ");
-        tell(&format!("the fence agent {panic}; start it again"));
+        tell(&format!("the container fencer {panic}; start it again"));
         process::exit(1);
     }));
     tokio::spawn(Tls::renew_on_hangup(servers.tls()).map_err(CommandError::Runtime)?);
@@ -107,7 +107,7 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Runtime)?;
     let door = AgentDoor::bind(listen).await?.guarded_by(servers);
     let at = address::text(door.addr());
-    tell(&format!("the fence agent listens on {at}"));
+    tell(&format!("the container fencer listens on {at}"));
     if let Err(error) = agent.engine().ping().await {
         // Not fatal: the engine may start later.
         tell(&error.to_string());
