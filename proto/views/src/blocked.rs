@@ -110,11 +110,11 @@ impl fmt::Display for Blocked {
             ),
             Self::Reassert { session, slots } => write!(
                 f,
-                "{} wait for {session} to say what it holds; it is evicted if it does not",
+                "{} wait for {session} to report its locks; it is evicted if it does not",
                 these(*slots)
             ),
             Self::Handover { server, slots } => {
-                write!(f, "{} are on their way from server {server}", these(*slots))
+                write!(f, "{} are moving from server {server}", these(*slots))
             }
             Self::Fence {
                 session,

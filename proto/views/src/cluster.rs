@@ -297,13 +297,13 @@ const fn death(why: wire::DeathCause) -> &'static str {
     match why {
         wire::DeathCause::LeaseRanOut => "its lease ran out",
         wire::DeathCause::Evicted => "it was evicted",
-        wire::DeathCause::NotReasserted => "it did not say in time what it holds",
+        wire::DeathCause::NotReasserted => "it did not report its locks in time",
         wire::DeathCause::NotAnswering => "it did not answer blocking callbacks",
-        wire::DeathCause::Contradicted => "it claimed what cannot be true",
+        wire::DeathCause::Contradicted => "it claimed locks that it cannot have",
         wire::DeathCause::ReplayFailed => "it did not replay a journal",
-        wire::DeathCause::Attested => "it said so itself",
+        wire::DeathCause::Attested => "its client declared it ended",
         wire::DeathCause::Forced => "new epochs were forced",
-        wire::DeathCause::Unspecified => "for a reason that this program does not know",
+        wire::DeathCause::Unspecified => "the reason is unknown to this version",
     }
 }
 

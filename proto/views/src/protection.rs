@@ -32,7 +32,7 @@ impl Guard {
             Self::Lease => ["the lease only", "a paused machine, a delayed write"],
             Self::Operator => ["an operator's word", "a wrong confirmation"],
             Self::FenceCommand => ["the fence command", "a command that succeeds wrongly"],
-            Self::FenceAgents => ["fence agents", "a table with the wrong plug"],
+            Self::FenceAgents => ["fence agents", "a wrong plug in the settings"],
             Self::Reservations => ["the disk's reservations", "keys that were cleared"],
         }
     }

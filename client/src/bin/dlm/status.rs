@@ -299,7 +299,7 @@ fn write_blocked(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     if cluster.blocked.is_empty() {
         return Ok(());
     }
-    writeln!(text, "\nwhat does not go on:")?;
+    writeln!(text, "\nblocked:")?;
     for blocked in &cluster.blocked {
         writeln!(text, "  {blocked}")?;
     }
@@ -551,8 +551,8 @@ SERVER  SLOTS  BUSY  SESSIONS  LOCKS  WAITING
      1     86     2         1      5        1
      2     86     -         -      -        -
 
-what does not go on:
-  2 slots wait for node1 (4) to say what it holds; it is evicted if it does not
+blocked:
+  2 slots wait for node1 (4) to report its locks; it is evicted if it does not
 
 SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
       4  node1  live       5        1        77

@@ -78,12 +78,12 @@ impl fmt::Display for Death {
         f.write_str(match self {
             Self::LeaseRanOut => "it did not renew its lease in time",
             Self::Evicted => "an operator evicted it",
-            Self::NotReasserted => "it did not say in time which locks it holds in a lost slot",
+            Self::NotReasserted => "it did not report its locks in a recovering slot in time",
             Self::NotAnswering => "it did not answer blocking callbacks in time",
             Self::Contradicted => "it claimed locks that it cannot have",
-            Self::ReplayFailed => "it did not replay a journal that it was named for",
-            Self::Attested => "its client said that it is over",
-            Self::Forced => "a lone server was forced to go on, and the session may be lost",
+            Self::ReplayFailed => "it did not replay a journal that was assigned to it",
+            Self::Attested => "its client declared it ended",
+            Self::Forced => "it was live when new epochs were forced, as by force-single",
         })
     }
 }

@@ -58,10 +58,10 @@ impl LeftOut {
         Some(match self {
             Self::Nothing => return None,
             Self::Idle => {
-                "of so many locks, those in nobody's way are left out; dlm locks lists all"
+                "too many locks: those that block no request are left out; dlm locks lists all"
             }
             Self::Waits => {
-                "of so many waits, only deadlocks and the longest are kept; dlm locks --waiting lists all"
+                "too many waits: only deadlocks and the longest are shown; dlm locks --waiting lists all"
             }
             Self::Unsearched => {
                 "too many locks wait to search all for deadlocks; try dlm graph --lockspace or --resource"
