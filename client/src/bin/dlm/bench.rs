@@ -39,15 +39,15 @@ async fn open(options: ConnectOptions, lockspace: &str) -> Result<Lockspace, Com
 const MEANINGS: [(Scenario, &str); 3] = [
     (
         Scenario::Seq,
-        "one client; lock and unlock are both waited for, two round trips",
+        "one client, which waits for the lock and for the unlock: two round trips",
     ),
     (
         Scenario::Conc,
-        "all clients, as programs do it: the unlock is not waited for and travels with the next lock",
+        "all clients; like programs, they send the unlock with the next lock and do not wait for it",
     ),
     (
         Scenario::Waited,
-        "all clients; lock and unlock are both waited for, two round trips",
+        "all clients, which wait for the lock and for the unlock: two round trips",
     ),
 ];
 
@@ -59,7 +59,7 @@ impl fmt::Display for Tables<'_> {
         let servers = match self.0.servers_started {
             Some(1) => "one server of its own".to_owned(),
             Some(count) => format!("{count} servers of its own"),
-            None => "the servers that were there".to_owned(),
+            None => "existing servers".to_owned(),
         };
         writeln!(
             f,
@@ -77,7 +77,7 @@ impl fmt::Display for Tables<'_> {
             }
             writeln!(
                 f,
-                "\n{table}\nof all servers together; of Java, only what it needs"
+                "\n{table}\nthe sum over all servers; for Java, only the live heap"
             )?;
         }
         if !self.0.failover.is_empty() {
@@ -85,7 +85,7 @@ impl fmt::Display for Tables<'_> {
             for one in &self.0.failover {
                 table.row([one.service.to_string(), format!("{:.0}", one.longest_ms)]);
             }
-            let meaning = "the server that leads is killed; how long a client gets no lock at most";
+            let meaning = "the longest time that a client gets no lock after the leader is killed";
             writeln!(f, "\n{table}\n{meaning}")?;
         }
         Ok(())
@@ -152,8 +152,8 @@ impl Tables<'_> {
             }
         }
         if self.0.scenarios.iter().any(|row| row.of_echo.is_some()) {
-            let echo = "as many clients of the gRPC echo, always with two round trips for a pair";
-            writeln!(f, "of echo: the share of what {echo}, do beside it")?;
+            let echo = "the gRPC echo with as many clients, at two round trips per pair";
+            writeln!(f, "of echo: the rate divided by that of {echo}")?;
         }
         if self.of(Scenario::Seq).any(|row| row.round_trips.is_some()) {
             write!(f, "\n{}", self.round_trips())?;
@@ -165,7 +165,8 @@ impl Tables<'_> {
             let dearer = all.cpu_client / one.cpu_client;
             writeln!(
                 f,
-                "\nthreads: {threads} do {more:.2} times what one does, for {dearer:.2} times the processor time each"
+                "\nthreads: {threads} reach {more:.2} times the rate of one, \
+                 at {dearer:.2} times the processor time per pair"
             )?;
         }
         Ok(())

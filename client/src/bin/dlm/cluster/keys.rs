@@ -187,7 +187,9 @@ impl FromStr for Token {
                     secret: secret.to_owned(),
                 })
             }
-            _ => Err("that is no token; copy the whole line that dlm cluster invite has printed"),
+            _ => {
+                Err("that is not a token; copy the whole line that dlm cluster invite has printed")
+            }
         }
     }
 }

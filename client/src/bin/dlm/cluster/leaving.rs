@@ -58,10 +58,10 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
         "no other host answers; check glockwork-host.service there, and run this again"
     );
     silent.sort();
-    let mut report = format!("{name} is removed, and its certificates count no longer.\n");
+    let mut report = format!("{name} is removed, and its certificates are revoked.\n");
     if !silent.is_empty() {
         report += &format!(
-            "These will hear of it when they are back: {}.\n",
+            "These hosts did not answer, and will learn of the removal when they are back: {}.\n",
             silent.join(", ")
         );
     }

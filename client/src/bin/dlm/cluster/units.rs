@@ -32,7 +32,7 @@ pub(super) fn check_unused(store: &Store) -> Result<()> {
     } else {
         return Ok(());
     };
-    bail!("this machine is set up already: {found}; if you no longer need that, take it away first")
+    bail!("this machine is set up already: {found}; if you no longer need that, remove it first")
 }
 
 pub(super) fn remove_volumes() -> Result<()> {

@@ -33,13 +33,13 @@ pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: 
     match model.resource(object) {
         Some(resource) if !resource.locks.is_empty() => {
             let locks = resource.locks.iter();
-            lines.push(Line::styled("Its queues", TITLE));
+            lines.push(Line::styled("Queues", TITLE));
             locks.for_each(|lock| queued(object, lock, &mut lines));
         }
         _ => {
             let why = model.left_out.complaint();
             lines.push(Line::styled(
-                why.unwrap_or("Nobody has a lock on it."),
+                why.unwrap_or("This resource has no locks."),
                 FAINT,
             ));
         }
@@ -50,7 +50,7 @@ pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: 
 /// Adds bars for the time held in each mode, the time free, and the time with waiters.
 fn spent(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
     let looked = time(shares.looked_us);
-    let title = format!("Where its time went, in the {looked} that it was looked at");
+    let title = format!("Time by state, observed for {looked}");
     lines.push(Line::styled(title, TITLE));
     for &(mode, share) in &shares.held {
         let color = if mode == Mode::Ex {
@@ -61,7 +61,7 @@ fn spent(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
         lines.push(bar(&format!("held in {}", object.mode(mode)), share, color));
     }
     lines.push(bar("free", shares.free, Color::Green));
-    lines.push(bar("somebody waited", shares.waited, Color::Yellow));
+    lines.push(bar("with waiters", shares.waited, Color::Yellow));
     let waits = shares.waits;
     if let Some(mean) = waits.sum_us.checked_div(waits.count) {
         let (count, mean, longest) = (waits.count, time(mean), time(waits.longest_us));

@@ -91,7 +91,7 @@ fn draw_cycles(cycles: &[Cycle], area: Rect, to: &mut Buffer) {
         let left = lines.len() + 1 - rows;
         lines.truncate(rows - 1);
         lines.push(Line::styled(
-            format!("{left} lines more: dlm graph --cycles-only"),
+            format!("{left} more lines: dlm graph --cycles-only"),
             BAD,
         ));
     }
@@ -236,7 +236,7 @@ fn draw_nodes(nodes: &[NodeRow], area: Rect, to: &mut Buffer) {
     });
     let widths = [8, 10, 8, 11, 11].map(Constraint::Length);
     let widths = [&[Constraint::Max(30)], &widths[..]].concat();
-    let title = Line::styled("What nodes cache", TITLE);
+    let title = Line::styled("Node caches", TITLE);
     draw_table((title, heads), (rows.collect(), &widths), None, (area, to));
 }
 

@@ -214,8 +214,8 @@ impl Model {
         let events = self.events.rate(now_us, self.begun_us);
         let slots = self.graph.coverage.slots;
         let seen = match slots {
-            SLOTS => "all is seen".into(),
-            _ => format!("{slots} of {SLOTS} slots are seen"),
+            SLOTS => "all slots seen".into(),
+            _ => format!("{slots} of {SLOTS} slots seen"),
         };
         format!(
             "{} ({leader}), {sessions}{dead}, {locks} locks, {waiting} waiting, {events:.0} events/s, {seen}",

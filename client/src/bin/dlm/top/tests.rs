@@ -73,7 +73,7 @@ fn a_deadlock_is_red_and_on_top() {
         lines[0].starts_with("dlm top  1 server (leader 1), 3 sessions, 5 locks, 3 waiting, "),
         "{text}"
     );
-    assert!(lines[0].ends_with(" events/s, all is seen"), "{text}");
+    assert!(lines[0].ends_with(" events/s, all slots seen"), "{text}");
     assert_eq!(lines[1], "DEADLOCK of 2 tasks:");
     assert!(
         lines[2].contains("node1/task0 waits for EX of volume inode 0x2"),
@@ -195,13 +195,13 @@ fn one_resource_is_shown_with_its_queue_and_its_time() {
     let has = |line: &str| assert!(text.contains(line), "{line} is missing:\n{text}");
     has("volume inode 0x102ab");
     has("held in CW (DF)   ████████████████████████████████████████ 100.0 %");
-    has("somebody waited   ████████████████████████████████████████ 100.0 %");
+    has("with waiters      ████████████████████████████████████████ 100.0 %");
     has("granted     node1             CW (DF)");
     has("task0           holds CW (DF)");
     has("3 pages pinned");
     has("waiting     node3             EX");
     model.view.detail = Some(inode(0x77));
-    assert!(shown(&model, now).contains("Nobody has a lock on it."));
+    assert!(shown(&model, now).contains("This resource has no locks."));
 }
 
 #[test]
