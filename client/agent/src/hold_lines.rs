@@ -92,7 +92,7 @@ async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -> Re
         .await?;
     match line.last() {
         Some(b'\n') => serde_json::from_slice(&line)
-            .map_err(|error| Status::invalid_argument(format!("the line is no request: {error}"))),
+            .map_err(|error| Status::invalid_argument(format!("invalid request line: {error}"))),
         _ if line.len() as u64 == LINE_BYTES_MAX => Err(Status::invalid_argument(
             "a name has 1 to 64 bytes, and a value must fit the lockspace's value blocks",
         )),

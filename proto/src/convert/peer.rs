@@ -63,7 +63,7 @@ pub fn peer_welcome(wire: &wire::PeerWelcome) -> Result<PeerWelcome, WireError> 
 fn message(wire: wire::PeerItem) -> Result<PeerMessage, WireError> {
     use wire::peer_item::Kind;
 
-    Ok(match required("a kind that we know", wire.kind)? {
+    Ok(match required("a known kind", wire.kind)? {
         Kind::Raft(bytes) => PeerMessage::Raft(bytes.into()),
         Kind::Renew(lease) => PeerMessage::Renew {
             incarnation: Incarnation(lease.incarnation),

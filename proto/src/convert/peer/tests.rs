@@ -122,7 +122,7 @@ fn a_message_with_a_missing_field_is_refused() {
     let relay = |asked| Some(Kind::Relay(wire::RelayedCall { call: 1, asked }));
     let relayed = |answer| Some(Kind::Relayed(wire::RelayedAnswer { call: 1, answer }));
     let empty = wire::CallAnswered::default();
-    assert_eq!(missing(None), "a kind that we know");
+    assert_eq!(missing(None), "a known kind");
     assert_eq!(missing(relay(None)), "a call");
     assert_eq!(missing(relay(Some(wire::CallAsked::default()))), "a call");
     assert_eq!(missing(relayed(None)), "an answer");
