@@ -74,7 +74,7 @@ impl Recent {
     /// Renders the events, newest first.
     pub(super) fn html(&self) -> String {
         let events = self.last.iter().rev();
-        let mut html = events_table("The last events, the newest first", events);
+        let mut html = events_table("Recent events, newest first", events);
         if self.missed > 0 {
             let text = format!("{} events came too fast and are not shown", self.missed);
             html.push_str(&paragraph("note", &text));
@@ -90,7 +90,7 @@ pub(super) fn of_resource(object: &Object, seen: Result<History, PageError>) -> 
         Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let title = format!(
-        "{object}: what server {} remembers, as the master of slot {} in epoch {}",
+        "{object}: history at server {}, the master of slot {} in epoch {}",
         history.server.0,
         history.slot.number(),
         history.epoch.0

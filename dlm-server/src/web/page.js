@@ -37,7 +37,7 @@ const SILENCE_MAX_MS = 3500;
 let silence;
 
 function lost() {
-  live.textContent = "the server does not answer; what is shown is old";
+  live.textContent = "the server does not answer; this page is out of date";
   live.className = "lost";
 }
 

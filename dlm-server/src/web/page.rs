@@ -200,7 +200,7 @@ pub(super) fn graph(seen: GraphResult) -> String {
     }
     html.push_str(&lacking(&graph.coverage));
     html.push_str(
-        "<figure role=\"img\" aria-label=\"who waits for whom; the same is below in words\">",
+        "<figure role=\"img\" aria-label=\"the wait graph; the table below lists the same waits\">",
     );
     // Among many waits, a deadlock would be too small to read, or off the screen.
     let cycles_only = !graph.cycles.is_empty();
@@ -230,8 +230,8 @@ fn resources(graph: &GraphSnapshot, left_out: LeftOut) -> String {
         .collect();
     let total = counted(graph.resources.len(), "resource", "resources");
     let caption = match left_out {
-        LeftOut::Nothing => format!("What is waited for, of {total}"),
-        _ => "What is waited for".to_owned(),
+        LeftOut::Nothing => format!("Contended resources, out of {total}"),
+        _ => "Contended resources".to_owned(),
     };
     let columns = ["resource", "session", "granted", "wanted", "since"];
     table(&caption, columns, rows, ROWS_MAX)

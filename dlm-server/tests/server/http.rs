@@ -164,7 +164,7 @@ async fn the_history_page_shows_a_resources_events() {
     let part = get(at, &format!("{path}&part")).await;
     let part = body(&part);
     assert!(
-        !part.contains("</html>") && whole.contains("remembers"),
+        !part.contains("</html>") && whole.contains("history at server"),
         "{part}"
     );
     for event in ["granted", "waits", "callback"] {
