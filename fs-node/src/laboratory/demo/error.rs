@@ -28,7 +28,7 @@ pub(crate) enum DemoError {
     Graph(String),
     #[error(
         "{policy} {group}: no operation ended for {seconds} s; the lock graph is above; run it again \
-         with the same --seed to see whether it comes back"
+         with the same --seed to try to reproduce this"
     )]
     Stuck {
         policy: Policy,

@@ -158,7 +158,7 @@ fn show_deadlock(
     drawn: &mut bool,
 ) -> Result<(), DemoError> {
     display.say(&format!(
-        "{policy}: the nodes are deadlocked. The cycle, as the lock graph has it:"
+        "{policy}: the nodes are deadlocked. The cycle in the lock graph:"
     ));
     display.say(&deadlock.text);
     if !*drawn {
@@ -167,8 +167,7 @@ fn show_deadlock(
         display.say(&format!("The graph is drawn in {}.", config.svg.display()));
         *drawn = true;
     }
-    display
-        .say("Broken up: the nodes were told to interrupt their waits, and all tasks have ended.");
+    display.say("The demo broke the deadlock by interrupting the waits. All tasks have ended.");
     Ok(())
 }
 

@@ -104,7 +104,7 @@ impl Process {
         let how = match timeout(GRACE, self.child.wait()).await {
             Ok(Ok(status)) => status.to_string(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "it closed its output and hangs".into(),
+            Err(_) => "it closed its output but did not exit".into(),
         };
         // The listener ends with the process's standard error; grandchildren could keep that open.
         let _ = timeout(Duration::from_millis(500), &mut self.listener).await;

@@ -82,7 +82,7 @@ impl fmt::Display for JournalReport {
             return write!(f, "its last flush is {sequence}");
         }
         if *flushes == 0 {
-            return write!(f, "its node's numbers, as of flush {sequence}");
+            return write!(f, "only its node's statfs changes, as of flush {sequence}");
         }
         let first = sequence.saturating_sub(u64::from(*flushes) - 1);
         write!(
