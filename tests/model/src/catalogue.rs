@@ -60,12 +60,12 @@ pub const CATALOGUE: [Entry; 12] = [
     },
     Entry {
         name: "own",
-        about: "a write of a file from a page that is mapped from the same place of it",
+        about: "a write of a file from a page that is mapped from the same range of that file",
         make: |policy, nodes| Setup::new(policy, nodes, 1).direct(0, Direction::Write, 0, &[0]),
     },
     Entry {
         name: "store",
-        about: "the two reads, a program that stores to the first file, and cached pages",
+        about: "the reads of cross, a program that stores to the first file, and cached pages",
         make: |policy, nodes| {
             let [a, b, c] = spread(nodes);
             let (lock, access) = (0, Access::Write);
@@ -87,7 +87,7 @@ pub const CATALOGUE: [Entry; 12] = [
     },
     Entry {
         name: "weak",
-        about: "buffers whose pages are read first and written then, crosswise",
+        about: "buffers whose pages are first read and then written, crosswise",
         make: |policy, nodes| {
             let [a, b, _] = spread(nodes);
             let direct = |target, mapped| Work::Direct {
@@ -102,7 +102,7 @@ pub const CATALOGUE: [Entry; 12] = [
     },
     Entry {
         name: "hole",
-        about: "a direct write into a hole, a read into a page that is one, and a buffered write",
+        about: "a direct write into a hole, a read into a page mapped from a hole, and a buffered write",
         make: |policy, nodes| {
             let [a, b, c] = spread(nodes);
             Setup::new(policy, nodes, 2)

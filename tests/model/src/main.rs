@@ -12,24 +12,24 @@ use glockwork_model::world::World;
 use stateright::Model;
 
 const USAGE: &str = "\
-Explores every state of a few tasks on a few nodes, and prints how what has to be true is broken.
+Explores every state of a few tasks on a few nodes, and prints a trace for each violated property.
 
 Usage: glockwork-model [WORLD] [OPTIONS]
 
 Options:
   --policy POLICY   the rules of direct I/O: block, nofault, try-cycle, ordered (the default)
-  --nodes N         over how many nodes the tasks are spread, 1 to 3; 2 without it
+  --nodes N         the number of nodes that run the tasks, 1 to 3 (default: 2)
   --unbounded       without the bounds on rounds that nofault and try-cycle have here
   --slow            a page may take longer to read than the minimum hold time
   --no-hold-time    without a minimum hold time
   --interrupts      a direct I/O may be interrupted while it waits
-  --sabotage WHAT   with a mistake: pins-kept, pins-unheld, converts, transaction-waits, pages-kept
-  --serve ADDRESS   instead: a page on which one can walk through the states, such as localhost:3000
+  --sabotage WHAT   inject a bug: pins-kept, pins-unheld, converts, transaction-waits, pages-kept
+  --serve ADDRESS   serve a web page for browsing the states instead, such as at localhost:3000
   -h, --help        this text
 
-It ends with 0 where nothing is broken, with 1 where something is, with 2 where it was not understood.
+Exit status: 0 if all properties hold, 1 if one is violated or there are too many states, 2 for a usage error.
 
-Worlds (cross without one):
+Worlds (default: cross):
 ";
 
 /// The command-line options.
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     match parse(arguments) {
         Ok(options) => run(&options),
         Err(wrong) => {
-            eprintln!("glockwork-model: {wrong}; --help lists what there is");
+            eprintln!("glockwork-model: {wrong}; see --help");
             ExitCode::from(2)
         }
     }
@@ -72,7 +72,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
     while let Some(argument) = arguments.next() {
         let mut value = || {
             let value = arguments.next();
-            value.ok_or_else(|| format!("{argument} wants a value"))
+            value.ok_or_else(|| format!("{argument} needs a value"))
         };
         match argument.as_str() {
             "--policy" => {
@@ -81,7 +81,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
             "--nodes" => {
                 let nodes = value()?.parse().ok();
                 let fits = nodes.filter(|nodes| (1..=3).contains(nodes));
-                options.nodes = fits.ok_or("there are 1 to 3 nodes")?;
+                options.nodes = fits.ok_or("--nodes must be 1 to 3")?;
             }
             "--unbounded" => options.change.push(|setup| setup.rounds_max = None),
             "--slow" => options.change.push(|setup| setup.slow = true),
@@ -91,13 +91,13 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
                 let name = value()?;
                 let found = name
                     .parse()
-                    .map_err(|()| format!("no mistake is called {name}"))?;
+                    .map_err(|()| format!("unknown sabotage {name}"))?;
                 options.sabotage = Some(found);
             }
             "--serve" => options.serve = Some(value()?),
             name => {
                 let found = catalogue::entry(name);
-                options.world = found.ok_or_else(|| format!("no world is called {name}"))?;
+                options.world = found.ok_or_else(|| format!("unknown world {name}"))?;
             }
         }
     }
@@ -129,7 +129,10 @@ fn run(options: &Options) -> ExitCode {
         findings.states
     );
     for (broken, way) in &findings.broken {
-        println!("\nnot true: {broken}\n\n{}", trace::trace(&world, way));
+        println!(
+            "\nviolated property: {broken}\n\n{}",
+            trace::trace(&world, way)
+        );
     }
     if let Some(endless) = &findings.endless {
         println!(
@@ -138,7 +141,7 @@ fn run(options: &Options) -> ExitCode {
         );
     }
     if findings.is_clean() {
-        println!("everything holds, and every execution ends");
+        println!("all properties hold, and every execution ends");
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

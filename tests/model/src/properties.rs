@@ -2,14 +2,14 @@
 //!
 //! | name | statement | needed for |
 //! |---|---|---|
-//! | everybody ends | if no action is left, every task has finished | every waiter |
-//! | deadlocks are seen | if a task waits forever for a lock, the deadlock search finds a cycle | diagnosis |
-//! | locks are what they say | the lock manager has granted every lock that a task holds | exclusion between nodes |
+//! | no deadlock | if no action is left, every task has finished | every waiter |
+//! | deadlocks are detected | if a task waits forever for a lock, the deadlock search finds a cycle | diagnosis |
+//! | held locks are granted | the lock manager has granted every lock that a task holds | exclusion between nodes |
 //! | no stale page | a page is readable only under SH or EX at the lock manager, writable only under EX | coherence |
 //! | pins under locks | a task holds the lock of every page that it has pinned | revocation, which waits for pins |
 //! | cycles are bounded | `ordered` cycles at most once per other file, twice if read and written | termination |
-//! | everybody can get through | in some execution, all tasks finish | keeping the other checks from being vacuous |
-//! | nothing goes wrong | no state machine breaks an invariant, and no wait fails | all of the above |
+//! | all tasks can finish | in some execution, all tasks finish | keeping the other checks from being vacuous |
+//! | invariants hold | no state machine breaks an invariant, and no wait fails | all of the above |
 
 use stateright::Property;
 
@@ -24,11 +24,11 @@ use crate::task::Hold;
 use crate::world::{Cluster, World};
 
 /// No state is a deadlock.
-pub const ENDS: &str = "everybody ends";
+pub const ENDS: &str = "no deadlock";
 /// The lock manager detects every deadlock.
-pub const SEEN: &str = "deadlocks are seen";
+pub const SEEN: &str = "deadlocks are detected";
 /// The lock manager has granted every lock that a task holds.
-pub const HOLDS: &str = "locks are what they say";
+pub const HOLDS: &str = "held locks are granted";
 /// A page is cached only under its lock.
 pub const PAGES: &str = "no stale page";
 /// A page is pinned only under its lock.
@@ -36,9 +36,9 @@ pub const PINS: &str = "pins under locks";
 /// `ordered` stays within its bound on lock cycles.
 pub const CYCLES: &str = "cycles are bounded";
 /// Some execution finishes all tasks, so the check is not vacuous.
-pub const THROUGH: &str = "everybody can get through";
+pub const THROUGH: &str = "all tasks can finish";
 /// No invariant is broken, and no wait fails.
-pub const RIGHT: &str = "nothing goes wrong";
+pub const RIGHT: &str = "invariants hold";
 
 pub fn all() -> Vec<Property<World>> {
     vec![

@@ -53,7 +53,7 @@ impl fmt::Display for Trace<'_> {
         let mut state = world.init_states().swap_remove(0);
         for (number, &happening) in self.happenings.iter().enumerate() {
             if self.round == Some(number) {
-                writeln!(f, "\nand from here on, again and again:\n")?;
+                writeln!(f, "\nthese steps then repeat forever:\n")?;
             }
             let Some(next) = world.next_state(&state, happening) else {
                 continue;
@@ -100,13 +100,13 @@ impl World {
                 let (at, node, lock) = place(at);
                 let message = before.sites[at].up.front();
                 let asked = message.map_or(String::new(), say_message);
-                format!("the lock manager hears that node {node} {asked} {lock}")
+                format!("the lock manager receives a message: node {node} {asked} {lock}")
             }
             Happening::Node(at) => {
                 let (at, node, lock) = place(at);
                 let news = before.sites[at].down.front();
                 format!(
-                    "node {node} hears about {lock}: {}",
+                    "node {node} receives a message about {lock}: {}",
                     news.map_or(String::new(), say_news)
                 )
             }
@@ -122,14 +122,14 @@ impl World {
             Happening::Timer(at) => {
                 let (place, node, lock) = place(at);
                 if before.sites[place].glock.patience_ends().is_some() {
-                    return format!("node {node} has waited for its first lock on {lock} for long");
+                    return format!("node {node} has waited too long for its first lock on {lock}");
                 }
                 format!("the minimum hold time of {lock} on node {node} is over")
             }
             Happening::Interrupt(task) => format!("task {} is interrupted", task + 1),
             Happening::GiveUp { task, .. } => {
                 format!(
-                    "task {} has waited for long, gives up its locks and asks again",
+                    "task {} has waited too long, releases its locks and requests them again",
                     task + 1
                 )
             }
@@ -138,14 +138,14 @@ impl World {
 
     fn say_step(&self, task: &Task, then: &Task) -> String {
         let Some(&step) = task.steps.last() else {
-            return "is through".to_owned();
+            return "has finished".to_owned();
         };
         let ask = |lock: Lock, state: State, how: &str| {
             let word = self.setup.word(lock);
             let end = match then.holds[usize::from(lock)] {
                 Hold::Asked(_) => "and waits",
-                Hold::Held(_) => "and has it",
-                Hold::Free => "in vain",
+                Hold::Held(_) => "and gets it",
+                Hold::Free => "and fails",
             };
             format!("{how} {word} in {state} {end}")
         };
@@ -157,10 +157,10 @@ impl World {
             Step::Ask { lock } => ask(lock, State::Ex, "asks for"),
             Step::Do(Action::Lock(held)) => ask(lock_of(held.key), held.state, "asks for"),
             Step::Do(Action::Try(held, _)) => ask(lock_of(held.key), held.state, "tries"),
-            Step::Unlock { lock, .. } => format!("lets {} go", self.setup.word(lock)),
+            Step::Unlock { lock, .. } => format!("releases {}", self.setup.word(lock)),
             Step::Do(Action::Unlock { key, cycle }) => {
                 let why = if cycle { ", to take it again" } else { "" };
-                format!("lets {} go{why}", self.setup.word(lock_of(key)))
+                format!("releases {}{why}", self.setup.word(lock_of(key)))
             }
             Step::Access { lock, access, .. } => {
                 let verb = match access {
@@ -175,11 +175,11 @@ impl World {
                 };
                 format!("{verb} {word}{end}")
             }
-            Step::Page { lock, .. } => format!("has the page of {} read", self.setup.word(lock)),
+            Step::Page { lock, .. } => format!("has the page of {} read in", self.setup.word(lock)),
             Step::Begin => "opens a transaction".to_owned(),
-            Step::Walk => "looks whether the next page is there".to_owned(),
+            Step::Walk => "checks whether the next page is present".to_owned(),
             Step::Tell(Event::End) => "ends its I/O".to_owned(),
-            other => format!("goes on ({other:?})"),
+            other => format!("continues ({other:?})"),
         }
     }
 
@@ -223,14 +223,14 @@ impl World {
                 parts.push(format!("waits for {asked}"));
             }
             if task.is_over() {
-                parts.push("is through".to_owned());
+                parts.push("has finished".to_owned());
             }
             let _ = writeln!(text, "  {} {}", who(plan, number), parts.join(", "));
         }
         for (place, site) in state.sites.iter().enumerate() {
             let waits = match (site.syncing(), site.invalidating()) {
-                (Some(_), _) => "waits for open transactions to give away",
-                (_, Some(_)) if site.pins > 0 => "waits for pins to give away",
+                (Some(_), _) => "waits for open transactions before it can demote",
+                (_, Some(_)) if site.pins > 0 => "waits for pins before it can demote",
                 _ => continue,
             };
             let lock = self.setup.word(self.setup.lock_of(place));
@@ -242,7 +242,7 @@ impl World {
             let edge = |&edge: &usize| {
                 let edge = &graph.edges[edge];
                 format!(
-                    "task {} for task {}",
+                    "task {} waits for task {}",
                     edge.waiter.owner.0, edge.holder.owner.0
                 )
             };
@@ -250,7 +250,7 @@ impl World {
             let cycle = edges.join(", ");
             let _ = writeln!(
                 text,
-                "  the lock manager's deadlock search sees who waits: {cycle}"
+                "  the lock manager's deadlock search finds a cycle: {cycle}"
             );
         }
         text
@@ -269,8 +269,8 @@ fn say_message(message: &Message) -> String {
                 format!("wants {state} on")
             }
         }
-        Message::Unlock => "has no use for".to_owned(),
-        Message::Cancel => "does not want any more".to_owned(),
+        Message::Unlock => "unlocks".to_owned(),
+        Message::Cancel => "cancels its request for".to_owned(),
     }
 }
 
@@ -279,8 +279,8 @@ fn say_news(news: &News) -> String {
     match news {
         News::Reply { status, mode } => {
             let has = mode.map_or("nothing", state);
-            format!("{status:?}, it has {has} now")
+            format!("{status:?}, it now holds {has}")
         }
-        News::Blocking(mode) => format!("somebody wants {}", state(*mode)),
+        News::Blocking(mode) => format!("another node wants {}", state(*mode)),
     }
 }

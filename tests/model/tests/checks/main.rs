@@ -35,7 +35,7 @@ fn assert_clean(world: &World) -> Findings {
     let findings = check(world).expect("the world fits the limit on states");
     if let Some((name, way)) = findings.broken.first() {
         panic!(
-            "not true: {name}\n{:#?}\n{}",
+            "violated property: {name}\n{:#?}\n{}",
             world.setup,
             trace::trace(world, way)
         );
