@@ -276,4 +276,30 @@ fn each_cluster_limit_has_a_named_refusal() {
         cluster.join_attesting(u128::MAX, None),
         refused(CommandRefusal::Sessions)
     );
+
+    let mut cluster = Cluster::new(1);
+    let mut session = cluster.join(0);
+    for number in 0..limits::LOCKSPACES_MAX {
+        cluster.open(session, &std::format!("lockspace {number}"), false);
+        if cluster.state.lockspaces_of(session).count() == limits::LOCKSPACES_OF_SESSION_MAX {
+            session = cluster.join(number as u128);
+        }
+    }
+    assert_eq!(
+        cluster.open_reply(session, "one more", false),
+        refused(CommandRefusal::Lockspaces)
+    );
+
+    let mut cluster = Cluster::new(2);
+    let to = ServerId(2);
+    for (started, slot) in SlotId::all().enumerate().take(limits::MOVES_MAX + 1) {
+        let epoch = cluster.state.slot(slot).epoch;
+        let expected = if started < limits::MOVES_MAX {
+            Reply::Done
+        } else {
+            refused(CommandRefusal::Moves)
+        };
+        let reply = cluster.apply(Command::MoveSlot { slot, epoch, to });
+        assert_eq!(reply, expected);
+    }
 }
