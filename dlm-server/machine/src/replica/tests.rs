@@ -288,15 +288,13 @@ fn invalid_proposals_and_messages_are_refused() {
 }
 
 #[test]
+#[should_panic(expected = "the snapshot is beyond the applied index")]
 fn a_snapshot_beyond_the_applied_index_panics() {
     let mut world = World::new(21, 3);
     world.converge();
     let index = LogIndex(world.replica(0).applied().0 + 1);
     let bytes = Vec::new();
     let made = Event::SnapshotMade { index, bytes };
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        let now = Tick(world.now.0);
-        world.replica(0).step(now, made, &mut Vec::new());
-    }));
-    assert!(result.is_err());
+    let now = Tick(world.now.0);
+    world.replica(0).step(now, made, &mut Vec::new());
 }
