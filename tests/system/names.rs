@@ -84,6 +84,12 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
         assert_eq!(errors["count"], 0, "{errors}");
         let lives = run["nodes"][1]["lives"].as_array().map(Vec::len);
         assert_eq!(lives, Some(2), "{}", run["verdict"]);
+        assert!(run["total"]["ops"].as_u64() > Some(0), "{}", run["total"]);
+        // The run did not inject the kill, so its verdict must report the lost session.
+        let faults = run["verdict"]["faults"].as_array().expect("a list");
+        let is_reported = faults.iter().any(|fault| fault["kind"] == "locks-lost");
+        assert!(is_reported, "{faults:?}");
+        assert_eq!(output.status.code(), Some(1), "{faults:?}");
         stop_and_fsck(&mut nodes).await;
     })
     .await;
