@@ -1,12 +1,13 @@
-//! Keeps appended records whole.
+//! Keeps other nodes from appending in the middle of a record. `mod.rs` defines loan, own call and errand.
 //!
 //! The kernel picks an append's offset from its own size, copies the record into its cache there, and sends it in
 //! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
-//! `fcntl` sets later goes through the cache. Then the file stays on this node until the last part has arrived.
+//! `fcntl` sets later goes through the cache. The daemon then holds the file's loan until the last part has arrived.
 //!
-//! The writer has the file locked in the kernel until then, so the daemon queues for that lock. If the writer keeps it
-//! for long, it may be waiting for a file that another node keeps for the same reason. The daemon then lets the file
-//! go, and refuses a further part that would land behind another node's record. The program sees a short write.
+//! No request marks the last part, but the writer holds the kernel's inode lock until then. So an own call queues for
+//! that lock. If that takes long, the writer may be waiting for a file that another node holds for the same reason. The
+//! daemon then releases the loan, and refuses a further part that would follow another node's record. The program sees
+//! a short write.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -23,13 +24,13 @@ use super::pages::InService;
 
 /// An append whose next part the daemon has stopped waiting for.
 pub(super) struct Overdue {
-    /// Where its last part has ended, for the kernel and in the file.
+    /// The end of its last part, as the kernel sees it and in the file.
     ends: (u64, u64),
     queued: Arc<OwnCall>,
 }
 
 impl Overdue {
-    /// Returns whether a write may be that part, and would not follow the last one in a file of this size.
+    /// Returns whether a write may be the next part, and would be separated from the last one in a file of this size.
     pub(super) fn is_torn_by(&self, write: &Write, size: u64) -> bool {
         let is_part = write.cached && write.offset == self.ends.0 && !self.queued.has_arrived();
         is_part && size != self.ends.1
@@ -37,7 +38,7 @@ impl Overdue {
 }
 
 impl Daemon {
-    /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
+    /// Wraps `reply`, so that the loan lasts until the writer has sent the next part or has left its system call.
     pub(super) fn until_next_part(
         self: &Arc<Self>,
         (caller, ends): (Caller, (u64, u64)),

@@ -1,4 +1,8 @@
-//! Requests about an inode's attributes, extended attributes and flags.
+//! Serves the requests about an inode's attributes and extended attributes, and the ioctls.
+//!
+//! GETATTR is also the kernel's *search* of a directory: the permission check before it uses a name there. So it waits
+//! until stale names are dropped (`directories.rs`), and until the kernel's size is right (`sizes.rs`). `mod.rs`
+//! defines glock, loan, keep, pin and fetch. The *hold time* is the minimum length of a loan.
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
@@ -34,13 +38,12 @@ impl Daemon {
     }
 }
 
-/// How far a request for attributes has got.
 enum Progress {
-    /// They can be sent, and the kernel may or may not cache them.
+    /// The attributes can be sent. The flag says whether the kernel may cache them.
     Ready(Dinode, bool),
     /// The kernel may have stale names of this directory.
     NeedsNames,
-    /// They would change the kernel's size or permissions.
+    /// These attributes would change the kernel's size or permissions.
     NeedsSize(Dinode),
 }
 
@@ -70,7 +73,7 @@ impl Call {
         }
     }
 
-    /// Reads the attributes. If `has_searched`, no name is stale that was so when the request came.
+    /// Reads the attributes. `has_searched` means that the names which were stale at the request's arrival are gone.
     fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
         let (daemon, number) = (&self.daemon, self.inode.number);
         self.await_arrivals();
@@ -83,7 +86,7 @@ impl Call {
                 return Ok(Progress::NeedsNames);
             }
             Ok(look) => look,
-            // The daemon hears of no working directory and no open pipe, so it cannot keep them from being freed.
+            // The daemon cannot pin a working directory or an open pipe, because the kernel sends no request for them.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let shown = self.inode.state().shown.clone();
                 let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
@@ -109,8 +112,8 @@ impl Call {
         Ok(progress)
     }
 
-    /// Makes the answer of a request that has waited for the kernel's size. Its attributes may be outdated by now, so
-    /// they are only for the caller, and the kernel has to discard them.
+    /// Builds the answer to a request that has waited for the kernel's size. The attributes may be outdated by now, so
+    /// they are only for the program, and the kernel must not cache them.
     fn after_correction(&self, verdict: Verdict, dinode: Dinode) -> Result<(Dinode, bool), Errno> {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.show(&dinode);
@@ -124,7 +127,7 @@ impl Call {
         result_of(verdict).map(|()| (dinode, false))
     }
 
-    /// Begins the hold time of a file that a program is following, so that its `stat` and its read share one turn.
+    /// Starts the loan of an open file that another node changes, so that `stat` and the next read share one hold time.
     fn begin_turn(&self) -> Result<(), Errno> {
         let state = self.inode.state();
         if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
@@ -134,7 +137,7 @@ impl Call {
         self.daemon.keep(self.inode.number).map(drop)
     }
 
-    /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
+    /// Reads the attributes for the answer to a change. The kernel applies that answer even after an invalidation.
     pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
         let (_holder, dinode) = self.look_at_any()?;
         let dinode = self.daemon.with_times(dinode);
@@ -149,7 +152,7 @@ impl Call {
         drops_privileges: bool,
     ) -> Result<Dinode, Errno> {
         self.change(|filesystem, owner, number| {
-            // The kernel does not know the inode's flags. An append-only file may only be touched.
+            // The kernel does not know the inode's flags. An append-only file's times may only be set to the present.
             let flags = || filesystem.attributes(owner, number).map(|it| it.flags);
             if names_a_time && flags()?.contains(DinodeFlags::APPEND_ONLY) {
                 return Err(Error::NotPermitted.into());
@@ -216,7 +219,7 @@ impl Call {
                 let keeps_setgid = match self.caller.is_in(dinode.gid) {
                     _ if self.caller.is_root() || !is_at_stake => true,
                     Some(is_member) => is_member,
-                    // The kernel knows, but fuser does not pass that on. A directory's bit grants no privilege.
+                    // The kernel knows the membership, but fuser hides it. A directory's bit grants no privilege.
                     None if dinode.is_directory() => true,
                     None => return Err(Error::NotPermitted.into()),
                 };
@@ -254,7 +257,7 @@ impl Call {
     }
 
     fn trim(&self, input: &[u8]) -> Result<Vec<u8>, Errno> {
-        // The kernel passes this call on unchecked.
+        // The kernel checks no permission for this ioctl.
         if !self.caller.is_root() {
             return Err(Errno(libc::EPERM));
         }

@@ -1,7 +1,7 @@
-//! Keeps a read past the cache from losing its bytes if its buffer is a shared mapping of the volume.
+//! Keeps an uncached read (`direct.rs`) from losing its bytes if its buffer is a shared mapping of the volume.
 //!
-//! The kernel pins the buffer before it sends the request. If a recall drops those pages from then on, the answer goes
-//! into pages that belong to no file:
+//! The kernel pins the buffer's pages in memory before it sends the request. If another node then wants the mapped
+//! file, a *recall* (see `mod.rs`) drops those pages, and the answer goes into pages that belong to no file:
 //!
 //! ```text
 //! reader                 kernel                          daemon
@@ -12,7 +12,7 @@
 //!
 //! A pinned page is dirty, so it is not dropped without a write-back. The kernel numbers its requests in order, and a
 //! thread pins a buffer after it has sent its previous request. So a read is safe unless a file has lost pages that
-//! were written back since that request. It then fails, unless `/proc` shows that its buffer is elsewhere.
+//! were written back since that request. An unsafe read fails, unless `/proc` shows that its buffer is elsewhere.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -28,7 +28,7 @@ use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use crate::filesystem::locked;
 
-/// With more readers, all count as new.
+/// With more reading threads, the daemon forgets the last requests of all.
 const READERS_MAX: usize = 4096;
 
 /// How long a thread may take to fall asleep after it has sent its request.
@@ -36,13 +36,13 @@ const FALLING_ASLEEP_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Buffers {
-    /// Each thread's last request for such a read.
+    /// The id of each thread's last uncached read.
     readers: Mutex<HashMap<u32, u64>>,
-    /// Shared while an answer is copied. No pages begin to be dropped meanwhile.
+    /// Read-locked while the kernel copies an answer, so that no invalidation begins meanwhile.
     copying: RwLock<()>,
 }
 
-/// What has happened to the dirty pages of a file. The numbers are those of requests.
+/// A file's dirty pages, by the ids of its last write-back and of the last one whose pages may have been dropped.
 #[derive(Default)]
 pub(super) struct DirtyPages {
     last_written_back: u64,
@@ -82,7 +82,7 @@ impl Daemon {
 }
 
 impl Call {
-    /// Notes a read past the cache, in the order of arrival. Returns a request from before its buffer was pinned.
+    /// Notes an uncached read, in the order of arrival. Returns the id of a request from before its buffer was pinned.
     pub(super) fn request_before_pin(&self) -> u64 {
         let opened = self.inode.state().opened;
         let mut readers = locked(&self.daemon.buffers.readers);
@@ -93,7 +93,7 @@ impl Call {
         last.map_or(opened, |last| last.max(opened))
     }
 
-    /// Answers such a read of these bytes with `data`, if its buffer is safe.
+    /// Answers an uncached read of `bytes` with `data` if its buffer is safe, and otherwise with `EINVAL`.
     pub(super) fn fill_buffer(
         &self,
         (bytes, before_pin): (Range<u64>, u64),
@@ -153,8 +153,8 @@ impl Call {
         Errno(libc::EINVAL)
     }
 
-    /// Asks `/proc` which files of the volume the read's buffer can be a mapping of. Another thread does that, because it
-    /// needs locks that the program may hold while it waits for this answer.
+    /// Asks `/proc` which files of the volume may be mapped at the read's buffer. A helper thread does that, because it
+    /// needs kernel locks that the program may hold while it waits for this answer.
     fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);
@@ -190,7 +190,7 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
     Some(mappings.into_iter().map(|(_, number)| number).collect())
 }
 
-/// Returns the memory into which a thread reads, if it waits in a native call that is a read of this file and length.
+/// Returns a thread's buffers, if it waits in a native (not 32-bit) system call that reads this file and length.
 fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Range<u64>>> {
     let since = Instant::now();
     let mut call = read(thread, "syscall")?;

@@ -1,8 +1,8 @@
-//! The thread behind a request, and the hints that `/proc` gives about it.
+//! Identifies the thread that sent a request, and reads hints about its state from `/proc`.
 //!
-//! A hint may save time or an error. No right answer and no wait's end depends on one: a thread outside the daemon's PID
-//! namespace has no entry. This file reads only `status` and `comm` of other programs, for which the kernel takes no
-//! lock that they can hold.
+//! A hint may save time or avoid an error. Correct answers and the end of a wait never depend on one, because a thread
+//! outside the daemon's PID namespace has no entry. This file reads only `status` and `comm` of other programs, for
+//! which the kernel takes no lock that those programs can hold.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ use rustix::process::{Pid, test_kill_process};
 const STUCK_MIN: Duration = Duration::from_millis(1);
 const STUCK_UNSEEN: Duration = Duration::from_millis(20);
 
-/// Whether `/proc` shows the daemon's own PID namespace, by which requests number their threads.
+/// Whether `/proc` shows the daemon's PID namespace, to which the thread ids in requests belong.
 static SEES_THREADS: LazyLock<bool> = LazyLock::new(|| {
     fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&process::id().to_string()))
 });
@@ -31,7 +31,7 @@ pub(super) struct Caller {
     /// The thread's id, or 0.
     pub(super) pid: u32,
     pub(super) request: u64,
-    /// Whether the thread is one of the daemon's own.
+    /// Whether the thread is the daemon's, in a system call on its own mount (`own_calls.rs`).
     pub(super) is_own: bool,
 }
 
@@ -73,14 +73,14 @@ impl Caller {
         file.file_type() == Some(FileType::Regular) && allows && !is_protected
     }
 
-    /// Returns whether the thread is certainly about to end, or is closing its files in order to.
+    /// Returns whether the thread certainly has a fatal signal pending, or is closing its files as it exits.
     pub(super) fn is_killed(self) -> bool {
         /// Every signal that ends a process without a dump sets the bit of SIGKILL.
         const KILL: u64 = 1 << (libc::SIGKILL - 1);
         Status::of(self.pid).is_some_and(|status| {
             let pending = status.field("SigPnd");
             let pending = pending.and_then(|mask| u64::from_str_radix(mask, 16).ok());
-            // A thread gives up its memory before its files. The kernel's threads never have any.
+            // An exiting thread releases its memory before its files. Kernel threads never have any memory.
             let is_kernels = || status.field("PPid") == Some("2") && is_named(2, "kthreadd");
             pending.is_some_and(|mask| mask & KILL != 0)
                 || status.field("VmSize").is_none() && !is_kernels()
@@ -97,13 +97,13 @@ pub(super) fn is_running(thread: u32) -> bool {
     state_of(thread) == Some('R')
 }
 
-/// Returns whether a thread that an answer has woken is known to have applied it. Nothing in between is a sleep that a
-/// signal ends.
+/// Returns whether a thread is known to have applied its last answer. It has if it has ended or sleeps interruptibly,
+/// because the kernel has no such sleep between waking it and applying the answer.
 pub(super) fn has_moved_on(thread: u32) -> bool {
     state_of(thread).map_or_else(|| has_ended(thread), |state| !"RD".contains(state))
 }
 
-/// Returns whether one of the daemon's threads seems to wait for a lock in the kernel. It began at `since`.
+/// Returns whether a daemon's thread, in a system call that began at `since`, seems to wait for a kernel lock.
 pub(super) fn is_stuck(thread: u32, since: Instant) -> bool {
     let waited = since.elapsed();
     waited >= STUCK_MIN && state_of(thread).map_or(waited >= STUCK_UNSEEN, |state| state == 'D')

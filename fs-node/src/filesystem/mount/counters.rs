@@ -12,7 +12,8 @@ use crate::filesystem::locked;
 pub struct MountCounters {
     /// Requests of the kernel, by their FUSE names.
     pub requests: Vec<(&'static str, u64)>,
-    /// What the kernel was told to drop: `pages`, `repair`, `attributes`, `size` or `names`.
+    /// What the daemon made the kernel drop: `pages`, `repair` (pages that lack a write), `attributes`, `size` or
+    /// `names`.
     pub invalidations: Vec<(&'static str, u64)>,
     /// Waits and their total time: for the `glock` of a file's pages, and for the kernel's `invalidation` of them.
     pub waits: Vec<(&'static str, u64, Duration)>,

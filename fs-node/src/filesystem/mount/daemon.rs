@@ -1,7 +1,8 @@
-//! The state that a mount's requests share, and the threads that serve them.
+//! The state that a mount's requests share ([`Daemon`]), the context of one request ([`Call`]), and the thread pools.
+//! `mod.rs` defines glock, loan, recall, pin, own call, task and lock graph.
 //!
-//! The thread that reads a request waits for nothing until it has passed the reading on (`fuse/readers.rs`). All other
-//! work runs in pools, which are separate so that no kind of wait can take the threads that would end it.
+//! The thread that reads a request must not block until another thread can take over the reading (`fuse/readers.rs`).
+//! All other work runs in separate pools, so that waiting jobs cannot occupy the threads that would wake them.
 //!
 //! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together
 //! with the methods of `Daemon` that use it.
@@ -43,14 +44,14 @@ use crate::filesystem::vfs::Filesystem;
 /// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
-/// A helper may sleep on a lock of a waiting program, and no other may queue behind it. An inode needs only a few.
+/// A helper may block on a kernel lock that a waiting program holds, so no helper's job may queue. An inode needs few.
 const HELPERS_MAX: usize = 1 << 15;
 
-/// How often the daemon looks at a thread whose progress no request would show.
+/// How often the daemon polls a thread whose progress causes no request.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// How long the daemon keeps a file or an answer for a thread that makes no progress in the kernel. That thread may be
-/// waiting for a file that another node keeps for the same reason.
+/// How long the daemon holds a loan or delays an answer for a thread that makes no progress in the kernel. That thread
+/// may be waiting for a file that another node holds for the same reason.
 pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Threads that start on demand and end when idle.
@@ -73,7 +74,7 @@ impl Drop for Pool {
     }
 }
 
-/// The daemon that serves the kernel. A new one takes its place if the mount joins the cluster again.
+/// The daemon that serves the kernel. A new one replaces it if the mount rejoins the cluster (`rejoin.rs`).
 pub(super) type Current = Arc<Mutex<Arc<Daemon>>>;
 
 pub(super) struct Daemon {
@@ -100,7 +101,7 @@ pub(super) struct Daemon {
     pub(super) failure: OnceLock<String>,
     /// If set, only write-back is still served.
     pub(super) is_closing: AtomicBool,
-    /// Whether a write-back has arrived since the stores were last saved.
+    /// Whether a write-back has arrived since the last [`Self::save_stores`].
     pub(super) has_write_backs: AtomicBool,
     /// For work that may wait for another node's inode.
     pub(super) requests: Pool,
@@ -109,7 +110,7 @@ pub(super) struct Daemon {
     pub(super) invalidations: Pool,
     pub(super) recalls: Pool,
     pub(super) freeing: Pool,
-    /// For all that ends the wait of a request: a loan, a timer, the daemon's own calls and their requests.
+    /// The *helpers* run all work that a request waits for: getting a loan, timers, own calls and their requests.
     pub(super) helpers: Pool,
     /// Inodes without a name that the kernel has forgotten.
     pub(super) to_free: Mutex<Vec<Inum>>,
@@ -200,7 +201,7 @@ impl Daemon {
         Tick(self.started.elapsed().as_micros() as u64)
     }
 
-    /// Returns a number for a handle or a job.
+    /// Returns a unique number for a handle or a job.
     pub(super) fn new_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -234,7 +235,7 @@ impl Daemon {
             locked(&daemon.idle_owners).push(owner);
             daemon.busy.fetch_sub(1, Ordering::SeqCst);
         });
-        let threads = pool.0.as_ref().expect("it goes with the daemon");
+        let threads = pool.0.as_ref().expect("the daemon owns the pool");
         readers::run(job, threads.handle());
     }
 
@@ -259,7 +260,7 @@ impl Daemon {
         }
     }
 
-    /// Takes an inode's glock in SH, but makes do with DF, under which no attribute changes either.
+    /// Takes an inode's glock in SH. Accepts DF too, because no attribute changes under that either.
     pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
         let held = (self.filesystem).hold_with(owner, number, State::Sh, HolderFlags::ANY);
         held.map_err(|_| EIO)
@@ -273,12 +274,12 @@ type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
 pub(super) struct Call {
     pub(super) daemon: Arc<Daemon>,
     pub(super) inode: Arc<Inode>,
-    /// Which inode the block held when the request arrived.
+    /// The inode's formal number (see `inodes.rs`) when the request arrived.
     pub(super) formal: u64,
     pub(super) caller: Caller,
-    /// The task of the lock graph in whose name it waits. [`Self::spawn`] and [`Self::by`] give it one.
+    /// The task that requests its glocks. [`Self::spawn`] and [`Self::by`] assign one.
     pub(super) owner: Owner,
-    /// From the request's last look, since another one could fetch the glock back from another node.
+    /// From the request's last read of the inode. Reading it again could take the glock back from another node.
     seen: Cell<Option<Seen>>,
 }
 
@@ -311,7 +312,7 @@ impl Call {
         Self { owner, ..self }
     }
 
-    /// Returns the same request for another inode that it names.
+    /// Returns the same request for another inode that the kernel knows, such as a rename's target directory.
     pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
         Ok(self.daemon.call(self.caller, number)?.by(self.owner))
     }
@@ -333,8 +334,8 @@ impl Call {
             .ok_or_else(|| self.gone())
     }
 
-    /// Returns the error for an inode that another node has removed. A removed directory is empty and stays so. Another
-    /// file may have been replaced, so the kernel has to look its name up again.
+    /// Returns the error for an inode that another node has removed. A directory gets `ENOENT`, because it stays empty.
+    /// Any other file may have been replaced, so `ESTALE` makes the kernel look its name up again.
     fn gone(&self) -> Errno {
         match self.inode.state().shown.iter().any(Dinode::is_directory) {
             true => ENOENT,
@@ -367,7 +368,7 @@ impl Call {
             .ok_or_else(|| self.gone())
     }
 
-    /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it while the result lives.
+    /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it until the result is dropped.
     pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
         if let Some(pin) = self.inode.state().pins.last() {
             return Ok(Arc::clone(pin));
@@ -390,7 +391,7 @@ impl Call {
         if self.seen.get().is_none() {
             self.look_at_any()?;
         }
-        Ok(self.seen.get().expect("a look sets it"))
+        Ok(self.seen.get().expect("`look_at_any` sets `seen`"))
     }
 
     /// Returns whether the inode has the flag of `chattr +S`, which the kernel does not know.
@@ -426,7 +427,7 @@ impl Call {
         Ok(result)
     }
 
-    /// Runs an operation that only reads the inode. Checking it twice costs less than a pin, which is a cluster lock.
+    /// Runs an operation that only reads the inode. Checking the inode twice costs less than a pin's cluster lock.
     pub(super) fn read<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
@@ -438,7 +439,7 @@ impl Call {
     }
 }
 
-/// Polls, for waits that are too rare to deserve a signal.
+/// Polls until `is_done`. This is for waits that are too rare to justify a condition variable.
 pub(super) fn until(mut is_done: impl FnMut() -> bool) {
     while !is_done() {
         std::thread::sleep(Duration::from_millis(2));

@@ -1,8 +1,8 @@
-//! Reads and writes that bypass the kernel's cache, and so need no loan.
+//! Serves the I/O that bypasses the kernel's cache, and so needs no loan. `mod.rs` defines loan, pin and machine.
 //!
 //! By default these are only the reads of a handle with `O_APPEND`. With [`super::MountOptions::async_direct_io`] they
-//! are all direct I/O but appends, and any number of them run at once. The file's machine keeps them apart from the
-//! kernel's pages ([`fs_core::kernel_cache::KernelCache::bypass`]).
+//! are all direct I/O except appends, and any number of them run at once. The file's page machine ensures that none of
+//! their pages is cached meanwhile ([`fs_core::kernel_cache::KernelCache::bypass`]).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Call {
 
     fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
         let (daemon, owner) = (&self.daemon, self.owner);
-        // Such kernels do not write the stores into mappings back first.
+        // Before Linux 6.6, the kernel does not write dirty mapped pages back before such a read.
         if bypasses_cache && !daemon.abilities().maps_any_handle {
             let (done, dropped) = channel();
             let reply = Box::new(move |it: Result<InService, Errno>| {
@@ -97,8 +97,8 @@ impl Call {
         Ok(filesystem.write_from_kernel(owner, file, at, &write.data, WriteKind::Direct)?)
     }
 
-    /// Drops the kernel's attributes from before a write of these bytes. It does so itself only after a call that waits
-    /// for the write.
+    /// Ends a direct write, and drops the attributes that the kernel cached before it. The kernel drops them by itself
+    /// only if the system call waits for the write.
     fn drop_outdated(&self, bytes: &Range<u64>, bypass: InService) {
         let (daemon, inode) = (&self.daemon, &self.inode);
         let mut state = inode.state();

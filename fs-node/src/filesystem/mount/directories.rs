@@ -1,4 +1,7 @@
-//! The loop around the mount's [`fs_core::kernel_names::KernelNames`].
+//! Runs the mount's name machine, [`fs_core::kernel_names::KernelNames`], so that the kernel uses no stale dentry.
+//!
+//! After another node has had a directory, the kernel's next *search* of it, a GETATTR, waits. Meanwhile a *check*
+//! finds the cached names that have changed, and a *sweep* drops them. `mod.rs` defines machine and glock.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -21,10 +24,10 @@ pub(super) const NAME_LIFETIME: Duration = Duration::from_secs(2);
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);
 
-/// How long after a change no name of the directory is cached, since the next change is likely to be that name's.
+/// How long after a directory's change its lookups are not cached, since the next change is likely to remove that name.
 const BUSY: Duration = Duration::from_millis(10);
 
-/// The longest pause between two looks at a sweep that is stuck.
+/// The longest interval between two polls of a sweep that is stuck.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
@@ -59,7 +62,7 @@ impl Daemon {
         }
     }
 
-    /// Makes the machine call `waiter` when a directory is ready. That must not wait.
+    /// Makes the machine call `waiter` when a directory is ready. `waiter` must not block.
     pub(super) fn await_names(
         self: &Arc<Self>,
         (directory, need): (u64, Need),
@@ -93,7 +96,7 @@ impl Daemon {
         let call = self.call(Caller::default(), number);
         let look = call.and_then(|call| call.by(owner).look());
         if self.check_serving().is_err() {
-            // The names may be right again after a rejoin, and have mounts on them.
+            // Drop no name: it may be valid again after a rejoin, and dropping it would detach a mount on it.
             self.step_names(Input::Checked(number, Vec::new()));
             return self.step_names(Input::Revoked(number));
         }
@@ -107,7 +110,7 @@ impl Daemon {
         self.step_names(Input::Checked(number, stale.collect()));
     }
 
-    /// Carries out [`Output::Sweep`] on another thread, and watches that.
+    /// Carries out [`Output::Sweep`] on another thread, and tells the machine if that thread blocks on a lock.
     fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
         let (sender, events) = channel();
         self.spawn(&self.helpers, move |daemon, _| {
@@ -129,7 +132,7 @@ impl Daemon {
         self.step_names(Input::Swept(number));
     }
 
-    /// Ends the wait for threads that will send no further request.
+    /// Asks `/proc` which threads have applied their answers, because they may never send another request.
     pub(super) fn confirm_sleepers(self: &Arc<Self>) {
         let unapplied = self.names().unapplied();
         for asker in unapplied.into_iter().filter(|it| has_moved_on(it.thread)) {

@@ -1,4 +1,7 @@
-//! Opening and closing files, and changing their extent.
+//! Serves the requests that create, open, sync, resize, seek in and close files.
+//!
+//! Each handle has a pin on its inode. An open waits until the kernel has the right size (`sizes.rs`), and an open for
+//! writing also for a loan in EX (`pages.rs`). `mod.rs` defines glock, machine, pin, loan, recall and cut.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,8 +20,8 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::SetAttributes;
 
-/// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`, so
-/// that it can be mapped for stores, for direct writes that run at once.
+/// The low bits of a handle say how it was opened. In order: for writing, bypassing the kernel's cache, with `O_SYNC`
+/// or `O_DSYNC`, allowing a writable shared mapping, and for parallel direct writes.
 const WRITES: u64 = 1;
 const BYPASSES_CACHE: u64 = 2;
 const SYNCS: u64 = 4;
@@ -26,7 +29,6 @@ const MAPS: u64 = 8;
 const WRITES_AT_ONCE: u64 = 16;
 const HANDLE_BITS: u32 = 5;
 
-/// The handle of an open directory.
 pub(super) struct Directory(pub(super) u64);
 
 impl Call {
@@ -50,7 +52,7 @@ impl Call {
         });
     }
 
-    /// Sends the try for the access time now, so that the first read does not wait a round trip for it.
+    /// Tries for the glock in EX if the access time is due, so that the first read does not wait a round trip for that.
     fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
@@ -79,7 +81,7 @@ impl Call {
         let mut handle = self.daemon.new_handle();
         handle |= u64::from(can_write(flags)) * WRITES;
         handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
-        // A reader keeps its cache, because only then does the kernel ask for the size before it reports the end.
+        // A read-only handle stays cached, because only then does the kernel ask for the size before it reports EOF.
         if self.daemon.options.async_direct_io && flags & libc::O_DIRECT != 0 && can_write(flags) {
             handle |= BYPASSES_CACHE | WRITES_AT_ONCE;
         }
@@ -128,8 +130,8 @@ impl Call {
             }
             Err(errno) => return reply(Err(errno)),
         };
-        let number = entry.dinode.as_ref().expect("it was made").inum.address;
-        let pin = entry.pin.take().expect("it is a regular file");
+        let number = entry.dinode.as_ref().expect("a new inode").inum.address;
+        let pin = entry.pin.take().expect("a new regular file has a pin");
         match self.with(number) {
             Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
             Err(errno) => {
@@ -152,8 +154,8 @@ impl Call {
 
     /// Opens the file that another node has made since the kernel's lookup.
     ///
-    /// The kernel takes it for a new file, so it checks no permission and truncates nothing. Unless the mode alone
-    /// allows the open, `ESTALE` makes it begin again.
+    /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode alone
+    /// allows the open, the answer is `ESTALE`, which makes the kernel repeat the lookup.
     fn open_rival(
         &self,
         name: &[u8],
@@ -208,7 +210,7 @@ impl Call {
         }
     }
 
-    /// Truncates the file behind the kernel's back.
+    /// Truncates the file for `O_TRUNC`, although the kernel has sent no SETATTR.
     fn empty(&self) -> Result<(), Errno> {
         let set = SetAttributes {
             size: Some(0),
@@ -248,7 +250,7 @@ impl Call {
         if !matches!(new.content, Content::Regular | Content::Directory) || !self.has_sync_flag()? {
             return Ok(entry);
         }
-        let number = entry.dinode.as_ref().expect("it was made").inum.address;
+        let number = entry.dinode.as_ref().expect("a new inode").inum.address;
         let flagged = self
             .pin_child(number, name)
             .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
@@ -287,7 +289,7 @@ impl Call {
         let pin = self.inode.state().pins.last().cloned();
         match pin {
             Some(pin) => self.resize_pinned(pin, operation, reply),
-            // A pin may wait for a node that is freeing the inode, which must not happen under the loan.
+            // Pinning may wait for a node that is freeing the inode, and no job may wait for that under the loan.
             None => self.spawn(|call| match call.new_pin() {
                 Ok(pin) => call.resize_pinned(pin, operation, reply),
                 Err(errno) => reply(Err(errno)),
@@ -306,7 +308,7 @@ impl Call {
             let result = owner.and_then(|owner| {
                 let call = self.by(owner);
                 let result = operation(&call);
-                // An operation may fail halfway.
+                // A failed operation may have changed the size, so the size machine has to read it again.
                 if result.is_err() {
                     call.daemon.step_size(&call.inode, size::Input::Revoked);
                 }
@@ -346,8 +348,8 @@ impl Call {
         }
     }
 
-    /// Waits until stores into mappings have their blocks, and returns whether there could be any. The kernel does not
-    /// write them back before a seek, so `cp` would skip them as holes.
+    /// Has the dirty mapped pages written back, so that they have blocks, and returns whether there could be any. The
+    /// kernel does not do that before a seek, so `cp` would skip them as holes.
     fn collect_stores(&self) -> bool {
         let state = self.inode.state();
         let first_read = state.first_read;

@@ -1,5 +1,5 @@
-//! The ioctl with which `fs-node grow` and `fs-node add-journals` make a mount's node do their work. Request and answer
-//! are JSON, padded with blanks.
+//! The ioctl by which `fs-node grow` and `fs-node add-journals` ask a mount's daemon to enlarge the volume or add
+//! journals. Request and answer are JSON, padded with blanks.
 
 use std::fs::File;
 use std::io;
@@ -20,15 +20,14 @@ const ERROR_CHARACTERS_MAX: usize = 600;
 pub(super) const GROW: u32 = 0xc000_4780 | (MESSAGE_BYTES as u32) << 16;
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    let mut bytes = serde_json::to_vec(message).expect("it has no map");
+    let mut bytes = serde_json::to_vec(message).expect("the message has no map");
     bytes.resize(MESSAGE_BYTES, b' ');
     bytes
 }
 
 /// Calls [`crate::Node::grow`] in the daemon that serves `directory`, which must be in one of our mounts.
 ///
-/// # Errors
-/// The daemon's reason, or why it cannot be asked.
+/// If the daemon cannot be asked, or reports a failure.
 pub fn grow(directory: &Path, growth: Growth) -> io::Result<Grown> {
     let (file, mut message) = (File::open(directory)?, encode(&growth));
     // SAFETY: the buffer has the size that the command's number states.

@@ -1,7 +1,9 @@
-//! The inodes that the kernel knows, and what it caches of each. The kernel forgets inodes under memory pressure, and
-//! since Linux 6.18 also on request.
+//! The table of the inodes that the kernel knows, with the daemon's record of what the kernel caches of each. The
+//! kernel forgets inodes under memory pressure, and since Linux 6.18 also on request. `mod.rs` defines glock, machine,
+//! loan, recall, keep, repair, pin, pause, stand-in and lock graph.
 //!
-//! An entry holds no lock, so another node can free its inode and reuse the block. The formal number tells them apart.
+//! An inode's number is its block. An entry holds no lock, so another node can free the inode and reuse that block. The
+//! *formal number*, gfs2's generation number, tells the two inodes apart.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -27,7 +29,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::WriteKind;
 
-/// How long a lookup keeps its inode from being freed, at least and at most, and how many inodes may be kept so.
+/// How long a lookup's pin *lingers* after the answer, at least and at most, and how many pins may linger.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_MAX: Duration = Duration::from_secs(10);
 const LINGERING_MAX: usize = 1024;
@@ -35,7 +37,6 @@ const LINGERING_MAX: usize = 1024;
 /// How long an inode counts as contended after the node gave up its glock.
 const CONTENDED: Duration = Duration::from_secs(5);
 
-/// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Errno(pub(super) i32);
 
@@ -56,16 +57,16 @@ pub(super) type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
 /// A request that waits in a file's [`KernelCache`].
 pub(super) enum Job {
     Open(Reply<()>),
-    /// Does the work as the given task, and answers.
+    /// Truncates or allocates. The function does that work as the given task, and answers.
     Resize(Reply<Owner>),
     Keep(Reply<InService>),
-    /// Keeps the kernel from having the pages of these bytes.
+    /// Direct I/O without a loan. While it is in service, the kernel caches no page of these bytes.
     Bypass(Range<u64>, Reply<InService>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
-    /// A request that has waited for the kernel's size in vain.
+    /// A request that the size machine has refused. It gets this error.
     Refused(Box<Self>, Errno),
-    /// A write that was applied.
+    /// A write that was applied, and waits for [`fs_core::kernel_cache::Output::Answer`].
     Answer(Result<u32, Errno>, Reply<u32>),
 }
 
@@ -85,12 +86,14 @@ impl Job {
                 };
                 (kind, write.bytes())
             }
-            Self::Refused(..) | Self::Answer(..) => unreachable!("they have been in service"),
+            Self::Refused(..) | Self::Answer(..) => {
+                unreachable!("the job was served")
+            }
         };
         Request { id, kind, bytes }
     }
 
-    /// Answers without further work, which is a failure for all but an applied write.
+    /// Answers without further work: an applied write with its result, any other job with `errno`.
     pub(super) fn end(self, errno: Errno) {
         match self {
             Self::Open(reply) => reply(Err(errno)),
@@ -113,7 +116,7 @@ pub(super) struct Write {
     pub(super) cached: bool,
     pub(super) append: bool,
     pub(super) drops_privileges: bool,
-    /// Whether the kernel may have pages that lack it.
+    /// Whether the kernel may have cached pages that lack these bytes.
     pub(super) is_suspect: bool,
 }
 
@@ -134,18 +137,18 @@ pub(super) struct InodeState {
     /// For the lock graph: the name under which the mount last saw it, and the thread of the last request.
     pub(super) link: Option<Link>,
     pub(super) thread: u32,
-    /// The number of the last request.
+    /// The kernel's id of the last request.
     pub(super) request: u64,
-    /// The last thread that has listed a directory.
+    /// For a directory, the last thread that has listed it.
     pub(super) lister: u32,
-    /// Answers that gave the kernel this inode, less those that it has forgotten.
+    /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
     /// The numbers of its stand-ins that the kernel has not forgotten.
     pub(super) stand_ins: Vec<u64>,
-    /// Open files, and those of them that can be mapped for stores.
+    /// The number of open files, and of those that allow a writable shared mapping.
     pub(super) handles: u32,
     pub(super) mappers: u32,
-    /// The request that opened the first of them.
+    /// The id of the request that opened the first of these files.
     pub(super) opened: u64,
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
@@ -153,49 +156,48 @@ pub(super) struct InodeState {
     pub(super) is_nameless: bool,
     /// Whether an answer has had attributes or an access list since they were last dropped.
     pub(super) has_attributes: bool,
-    /// Counts the answers with attributes, and notes the count when a direct write has last dropped them.
+    /// The number of answers with attributes, and its value when a direct write last made the kernel drop them.
     pub(super) attributes_shown: u64,
     pub(super) attributes_dropped: u64,
     /// The attributes of the last answer.
     pub(super) shown: Option<Dinode>,
     pub(super) size: KernelSize,
     pub(super) size_work: SizeWork,
-    /// The bounds of the kernel's size before it was raised beside a read.
+    /// The bounds of the kernel's size before the daemon raised it, if a read had begun by then.
     pub(super) raised_from: Option<(u64, u64)>,
-    /// The job of a write past the cache whose pages are not yet dropped. A larger size would show their zeros. The
-    /// kernel sends one write of a file at a time.
+    /// The job of an uncached write whose cached pages are not yet dropped. A larger size would expose the zeros in
+    /// those pages. The kernel sends one write of a file at a time.
     pub(super) undropped_write: Option<u64>,
     pub(super) dirty: DirtyPages,
-    /// Whether the kernel has ever had a page of it.
+    /// Whether the kernel has ever cached a page of the file.
     pub(super) had_pages: bool,
     /// Whether the last open has tried for EX, in order to set the access time.
     pub(super) has_tried_for_access: bool,
-    /// The last request of an append that is under way in the kernel's cache.
+    /// The id of the last request of an unfinished append through the kernel's cache (`appends.rs`).
     pub(super) append: Option<u64>,
     pub(super) overdue: Option<Overdue>,
-    /// When a request last changed it.
     pub(super) changed_at: Option<Instant>,
-    /// The number of its last change that no `fsync` has covered, or 0.
+    /// The number (`rejoin.rs`) of the last change that no `fsync` has covered, or 0.
     pub(super) unsynced: u64,
-    /// Whether a write-back has failed with the node.
+    /// Whether a write-back has failed because the node did.
     pub(super) has_lost_stores: bool,
-    /// The error of a write-back that was answered early, for the next `fsync`.
+    /// The error of a write-back that a pause answered before it was applied. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
-    /// Its handles below this one are stale, and have no pin.
+    /// The file's handles below this one are stale after a rejoin, and have no pin.
     pub(super) first_handle: u64,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
-    /// Whether it has done so since the last loan in EX.
+    /// Whether the node has given up the glock since the last loan in EX.
     pub(super) is_revoked: bool,
-    /// The first read under the present loan. Without one, the kernel has no page of a hole.
+    /// The job of the first read under the present loan. Without one, the kernel caches no page of a hole.
     pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
-    /// The passes of the present recall.
+    /// How many rounds of invalidation the present recall has begun.
     pub(super) passes: u32,
     /// How often the loan has changed.
     pub(super) loans: u64,
-    /// The writes whose repairs run, each with the thread that does it once that has begun.
+    /// The jobs of the writes that are being repaired, each with the repair's thread once that has started.
     pub(super) repairs: HashMap<u64, Option<u32>>,
 }
 
@@ -237,7 +239,7 @@ pub(super) struct Inodes {
     timing: Timing,
     table: Mutex<HashMap<u64, Arc<Inode>>>,
     pub(super) names: Names,
-    /// The files with mappers. Lock this after an inode.
+    /// The files whose [`InodeState::mappers`] is not 0. Lock this after an inode.
     pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
     pub(super) places: Places,
     lingering: Mutex<VecDeque<(Instant, Caller, Arc<Inode>)>>,
@@ -267,8 +269,8 @@ impl Inodes {
         locked(&self.table).len()
     }
 
-    /// Lists the inodes that have had no request for the longest time, if there are more than `most`. They are an eighth
-    /// more than the excess, so that this is rare.
+    /// Lists the least recently used inodes, if there are more than `most`. The list is longer than the excess by an
+    /// eighth of `most`, so that evictions are rare.
     pub(super) fn surplus(&self, most: usize) -> Vec<u64> {
         if self.len() <= most {
             return Vec::new();
@@ -334,7 +336,7 @@ impl Inodes {
         }
     }
 
-    /// Drops the pins of old lookups, unless their threads may be starved.
+    /// Drops the pins of old lookups, unless their threads may still be waiting for a processor.
     pub(super) fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
         let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);

@@ -1,4 +1,4 @@
-//! The fcntl(2) and flock(2) locks of a mount's programs.
+//! Serves the fcntl(2) and flock(2) requests of a mount's programs, with the cluster-wide locks of `advisory/`.
 //!
 //! A request waits as a task of the node's runtime, so it costs no thread and no method blocks. The caller must
 //! pass requests in the kernel's order: an interrupt after its request, and a release before later locks. A reply must
@@ -27,10 +27,10 @@ use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// Blocking requests in progress. Each takes one of the session's operations in flight, which the glocks need too.
+/// Blocking requests in progress. Each takes one of the session's operations in flight, which inode locks need too.
 const LOCK_WAITS_MAX: usize = 4096;
 
-/// How often a result that is held back looks whether the pause is over.
+/// How often a delayed result checks whether the node has its lease again (`pause.rs`).
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct LockRequest {
@@ -75,12 +75,12 @@ impl FileLocks {
         }
     }
 
-    /// Locks the programs' view of their locks, which is empty unless the mount may join again.
+    /// Returns the programs' view of their locks, which is empty unless the mount may rejoin.
     pub(super) fn believed(&self) -> MutexGuard<'_, Believed> {
         locked(&self.believed)
     }
 
-    /// Returns whether a process has a range of the file, so that its close is an unlock.
+    /// Returns whether a process has locked a range of the file, so that its close is an unlock.
     pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
         self.table.owners().holds(inode, Who::Fcntl(owner))
     }
@@ -200,7 +200,8 @@ impl FileLocks {
         });
         let locks = self.table.node.range_locks();
         let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
-        // Waking the runtime's thread costs more than a lock that the node grants by itself. Others need it anyway.
+        // Waking the runtime's thread costs more than a lock that the node grants by itself. Other locks need the
+        // thread.
         if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
             locks.runtime.spawn(request);
         }

@@ -1,24 +1,41 @@
-//! A node's volume as a FUSE mount, for any program.
+//! Serves a node's volume as a FUSE mount, and keeps the kernel's caches coherent with the other nodes.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | glock | A node's cluster lock on an inode: UN (unlocked), SH (shared), DF (shared, for direct I/O) or EX (exclusive). A *holder* is one task's use of it. The node caches it until another node *revokes* it. |
+//! | machine | A pure state machine of `fs_core`. The daemon *steps* it with an input, and carries out its outputs. |
+//! | loan, recall | While the kernel may cache a file's pages, the glock is *lent* to it. A recall drops those pages and ends the loan. |
+//! | keep | A job with which the daemon itself holds a loan, so that no recall begins. |
+//! | repair | An invalidation of cached pages that may lack a write's bytes. |
+//! | pin | A reference that keeps all nodes from freeing an inode. The kernel's pinned *pages* are unrelated. |
+//! | cut | The kernel's truncation of its cached pages when an answer lowers the size. It zeroes the rest of the last page. |
+//! | own call, errand | A system call that the daemon makes on its own mount, and the purpose of that call. |
+//! | sweep | A notification that drops a directory's stale names under the kernel's lock. In a pause, one that drops pages. |
+//! | doubt | An inode is in doubt if a running rename may have looked it up before another node changed the directory. |
+//! | stand-in | A lookup's answer with an inode's attributes, but under a number that is used only once. |
+//! | fetch | An own call that looks a moved directory up, so that the kernel moves its dentry. |
+//! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
+//! | lock graph | The lock servers' view of which *task* ([`dlm_locks::Owner`]) holds or awaits which lock. |
 //!
 //! | file | job |
 //! |---|---|
-//! | `fuse/` | everything that knows the crate `fuser` |
+//! | `fuse/` | all code that uses the crate `fuser` |
 //! | `daemon.rs` | the shared state, and the threads that serve requests |
 //! | `inodes.rs` | the inodes that the kernel knows, and what it caches of each |
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
-//! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
-//! | `sizes.rs` | the loop around [`fs_core::kernel_size`], which keeps sizes and permissions right |
-//! | `directories.rs` | the loop around [`fs_core::kernel_names`], which keeps names right |
-//! | `walks.rs` | fetches inodes ahead of a program that goes through a listing |
+//! | `pages.rs` | runs the machine [`fs_core::kernel_cache`], which keeps pages coherent |
+//! | `sizes.rs` | runs the machine [`fs_core::kernel_size`], which keeps sizes and permissions right |
+//! | `directories.rs` | runs the machine [`fs_core::kernel_names`], which keeps names right |
+//! | `walks.rs` | prefetches inodes for a program that goes through a listing |
 //! | `moved.rs` | files and directories that another node has moved |
 //! | `appends.rs` | keeps appended records whole |
-//! | `write_backs.rs` | gets stores into mappings out of the kernel |
+//! | `write_backs.rs` | makes the kernel write back pages that were changed through `mmap` |
 //! | `caller.rs` | the threads behind requests |
 //! | `own_calls.rs` | the daemon's system calls on its own mount |
-//! | `transfer.rs` | reads and writes, once that machine allows them |
-//! | `direct.rs`, `buffers.rs` | reads and writes past the kernel's cache, and the pages that they pin |
+//! | `transfer.rs` | reads and writes, once the page machine allows them |
+//! | `direct.rs`, `buffers.rs` | reads and writes that bypass the kernel's cache, and the pages that they pin |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
-//! | `pause.rs` | what waits while the node has no lease |
+//! | `pause.rs` | holds requests back while the node has no lease |
 //! | `rejoin.rs` | hands a failed mount to a new node |
 //! | `users.rs` | the programs and paths in the lock graph |
 //! | `locks.rs` | `flock` and `fcntl` |
@@ -75,7 +92,7 @@ use crate::filesystem::vfs::KernelCaches;
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between two savings of the stores. It leaves a second of the promised five for the work.
+/// How often the daemon saves dirty mapped pages. This leaves one of the promised five seconds for the work.
 const SAVE: Duration = Duration::from_secs(4);
 
 /// How long an unmount waits for a pause to end. The default lease and an election fit in twice.
@@ -92,7 +109,7 @@ pub struct Mount {
 
 #[derive(Default)]
 struct Flags {
-    /// [`Mount::fail`] was called.
+    /// [`Mount::fail`] was called, so the mount must not rejoin.
     stays_out: AtomicBool,
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
@@ -191,7 +208,7 @@ impl Mount {
         fail(&self.daemon(), why);
     }
 
-    /// Works like [`Self::fail`] for a node that has ended by itself, and so may join again.
+    /// Works like [`Self::fail`] for a node that has ended by itself, so the mount may still rejoin.
     #[doc(hidden)]
     pub fn lose(&self, why: &str) {
         fail(&self.daemon(), why);
@@ -209,7 +226,7 @@ impl Mount {
             && lease.is_err_and(|lost| has_expired(&lost.why))
     }
 
-    /// Says what a failed mount waits for before its node may be replaced, if anything.
+    /// Describes what a failed mount waits for before its node may be replaced, if anything.
     #[doc(hidden)]
     #[must_use]
     pub fn awaited(&self) -> Option<String> {
@@ -305,7 +322,7 @@ impl Mount {
     }
 }
 
-/// Gives a daemon its node's calls about the kernel's caches.
+/// Registers a daemon for its node's callbacks about the kernel's caches.
 fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
     let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(daemon);
     let first = daemon.filesystem.retirement.kernel.set(caches);
@@ -328,7 +345,7 @@ fn fail(daemon: &Arc<Daemon>, why: &str) {
     daemon.filesystem.retirement.client.abandon(why);
 }
 
-/// Steps every file with `input` until none has pages. The daemon must be refusing new requests.
+/// Steps every file's page machine with `input` until none has pages. The daemon must be refusing new requests.
 fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
     let mut inodes = daemon.inodes.all();
     until(|| {
@@ -342,8 +359,8 @@ fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
     });
 }
 
-/// Saves the stores into mappings while the daemon serves. The kernel alone would keep them for half a minute. Also
-/// evicts surplus inodes.
+/// Saves pages that were changed through mappings, which the kernel alone would leave dirty for half a minute. Also
+/// evicts surplus inodes. Returns when the daemon stops serving.
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {

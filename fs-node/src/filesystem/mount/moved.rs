@@ -1,14 +1,18 @@
-//! Helps the kernel to follow what another node has moved.
+//! Answers the lookups of files and directories that another node has moved. `mod.rs` defines glock, machine, sweep,
+//! own call and errand.
 //!
-//! A call that changes a name needs only the type and the permissions of what it finds there, because its request
-//! carries the name. If the inode itself could mislead the kernel, such a lookup gets a *stand-in*: the inode's
-//! attributes under a number that is used once. The kernel takes it for another inode, sends the request, and drops it at
-//! the next lookup. The daemon takes a lookup for such a call's if a directory's lock stays taken meanwhile. If it is
-//! wrong, the call gets `ESTALE` when it uses the stand-in, and the kernel repeats it once. So that error waits
-//! until the second lookup needs no stand-in. Only `link` is served through a stand-in.
+//! A system call that changes a name needs only the type and permissions of the inode there, because its request
+//! carries the name. If the real inode could mislead the kernel, the lookup gets a *stand-in*: the inode's attributes
+//! under a number that is used once. The kernel treats that as another inode, sends the request, and drops it at the
+//! next lookup.
 //!
-//! [`fs_core::kernel_names`] asks for a stand-in if a rename could find one inode under both its names, and
-//! [`fs_core::kernel_places`] if a directory has a new parent. This file also runs the fetches of that machine.
+//! A lookup does not show its system call, so the daemon assumes a change if the kernel's lock on a directory stays
+//! taken. If that is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
+//! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
+//!
+//! [`fs_core::kernel_names`] asks for a stand-in if the inode is *in doubt*: a rename could find it under both its
+//! names. [`fs_core::kernel_places`] asks for one if a directory has a new parent. This file also runs that machine's
+//! *fetches*: own calls that look the directory up until the kernel has moved its dentry.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
@@ -27,15 +31,15 @@ use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{Errand, OwnCall, look_up};
 
-/// How long a retry waits. The locks may belong to a call that waits for this very thread.
+/// How long a repeated system call waits for its fetch. The fetch may need locks whose holder waits for this thread.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The same if the fetch waits for a lock. The retry would then queue behind it.
+/// The same if the fetch is blocked on a lock. The repeated call would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
 /// How long the refusal of a stand-in waits for a locked directory. The caller may hold that lock itself.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
-/// Marks the numbers of stand-ins. Their low bits are the inode's, and those in between count.
+/// Marks the number of a stand-in. Its low bits are the inode's number, and those in between are a counter.
 const STAND_IN: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 48;
 
@@ -44,7 +48,7 @@ pub(super) fn behind_stand_in(number: u64) -> Option<u64> {
     (number & STAND_IN != 0).then_some(number % (1 << NUMBER_BITS))
 }
 
-/// What a lookup does about the inode that it has found.
+/// Whether a lookup answers with the inode that it has found, answers with a stand-in, or has to wait.
 pub(super) enum Way {
     Clear,
     StandIn,
@@ -65,8 +69,8 @@ pub(super) struct Waited {
 }
 
 impl Daemon {
-    /// Calls `reply` for a request about an inode that the daemon does not have. For a stand-in, it first waits until the
-    /// inode is in doubt no longer. A rename asks about a directory with its locks held, so only opening one waits.
+    /// Calls `reply`, which fails a request about an unknown inode. For a stand-in, first waits until the inode is no
+    /// longer in doubt. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
     pub(super) fn refuse(
         self: &Arc<Self>,
         number: u64,
@@ -110,7 +114,7 @@ impl Call {
         }
     }
 
-    /// Decides about the inode that a lookup has found under `name`. The caller holds both glocks.
+    /// Chooses the answer to a lookup that has found `dinode` under `name`. The caller holds both glocks.
     pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Way {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
@@ -137,7 +141,7 @@ impl Call {
         }
     }
 
-    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller has no holder.
+    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller holds no glock.
     pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
         match obstacle {
             Obstacle::Doubt(directory) => {
@@ -149,7 +153,6 @@ impl Call {
         }
     }
 
-    /// Makes the answer with a stand-in.
     pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
@@ -163,8 +166,8 @@ impl Call {
         daemon.entry(Some(dinode))
     }
 
-    /// Returns the attributes for a stand-in of this inode. A rename needs those of a directory, but `chdir` would end up
-    /// in the stand-in. So they are refused unless the fetch still waits for the caller's lock.
+    /// Returns the attributes for a stand-in of this inode. A rename needs those of a directory, but with them `chdir`
+    /// would enter the stand-in. So a directory's are refused unless its fetch is still blocked on the caller's lock.
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
         let fetch = (self.daemon.inodes.places.lock().fetch_of(self.inode.number)).cloned();
         let dinode = self.daemon.with_times(self.look().map_err(|_| ESTALE)?.1);
@@ -189,7 +192,7 @@ impl Call {
         self.daemon.own_calls.of(caller)
     }
 
-    /// Tells the machine of a lookup, and returns the fetch that it depends on.
+    /// Tells the machine that a lookup has found a directory. Returns the fetch that the lookup depends on.
     fn found_directory(&self, number: u64, name: &[u8], answer: Answer) -> Option<Arc<OwnCall>> {
         let program = || Asker::Program {
             thread: self.caller.pid,
@@ -221,7 +224,7 @@ impl Call {
         self.daemon.start_call(call, work);
     }
 
-    /// Waits until the directories that the caller has found here have arrived.
+    /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.
     pub(super) fn await_arrivals(&self) {
         let (places, thread) = (&self.daemon.inodes.places, Some(self.caller.pid));
         let awaited = || places.lock().awaited(self.inode.number, thread).cloned();
@@ -233,7 +236,7 @@ impl Call {
     }
 }
 
-/// Waits until a fetch has got its directory's lock, or seems unable to. Returns true for the latter.
+/// Waits until a fetch has got the kernel's lock on the parent, or seems blocked on it. Returns true for the latter.
 fn is_kept_out(fetch: &OwnCall) -> bool {
     let since = Instant::now();
     while !fetch.has_arrived() && !fetch.has_ended() {

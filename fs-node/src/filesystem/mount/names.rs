@@ -1,4 +1,8 @@
-//! Requests about names.
+//! Serves the requests that look up, create, link, remove, rename and list names, and FORGET.
+//!
+//! On a shared volume they also inform the machines of `directories.rs` and `moved.rs`, which decide how long the
+//! kernel may cache a name, and whether a lookup gets a stand-in. `mod.rs` defines glock, machine, pin, own call and
+//! stand-in.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +21,9 @@ use super::moved::{Waited, Way, behind_stand_in};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 
-/// Glocks end all caching, so this only has to be long.
+/// The timeout of cached names and attributes. The daemon invalidates them explicitly, so it only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The answer to a request for a name.
 pub(super) struct Entry {
     /// `None` if the directory has no such name.
     pub(super) dinode: Option<Dinode>,
@@ -96,8 +99,8 @@ impl Call {
         (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
     }
 
-    /// Follows a change of names, before another node can see it. The kernel drops the link count only of the inode that
-    /// it has looked up, which may be a stand-in, or the name's inode before another node replaced it.
+    /// Reports a change of names to the machine, before another node can see it. Also drops the inodes' attributes: the
+    /// kernel updates the link count only of the inode that it looked up, which may be a stand-in or since replaced.
     fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.daemon.is_shared {
             (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
@@ -125,7 +128,7 @@ impl Call {
         }
         if state.shown.is_none() {
             state.see(self.daemon.now(), &dinode);
-            // Another node may have had it already.
+            // Another node may have changed the new inode already.
             state.step_size(self.daemon.now(), kernel_size::Input::Revoked);
         }
         self.daemon.act_on_size(&child.inode, state);
@@ -173,7 +176,7 @@ impl Call {
         Ok(())
     }
 
-    /// Moves a name, durably if either directory is synchronous. `whiteout` owns the whiteout that takes its place.
+    /// Moves a name, durably if either directory is synchronous. `whiteout` has the uid and gid for `RENAME_WHITEOUT`.
     pub(super) fn rename(
         &self,
         from: &[u8],
@@ -189,7 +192,7 @@ impl Call {
             let renamed = kernel_names::Input::Renamed {
                 from: (self.inode.number, from),
                 to,
-                forth: inode.expect("it was moved"),
+                forth: inode.expect("a rename moves an inode"),
                 back: other.filter(|_| mode == RenameMode::Exchange),
                 asker: self.caller.asker(),
             };
@@ -260,7 +263,7 @@ impl Daemon {
         }
     }
 
-    /// Finds the inode of a file handle, or its parent. The number may be anything.
+    /// Looks an inode up by its number, for an exported file handle or for "..". The number may be invalid.
     pub(super) fn look_up_number(
         self: &Arc<Self>,
         caller: Caller,
@@ -275,8 +278,8 @@ impl Daemon {
         Ok(self.entry(Some(dinode)))
     }
 
-    /// Frees an inode once the kernel forgets it. Until then it may be a working directory or an open pipe, of which
-    /// the daemon hears nothing.
+    /// Frees an inode once the kernel forgets it. Until then it may be a working directory or an open pipe, for which
+    /// the kernel sends no request.
     fn lost_last_name(&self, inum: Option<Inum>) {
         let Some(inum) = inum else { return };
         let is_known = self.inodes.get(inum.address).is_some_and(|inode| {

@@ -21,7 +21,7 @@ pub struct MountOptions {
     pub exec: bool,
     /// Whether reading updates access times, as with `relatime`.
     pub atime: bool,
-    /// Above this many inodes, the kernel is asked to evict unused ones. Each takes about 2 KiB here and there.
+    /// Above this many inodes, the kernel is asked to evict unused ones. Each takes about 2 KiB in daemon and kernel.
     pub inodes_max: usize,
     /// Whether every change is durable when its call returns. A remount can change this.
     pub sync: bool,
@@ -29,14 +29,14 @@ pub struct MountOptions {
     pub dirsync: bool,
     /// Whether the kernel may cache names.
     pub name_cache: bool,
-    /// Whether direct I/O runs at any depth, on several nodes at once, and caches nothing. In return, a direct read is
-    /// refused if its buffer may be a mapped file that another node uses, an asynchronous one does not ask for the size, and
-    /// a modification time can be a second too old.
+    /// Whether direct I/O runs at any queue depth, on several nodes at once, and caches nothing. In return, a direct
+    /// read is refused if its buffer may be a mapped file that another node uses, an asynchronous read does not ask for
+    /// the size, and a modification time can be a second too old.
     pub async_direct_io: bool,
-    /// How long a file's pages stay in the kernel at least, before another node gets the file. A directory stays that
-    /// long at most, while its changes follow each other closely.
+    /// How long a file's pages stay in the kernel at least, before another node gets the file. Also how long the node
+    /// keeps a directory from other nodes at most, while its own changes follow each other closely.
     pub hold: Duration,
-    /// Whether the mount keeps track of what it would lose with its session, so that it can be handed to a new node.
+    /// Whether the mount tracks unsaved changes and file locks, so that a new node can serve it if its session expires.
     pub may_rejoin: bool,
 }
 

@@ -1,8 +1,9 @@
-//! System calls that the daemon makes on its own mount, for what no notification can do.
+//! Makes *own calls*: system calls of the daemon on its own mount, for effects that no FUSE notification has. The
+//! daemon recognizes their requests by the thread id, and serves them according to the call's purpose, its *errand*.
 //!
-//! Each runs on a new thread with a descriptor table of its own. If it shared the daemon's, a killed daemon would never
-//! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests by which it reaches a file are
-//! answered without any glock, because the daemon may hold one that another node is waiting for.
+//! Each call runs on a new thread with its own descriptor table. If it shared the daemon's, a killed daemon would never
+//! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests that open the call's file are
+//! answered without a glock (see `mod.rs`), because the daemon may hold one that another node is waiting for.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -32,28 +33,28 @@ use crate::filesystem::locked;
 /// The handle of a file that the daemon has opened itself. Those of programs are greater.
 pub(super) const OWN_HANDLE: u64 = 0;
 
-/// No entry can have this name, so the kernel takes the directory's lock to ask for it.
+/// A name that is too long to exist. It is never cached, so using it always takes the kernel's lock on the directory.
 pub(super) const NO_NAME: [u8; NAME_BYTES_MAX + 1] = [b'x'; NAME_BYTES_MAX + 1];
 
 /// A directory in the root that only the daemon sees, with a name for each file that it is opening.
 const OWN_NAME: [u8; NAME_BYTES_MAX + 1] = [b'y'; NAME_BYTES_MAX + 1];
 const OWN_DIRECTORY: u64 = 1 << 62;
 
-/// One read names at most 2 GiB.
+/// The length of one read in [`await_write_backs`]. Linux limits a read to 2 GiB.
 const PROBE_BYTES: u64 = 1 << 30;
 
 /// The running calls, by their threads.
 #[derive(Default)]
 pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
 
-/// What a call is for, as far as that matters to its requests.
+/// The purpose of an own call, which decides how the daemon serves its requests.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Errand {
-    /// Gives the kernel the attributes of this inode.
+    /// Corrects the kernel's size and permissions of this inode (`sizes.rs`).
     Correct(u64, kernel_size::Call),
-    /// Waits for the kernel's lock on a file.
+    /// Waits for the kernel's lock on a file, to learn that an append has ended (`appends.rs`).
     Queue,
-    /// Looks a name up as a program does.
+    /// Looks a name up as a program does, so that the kernel moves a directory (`moved.rs`).
     LookUp,
     #[default]
     Other,
@@ -76,7 +77,8 @@ impl PartialEq for OwnCall {
     }
 }
 
-/// Where the kernel has the directories. Calls report their end to it, and may outlive the daemon. Lock it last.
+/// The state machine that tracks each directory's parent and name in the kernel. Own calls report their end to it, and
+/// may outlive the daemon. Lock it last.
 #[derive(Clone, Default)]
 pub(super) struct Places(Arc<Mutex<KernelPlaces<Arc<OwnCall>>>>);
 
@@ -119,24 +121,23 @@ impl OwnCall {
         self.has_ended.store(true, Ordering::SeqCst);
     }
 
-    /// Notes the request that its errand is about. Returns whether that is the first.
+    /// Notes the arrival of the request that the errand is meant to cause. Returns whether it is the first.
     pub(super) fn arrive(&self) -> bool {
         !self.has_arrived.swap(true, Ordering::SeqCst)
     }
 
-    /// Returns whether that request has come, so that the call has got the kernel's lock if it needs one.
+    /// Returns whether that request has arrived. If so, the call has got any kernel lock that it needs.
     pub(super) fn has_arrived(&self) -> bool {
         self.has_arrived.load(Ordering::SeqCst)
     }
 
-    /// Returns whether it seems to have been waiting for a lock in the kernel since then.
     pub(super) fn is_stuck(&self, since: Instant) -> bool {
         (self.thread.get()).is_some_and(|&thread| is_stuck(thread, since))
     }
 }
 
 impl Daemon {
-    /// Starts `work` with the mount's root directory.
+    /// Starts an own call, which runs `work` with the mount's root directory.
     pub(super) fn call_self<T: Send + 'static>(
         self: &Arc<Self>,
         errand: Errand,
@@ -173,8 +174,8 @@ impl Daemon {
         result
     }
 
-    /// Returns an inode's last attributes for one of the daemon's own requests, and makes the kernel discard them.
-    /// Without the root's, it would let nobody in.
+    /// Returns an inode's last attributes for an own call's request, and makes the kernel discard them. The root's are
+    /// not discarded, because the kernel would then deny all access to the mount.
     pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
         let shown = self.inodes.get(number)?.state().shown.clone();
         if number != self.filesystem.root() {
@@ -282,7 +283,7 @@ pub(super) fn touch(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
     Ok(utimensat(&file, "", &times, AtFlags::EMPTY_PATH)?)
 }
 
-/// Makes the kernel ask for an inode's attributes without locking it. Returns whether it has taken the answer's.
+/// Makes the kernel ask for an inode's attributes without locking it. Returns whether it has applied the answer.
 pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<bool> {
     let file = open(root, inum, OFlags::PATH)?;
     let brief = |it: Statx| (it.stx_size, it.stx_mode, it.stx_uid, it.stx_gid);
@@ -296,7 +297,7 @@ pub(super) fn read_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     Ok(statx(&file, "", KNOWN, StatxFlags::SIZE)?.stx_size)
 }
 
-/// Looks a name up in a directory, until the kernel has accepted an answer and `renames` has stood still meanwhile.
+/// Repeats a lookup until the kernel accepts the answer, and the count `renames` has not changed during the attempt.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,
@@ -321,8 +322,8 @@ pub(super) fn look_up(
     }
 }
 
-/// Waits until no write-back of a file's first `bytes` is under way. A direct read does that before it looks at its
-/// buffer, and takes the kernel's lock on the file only if there is one.
+/// Waits until no write-back of a file's first `bytes` is under way. It uses a direct read, which waits for them before
+/// it touches its buffer, and takes the kernel's lock on the file only if there is a write-back.
 pub(super) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) -> io::Result<()> {
     let file = open(root, inum, OFlags::RDONLY)?;
     for offset in (0..bytes).step_by(PROBE_BYTES as usize) {

@@ -1,4 +1,8 @@
-//! The loop around each file's [`fs_core::kernel_cache::KernelCache`], and the glocks' hooks into the kernel's caches.
+//! Runs each file's page machine, [`fs_core::kernel_cache::KernelCache`], which keeps cached pages coherent.
+//!
+//! Requests enter the machine as [`Job`]s. This file carries out its outputs: it takes and lends the glock, passes jobs
+//! to `transfer.rs`, and invalidates pages. It also has the callbacks by which a glock recalls its loan or revokes the
+//! attributes. `mod.rs` defines these terms, and keep, repair, sweep and pause.
 
 use std::mem::take;
 use std::ops::Range;
@@ -33,27 +37,26 @@ impl Drop for InService {
 }
 
 impl Daemon {
-    /// Waits for a file's loan, and keeps the file on this node, with its requests served, while the result lives. The
-    /// caller has no holder of its glock.
+    /// Waits for a file's loan, and holds it until the result is dropped. Meanwhile no recall begins or delays the
+    /// file's requests. The caller must not hold the file's glock.
     pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<InService, Errno> {
         let (done, loan) = channel();
         self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
         loan.recv().unwrap_or(Err(EIO))
     }
 
-    /// Hands a request to its file's machine.
     pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
         self.submit_for(Caller::default(), number, job);
     }
 
-    /// Works like [`Self::submit`] for the one job of a program's request.
+    /// Hands a job to its file's machine. The job's id comes from the caller's request, which may have only one job.
     pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, mut job: Job) {
         let Some(inode) = self.inodes.get(number) else {
             return job.end(EIO);
         };
         let mut state = inode.state();
         if let Job::Write(write, _) = &mut job {
-            // A request does not show `RWF_NOAPPEND`.
+            // A request does not show `RWF_NOAPPEND`, so only its offset can tell.
             write.append &= state.size.may_append_at(write.offset);
         }
         let id = match caller.request {
@@ -69,7 +72,7 @@ impl Daemon {
             drop(state);
             return job.end(EIO);
         }
-        // A write that waits for the loan has made its pages valid, and a pause's sweep saves stores into those.
+        // A waiting write has already made its pages valid, so programs can dirty them, and a pause's sweep saves them.
         let has_filled = |job: &Job| match job {
             Job::Write(write, _) if write.cached => {
                 write.offset < bytes.end && bytes.start < write.offset + write.data.len() as u64
@@ -109,7 +112,7 @@ impl Daemon {
         self.step_locked(&inode, state, input);
     }
 
-    /// Tells a file's machine that a request is about to be refused early. It is dropped unless it is in service.
+    /// Tells a file's machine that a pause is about to fail a request. The machine drops it unless it is in service.
     pub(super) fn abandon(self: &Arc<Self>, inode: &Arc<Inode>, request: u64) {
         let mut state = inode.state();
         state.pages.abandon(job_of(request));
@@ -257,8 +260,8 @@ impl Daemon {
         });
     }
 
-    /// Waits until a write's repair has ended, or waits for the page that the writer has locked. The machine can only
-    /// guess that from the time, which a starved thread takes as well.
+    /// Waits until a write's repair has ended, or is blocked on the page that the writer has locked. The machine
+    /// guesses the latter from the elapsed time, which is wrong if the repair's thread only lacks a processor.
     fn await_repair(&self, inode: &Inode, id: u64) {
         let mut asleep_at = None;
         loop {
@@ -289,7 +292,6 @@ impl Daemon {
         }
     }
 
-    /// Makes the kernel drop all its caches.
     pub(super) fn refresh(self: &Arc<Self>) {
         for inode in self.inodes.all() {
             self.step(&inode, Input::Recalled);
@@ -297,7 +299,7 @@ impl Daemon {
         }
     }
 
-    /// Drops the kernel's attributes of an inode that another node may change from now on. This waits for nothing.
+    /// Drops the kernel's attributes of an inode that another node may change from now on. This does not block.
     pub(super) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
         let mut state = inode.state();
         state.revoked_at = self.is_shared.then(Instant::now);
@@ -310,7 +312,7 @@ impl Daemon {
             self.step_names(kernel_names::Input::Revoked(inode.number));
         }
         // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
-        // would discard an answer.
+        // would make the kernel discard the attributes of an answer.
         if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
             return;
         }

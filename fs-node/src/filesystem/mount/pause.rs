@@ -1,4 +1,6 @@
-//! What a mount does while its node has no lease, and does not know whether it was declared dead.
+//! Runs a *pause*: the node's lease is not renewed, and it does not know whether the servers have declared it dead.
+//!
+//! A *beat* is the node's heartbeat on the disk ([`fs_core::tenure`]). `mod.rs` defines lease, machine and recall.
 //!
 //! | in a pause | so that |
 //! |---|---|
@@ -22,11 +24,11 @@ use super::inodes::{EIO, Errno};
 use crate::filesystem::locked;
 use crate::filesystem::store::time_for_writes;
 
-/// How often a paused mount looks at its lease, and at the waiting programs.
+/// How often a paused mount checks its lease and the waiting programs.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long after a pause all requests wait for those of killed programs. One of these may be waiting for a node that
-/// is not fenced, or for a request in the admission queue.
+/// How long after a pause new requests wait for the changes of killed programs. Such a change may be waiting for a node
+/// that is not fenced, or for a request in the admission queue.
 const KILLED_MAX: Duration = Duration::from_secs(1);
 
 /// Which requests the mount admits. Each level includes the ones before it.
@@ -39,9 +41,8 @@ pub(super) enum Admission {
     All,
 }
 
-/// A request in the admission queue.
 struct Held {
-    /// The kernel's number, if the request is to be dropped once it is answered early.
+    /// The request's id, if an early answer is to remove it from the queue.
     id: Option<u64>,
     needs: Admission,
     work: Work,
@@ -65,7 +66,7 @@ struct State {
     admission: Admission,
     /// Bounded by the programs that wait, and by their open files.
     held: VecDeque<Held>,
-    /// When admission stopped, and when the machines last went on.
+    /// When admission stopped, and when the machines last resumed.
     paused_at: Option<Instant>,
     resumed_at: Option<Instant>,
     /// The end of the lease for which the changes were last saved.
@@ -98,8 +99,8 @@ impl Pause {
 }
 
 impl Daemon {
-    /// Begins a pause if the lease is about to end. The reading thread calls this for each request, because it may be
-    /// the first to run after the process was stopped.
+    /// Begins a pause if the lease is about to end. The reading thread calls this for each request, because that thread
+    /// may be the first to run after the process was stopped.
     pub(super) fn look_at_lease(&self) {
         let pause = &self.pause;
         if pause.is_on() || !self.node.is_paused() {
@@ -114,7 +115,7 @@ impl Daemon {
         }
     }
 
-    /// Runs `work` now or in its turn, once admission has reached the level that it `needs`. It must not block.
+    /// Runs `work` now, or queues it until admission has reached the level that it `needs`. `work` must not block.
     pub(super) fn admit(
         self: &Arc<Self>,
         id: Option<u64>,
@@ -172,7 +173,7 @@ impl Daemon {
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 
-    /// Waits while the files' machines are paused, and fails if the mount has.
+    /// Waits while the files' machines are paused. Returns `EIO` if the mount has failed meanwhile.
     pub(super) fn await_resume(&self) -> Result<(), Errno> {
         self.look_at_lease();
         if !self.pause.is_on() {
@@ -210,7 +211,7 @@ impl Daemon {
         }
     }
 
-    /// Lets the machines go on if the lease runs again, and no other cluster or command has taken the silent volume.
+    /// Resumes the machines if the lease runs again, and no other cluster or command has taken the volume meanwhile.
     fn resume_after_beat(self: &Arc<Self>) {
         let mut state = locked(&self.pause.state);
         if self.node.is_paused() {
@@ -241,7 +242,7 @@ impl Daemon {
         }
         if changes == 0 {
             if admission == Admission::AllButLocks {
-                // The kernel has not heard of those changes, and may have cached what they have outdated.
+                // The kernel saw those changes fail, so it may have cached older data since.
                 self.spawn(&self.recalls, |daemon, _| daemon.refresh());
             }
             self.admit_held(Admission::All);
@@ -250,7 +251,7 @@ impl Daemon {
         }
     }
 
-    /// Lets the requests in, unless another pause begins. New ones queue behind them meanwhile.
+    /// Runs the queued requests that level `to` admits, unless another pause begins. New ones queue behind them.
     fn admit_held(self: &Arc<Self>, to: Admission) {
         loop {
             self.look_at_lease();
@@ -269,7 +270,7 @@ impl Daemon {
         }
     }
 
-    /// Ends the pause of a mount that has failed, and with it the requests in the admission queue.
+    /// Ends the pause of a mount that has failed. The queued requests then run, and fail.
     pub(super) fn end_pause(self: &Arc<Self>) {
         let state = locked(&self.pause.state);
         self.pause.is_on.store(false, Ordering::SeqCst);

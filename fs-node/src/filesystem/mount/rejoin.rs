@@ -1,8 +1,8 @@
-//! Hands a failed mount to a new node. The kernel keeps its inodes and open files, and those that have lost something
-//! become *stale*: their calls go on failing.
+//! Hands a mount whose session has expired to a new node. The kernel keeps its inodes and open files. The handles of a
+//! file that has lost a change or a file lock become *stale*: their calls go on failing. `mod.rs` defines pin.
 //!
-//! Nothing tells which changes a death has cost, so a file counts as having lost some unless it was synced, or the node
-//! has saved everything, since its last one.
+//! The daemon cannot tell which changes were lost with the old node. So a file counts as having lost some unless it was
+//! synced, or the node has saved everything, since its last change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +60,6 @@ impl Daemon {
         }
     }
 
-    /// Fails if a handle is stale.
     pub(super) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
         let is_stale = |inode: Arc<Inode>| handle < inode.state().first_handle;
         match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
@@ -78,7 +77,7 @@ impl Daemon {
         Some(format!("{program} to release its lost lock on {file}"))
     }
 
-    /// Takes the inodes of a daemon that has failed and is idle. That one still counts the kernel's closes meanwhile.
+    /// Takes over the inodes of a daemon that has failed and is idle. Meanwhile `old` still counts the kernel's closes.
     pub(super) fn adopt_inodes(self: &Arc<Self>, old: &Self) {
         let owner = self.filesystem.glocks.task("rejoin");
         let saved = old.changes.saved.load(Ordering::SeqCst);
@@ -88,7 +87,7 @@ impl Daemon {
             let mut state = inode.state();
             let has_lost = had_lock || state.has_lost_stores || state.unsynced > saved;
             (state.unsynced, state.has_lost_stores) = (0, false);
-            // The replay has passed the files without a name on, and a removal may be lost.
+            // The replay has passed the old node's unlinked files on (`vfs/orphans/`), and a removal may be lost.
             (state.is_nameless, state.write_back_error) = (false, None);
             state.pages.revive();
             let is_open = !state.pins.is_empty();

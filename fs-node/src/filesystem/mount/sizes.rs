@@ -1,6 +1,8 @@
-//! The loop around each inode's [`fs_core::kernel_size::KernelSize`].
+//! Runs each inode's size machine, [`fs_core::kernel_size::KernelSize`], which corrects the kernel's size and
+//! permissions after another node has changed them. That module explains raises, probes and the two kinds of call.
 //!
-//! A request that waits for the kernel's size takes no thread, and all that ends the wait runs on the helpers.
+//! A waiting request occupies no thread, and the corrections run in the pool [`Daemon::helpers`]. `mod.rs` defines
+//! machine, glock, holder, loan, keep, cut, own call and errand.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,32 +25,32 @@ use super::inodes::{Errno, Inode, InodeState, Job, Reply};
 use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
 use super::pages::InService;
 
-/// How long the daemon's own call may take to reach a file. Only without `CAP_DAC_READ_SEARCH` does it need a lock.
+/// How long an own call may take to open its file. That needs a kernel lock only without `CAP_DAC_READ_SEARCH`.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
-/// How long the daemon waits before it repeats a call for which the machine had no memory or thread.
+/// How long the daemon waits before it repeats an own call for which the host had no memory or thread.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The daemon's error for a call of its own that the machine has refused.
+/// The error for an own call's request that the machine has refused.
 pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
-/// What the machine's numbers and outputs refer to.
+/// The daemon's side of the machine: the outputs to carry out, the waiting requests by id, and the own calls.
 #[derive(Default)]
 pub(super) struct SizeWork {
     outputs: Vec<Output>,
     waiters: HashMap<u64, Waiter>,
-    /// By [`size::Call`].
+    /// Indexed by [`size::Call`].
     calls: [Option<Asked>; 2],
     is_hidden: bool,
 }
 
-/// The request of one of the daemon's own calls.
+/// An own call's request, from its arrival until the call ends.
 struct Asked {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
-    /// Otherwise the cut could hit what another node has appended by then.
+    /// A keep. Without it, the cut could zero bytes that another node has appended meanwhile.
     _loan: InService,
 }
 
@@ -71,7 +73,7 @@ impl InodeState {
         }
     }
 
-    /// Tells the machine of attributes that the caller has read under its holder.
+    /// Gives the machine attributes that the caller has read. The caller still holds the glock.
     pub(super) fn see(&mut self, now: Tick, dinode: &Dinode) {
         let is_regular = dinode.file_type() == Some(FileType::Regular);
         let attributes = Attributes {
@@ -85,13 +87,13 @@ impl InodeState {
         }
     }
 
-    /// Notes an answer with attributes.
+    /// Notes that an answer carries these attributes to the kernel.
     pub(super) fn show(&mut self, dinode: &Dinode) {
         self.shown = Some(dinode.clone());
         self.attributes_shown += 1;
     }
 
-    /// Makes the machine call `waiter` with its verdict. That must not wait.
+    /// Makes the machine call `waiter` with its verdict. `waiter` must not block.
     pub(super) fn await_size(
         &mut self,
         daemon: &Daemon,
@@ -188,7 +190,7 @@ impl Daemon {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // From then on its request is not the machine's.
+                // After `arrive`, a late request of this unlocked call no longer reaches the machine.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
                 }
@@ -197,7 +199,7 @@ impl Daemon {
         }
     }
 
-    /// Reads an inode if another node may have changed it. If that fails, so does the request that needs the size.
+    /// Reads an inode if another node may have changed it. If the read fails, so does the request that needs the size.
     pub(super) fn look_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
         if inode.state().size.is_current() {
             return None;
@@ -225,8 +227,8 @@ impl Daemon {
         self.act_on_size(inode, state);
     }
 
-    /// Makes the answer to a lock request wait until the kernel has the size that the last holder left. The lock is
-    /// granted by then, so only later calls can report that this has failed.
+    /// Delays the answer to a file lock request until the kernel has the size that the lock's last owner left. The lock
+    /// is granted by then, so only later system calls can report that the correction has failed.
     pub(super) fn after_size(
         self: &Arc<Self>,
         (caller, number): (Caller, u64),
@@ -280,8 +282,8 @@ impl Call {
         daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes an answer whose attributes the kernel takes whatever has happened since. The caller has read them under its
-    /// holder, for a thread that has the inode locked.
+    /// Notes an answer whose attributes the kernel applies even after an invalidation. The caller still holds the glock
+    /// under which it read them, and the program's thread holds the kernel's inode lock.
     pub(super) fn impose(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.step_size(daemon.now(), Input::Locked);
@@ -291,7 +293,7 @@ impl Call {
         daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes a lookup's answer, under the inode's holder. If its attributes are news, the kernel must discard them.
+    /// Notes a lookup's answer, under the glock. If size or permissions differ, makes the kernel discard them.
     pub(super) fn offer(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.see(daemon.now(), dinode);
@@ -307,13 +309,12 @@ impl Call {
     }
 }
 
-/// Returns whether one of the daemon's own calls may work if it is repeated. A lack of threads gives `EAGAIN` too.
+/// Returns whether an own call may succeed if it is repeated. A lack of threads gives `EAGAIN` too.
 fn is_temporary(error: &io::Error) -> bool {
     use libc::{EAGAIN, EINTR, ENFILE, ENOMEM};
     matches!(error.raw_os_error(), Some(EAGAIN | EINTR | ENFILE | ENOMEM))
 }
 
-/// Returns the error that a program gets for a verdict.
 pub(super) fn result_of(verdict: Verdict) -> Result<(), Errno> {
     static WARNING: Once = Once::new();
     match verdict {

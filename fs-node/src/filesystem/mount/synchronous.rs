@@ -1,7 +1,7 @@
 //! Finds out whether the mount has the option `sync`.
 //!
-//! The kernel marks the writes of such a mount, but no other request, and it does not tell the daemon of a remount. It
-//! does tell the readers of the mount table.
+//! The kernel flags the writes of such a mount, but no other request, and it does not tell the daemon of a remount. So
+//! the daemon polls the mount table, which signals every change.
 
 use std::fs::{self, File};
 use std::sync::Mutex;
@@ -17,7 +17,7 @@ pub(crate) struct SyncOption {
     table: Option<File>,
     /// The mount's device number, as the table has it.
     device: String,
-    /// Locked during a look, because only the first `poll` after a change reports it.
+    /// Locked during a check, because only the first `poll` after a change reports it.
     is_set: Mutex<bool>,
 }
 

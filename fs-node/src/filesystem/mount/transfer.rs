@@ -1,4 +1,8 @@
-//! Reads and writes under a loan.
+//! Serves the reads, writes and write-backs that a file's page machine (`pages.rs`) has allowed under its loan.
+//!
+//! A job may first have to wait until the kernel has the right size (`sizes.rs`). A write returns a [`Patch`] for each
+//! range in which cached pages may now be wrong, and the machine repairs those. `mod.rs` defines machine, loan, repair,
+//! keep, pin and cut.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,8 +40,8 @@ impl InodeState {
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
     ///
-    /// A write beyond the size first zeroes the gap. If it waits for a read's page to do so, the size is outdated by
-    /// then. The patches change no byte, because such zeros cannot be told from a program's stores.
+    /// Before a write beyond its size, the kernel zeroes the gap. If it has to wait for a read's page to do so, that
+    /// size may be outdated by then. The patches change no byte, because such zeros look like a program's stores.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let old = self.raised_from.take_if(|_| write.cached);
         let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
@@ -49,8 +53,8 @@ impl InodeState {
     }
 }
 
-/// Returns whether a write has zeros between a cut and the end of its page. Nothing tells whether the kernel had that
-/// page unlocked: the file may have left this node and come back since it copied the bytes.
+/// Returns whether a write has zeros between a cut and the end of that page. The daemon cannot tell whether the cut
+/// made them: the file may have left this node and come back since the kernel copied the bytes into the page.
 fn may_be_zeroed(write: &Write, (first, last): (u64, u64)) -> bool {
     let bytes = write.bytes();
     let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
@@ -100,7 +104,7 @@ impl Daemon {
                 return answer_after(patches, landed.map(|at| (at.end - at.start) as u32), reply);
             }
             Job::Refused(job, errno) => match *job {
-                // An error makes the kernel forget the stores in the write's pages, so they are saved first.
+                // After an error the kernel forgets other changes to the write's pages, so a repair saves those first.
                 Job::Write(write, reply) => {
                     inode.state().end_append(write.caller);
                     return answer_after(vec![Patch::dropping(write.bytes())], Err(errno), reply);
@@ -108,13 +112,13 @@ impl Daemon {
                 job => job.end(errno),
             },
             Job::Open(_) | Job::Keep(_) | Job::Bypass(..) | Job::Answer(..) => {
-                unreachable!("they need no thread")
+                unreachable!("`pages.rs` ends these jobs itself")
             }
         }
         self.step(inode, Input::Served(id));
     }
 
-    /// Returns a job if it can be served or refused now. Otherwise it is served again once the kernel has the size.
+    /// Returns the job if it can be served or refused now. Otherwise defers it until the kernel has the right size.
     fn defer_for_size(
         self: &Arc<Self>,
         owner: Owner,
@@ -166,8 +170,8 @@ impl Daemon {
         None
     }
 
-    /// Returns the function that answers a write, and follows the size that the kernel takes from it. That is wrong if
-    /// an append has landed elsewhere than at the kernel's offset.
+    /// Tells the size machine which size the kernel will derive from a write, and returns the function that answers it.
+    /// That size is wrong if an append was *misplaced*: written elsewhere than at the kernel's offset.
     fn follow_write(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
@@ -178,7 +182,7 @@ impl Daemon {
         let (caller, is_append) = (write.caller, write.cached && write.append);
         let len = landed.map_or(0, |it| it.end - it.start);
         let (kernel_end, file_end) = landed.map_or((0, 0), |it| (write.offset + len, it.end));
-        // The kernel ends a request after a partial page that it does not have.
+        // The kernel splits a write after a partial page that is not cached, so another part may follow.
         let is_partial = (1..PAGE).contains(&len) && kernel_end.is_multiple_of(PAGE);
         let may_continue = self.is_shared && is_append && is_partial;
         let mut state = inode.state();
@@ -287,7 +291,7 @@ impl Daemon {
         Ok(write.data.len() as u32)
     }
 
-    /// Applies a write, adds a patch for each place where the kernel's pages may now be wrong, and returns its place.
+    /// Applies a write, and returns the range that it wrote. Adds a patch wherever cached pages may now be wrong.
     fn write(
         &self,
         owner: Owner,
@@ -310,7 +314,7 @@ impl Daemon {
             self.kernel().drop_attributes(number);
         }
         let contents = |len: usize| self.contents(owner, file, offset, len);
-        // Before O_DIRECT the kernel drops the pages itself, so only a later read makes that write suspect.
+        // The kernel drops the pages before an O_DIRECT write, so they can lack it only if they were read again since.
         let may_be_missed = write.is_suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
             true => (WritePosition::End, Vec::new()),

@@ -1,6 +1,6 @@
-//! Tells the lock graph which programs and files are behind the mount's locks.
+//! Names the programs and files behind the mount's locks, for the servers' *lock graph* of holders and waiters.
 //!
-//! Requests leave only numbers and a file's last name. Paths and the programs' names are found when a server asks.
+//! A request records only numbers and a file's last name. Paths and program names are resolved when a server asks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
@@ -18,10 +18,10 @@ const DESCRIBED_MAX: usize = 1024;
 /// The most directories in a path. Old names can form a circle.
 const DEPTH_MAX: usize = 64;
 
-/// A name, and its directory.
+/// A directory's number, and a name in it.
 pub(super) type Link = (u64, Box<[u8]>);
 
-/// Whom the daemon's tasks work for.
+/// The program's thread that each of the daemon's tasks is serving.
 #[derive(Default)]
 pub(super) struct Users(Mutex<HashMap<Owner, Served>>);
 
@@ -69,7 +69,7 @@ impl Daemon {
             name.clone()
         };
         let mut files = BTreeMap::new();
-        // Every open file has a holder of its iopen glock, for no particular task.
+        // Skip the holders without a task: every open file has one, on the iopen lock that keeps it from being freed.
         let mut users = Vec::from_iter(users);
         users.retain(|user| user.owner != Owner::default() || !user.granted);
         users.sort_by_key(|user| user.granted);

@@ -1,7 +1,8 @@
-//! Fetches the glocks and blocks of a directory's inodes together, for a thread that goes through its listing.
+//! Prefetches the glocks (see `mod.rs`) and blocks of a directory's inodes for a *walk*: a thread that uses the names
+//! of a listing one by one. This is unrelated to the fetches of `moved.rs`.
 //!
-//! That takes them from other nodes, so a thread has to earn it: each name that it uses allows a few more ahead. It
-//! gets EX only while it removes every file that it finds.
+//! Prefetching takes glocks from other nodes, so it is limited by *credit*: each name that the thread uses allows a few
+//! more ahead. The glocks are taken in EX only while the thread removes every file that it finds.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -13,14 +14,14 @@ use fs_core::gfs2::disk::FileType;
 use super::daemon::Call;
 use crate::filesystem::locked;
 
-/// The most inodes that are fetched for each one that is used.
+/// The most inodes that are prefetched for each one that is used.
 const CREDIT_PER_NAME: usize = 4;
 /// The least and the most inodes that a thread may fetch at once.
 const AHEAD_MIN: usize = 16;
 const AHEAD_MAX: usize = 256;
 /// After this many removals in a row, a thread is taken to remove the rest too.
 const REMOVALS_MIN: u32 = 4;
-/// With more threads, all begin again.
+/// With more walking threads, the daemon forgets all walks.
 const WALKS_MAX: usize = 256;
 
 pub(super) struct Walks {
@@ -36,7 +37,7 @@ struct Walk {
     /// The last inode that the thread has used, and the last that has caused a fetch.
     last: u64,
     missed: u64,
-    /// Whether it has left the last file in place so far.
+    /// Whether the thread has not removed the last file so far.
     has_spared: bool,
     removals: u32,
 }
@@ -95,8 +96,8 @@ impl Call {
         })
     }
 
-    /// Fetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller has no
-    /// holder. Errors are left to the requests that need those inodes.
+    /// Prefetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller holds
+    /// no glock. Errors are left to the requests that need those inodes.
     pub(super) fn fetch_from(&self, name: &[u8], found: Found) {
         let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
         let (state, credit) = self.with_walk(|walk| {
@@ -106,7 +107,7 @@ impl Call {
         let Ok((holder, dinode)) = self.look() else {
             return;
         };
-        // Some programs sort the names first.
+        // Some programs sort the names first, so a small directory is prefetched from its start.
         let cookie = match dinode.entries as usize <= AHEAD_MAX {
             true => 0,
             false => directory::cookie_at(name),

@@ -1,4 +1,5 @@
-//! Gets stores into mappings out of the kernel, which writes them back when it likes.
+//! Makes the kernel write back *stores*, the changes that programs make through `mmap`, and waits for that. On its own,
+//! the kernel may delay them for half a minute. `mod.rs` defines loan, recall, own call and errand.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -15,14 +16,14 @@ use super::inodes::Inode;
 use super::own_calls::{Errand, await_write_backs};
 use crate::filesystem::locked;
 
-/// How long the first probe for write-backs may take before the next one starts.
+/// How long the first *probe*, an own call that waits for write-backs, may take before the next one starts.
 const FIRST_PROBE: Duration = Duration::from_millis(2);
 
 impl Daemon {
-    /// Waits for the write-backs that an invalidation has overtaken, on kernels that send copies of the pages.
+    /// Waits for write-backs that outlast an invalidation. Before Linux 6.16 they use copies of the pages, and so can.
     ///
-    /// A probe that finds one waits for the kernel's lock on the file, whose holder may wait for this invalidation. So
-    /// further probes follow, and any that ends will do.
+    /// A probe that finds a write-back waits for the kernel's lock on the file, whose holder may wait for this
+    /// invalidation. So further probes follow, and the first one that ends is enough.
     pub(super) fn await_overtaken(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
         let (address, formal, bytes) = (inode.number, state.formal, state.size.bounds().1);
@@ -53,7 +54,7 @@ impl Daemon {
             // The kernel only starts the write-backs. The second call's request is queued behind them.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
-                // An invalidation needs no way to the mount, but costs the cache.
+                // The own call has failed. A recall works without access to the mount point, but empties the cache.
                 let recall = |inode: &Arc<Inode>| {
                     let loans = inode.state().loans;
                     self.step(inode, Input::Recalled);

@@ -25,7 +25,7 @@ use crate::filesystem::mount::names::{CACHED, Entry};
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
-/// Any reply.
+/// Any of fuser's replies, which can at least carry an error.
 pub(super) trait Refuse: Any + Send {
     fn refuse(self: Box<Self>, errno: Errno);
 }
@@ -49,7 +49,7 @@ refusals! {
 pub(super) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
 
-    /// Ends the references that the kernel would have got with this result of a request about an inode.
+    /// Releases the handle or lookup count of a result that comes after an early answer (see `waiters.rs`).
     fn take_back(_: T, _: &Arc<Daemon>, _inode: u64) {}
 }
 

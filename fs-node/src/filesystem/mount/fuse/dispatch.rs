@@ -1,4 +1,5 @@
-//! Chooses the thread that serves a request, and makes the function that answers it.
+//! Takes a decoded request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
+//! `../mod.rs` defines pause, own call and errand, and `readers.rs` the reading thread and its turn.
 
 use std::sync::Arc;
 
@@ -24,12 +25,12 @@ pub(super) struct Requests(pub(super) Current);
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
-    /// The inode that it is about.
+    /// The request's inode.
     pub(super) number: u64,
     kind: &'static str,
     effect: Effect,
     refusal: Option<Errno>,
-    /// The last field, so that a spare thread does not keep the daemon.
+    /// Dropped last, so that the thread holds no reference to the daemon while it sleeps as a spare.
     _turn: Turn,
 }
 
@@ -77,7 +78,7 @@ impl Arrival {
         Self { effect, ..self }
     }
 
-    /// Makes the request fail if its handle is stale.
+    /// Makes the request fail if its handle has become stale in a rejoin.
     pub(super) fn through(self, handle: FileHandle) -> Self {
         let refusal = self.check(handle).err();
         Self { refusal, ..self }
@@ -106,13 +107,13 @@ impl Arrival {
         })
     }
 
-    /// Works like [`Self::accept`] for a request that says nothing about its thread, which may not be waiting for it.
+    /// Works like [`Self::accept`] if the thread may not be waiting, so the request says nothing about its progress.
     pub(super) fn accept_async<T>(&self, reply: impl Answer<T>) -> Reply<T> {
         let pending = self.pending(reply);
         Box::new(move |result| pending.answer(result))
     }
 
-    /// Runs `work` when no pause holds the request back. The daemon's own calls pass, since they serve other requests.
+    /// Runs `work` once no pause holds the request back. Own calls never wait, since other requests depend on them.
     pub(super) fn admit(&self, work: impl FnOnce(&Arc<Daemon>) + Send + 'static) {
         match self.caller.is_own {
             true => work(&self.daemon),
@@ -120,7 +121,7 @@ impl Arrival {
         }
     }
 
-    /// Serves one of the daemon's own requests for attributes, or to set them if `has_lock`. Returns any other's reply.
+    /// Serves an own call's GETATTR, or its SETATTR if `has_lock`. Returns `reply` if the caller has to serve it.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
         let (daemon, number) = (&self.daemon, self.number);
         let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
@@ -172,7 +173,7 @@ impl Arrival {
         });
     }
 
-    /// Calls `submit`, which must not wait.
+    /// Calls `submit` once the request is admitted. `submit` must not block.
     pub(super) fn queue<T: 'static>(
         self,
         reply: impl Answer<T>,
@@ -197,7 +198,7 @@ impl Arrival {
         });
     }
 
-    /// Passes a request about locks on, in its turn.
+    /// Passes a request about file locks on, once it is admitted.
     pub(super) fn lock_with<T: 'static>(
         &self,
         reply: Reply<T>,
@@ -210,7 +211,7 @@ impl Arrival {
         (self.daemon).admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
     }
 
-    /// Works like [`Self::lock_with`] for a request that may get a lock, and with it the file's size.
+    /// Works like [`Self::lock_with`] for a lock or unlock. A lock's answer waits until the kernel has the file's size.
     pub(super) fn set_lock(
         self,
         lock: LockRequest,
@@ -225,7 +226,7 @@ impl Arrival {
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));
     }
 
-    /// Describes a lock on a whole file that does not wait.
+    /// Builds a non-blocking request for the whole file, which the caller then adjusts.
     pub(super) const fn lock(
         &self,
         handle: FileHandle,

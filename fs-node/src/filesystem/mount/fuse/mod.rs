@@ -1,4 +1,4 @@
-//! The kernel's FUSE protocol. No other module knows the crate `fuser`.
+//! Speaks the kernel's FUSE protocol. No other module uses the crate `fuser`.
 
 mod answers;
 mod dispatch;

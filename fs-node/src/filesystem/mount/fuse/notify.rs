@@ -1,4 +1,4 @@
-//! Notifications to the kernel. They fail only once the connection has ended, when there is nothing left to tell.
+//! Sends FUSE notifications, which change the kernel's caches. They fail only after the connection has ended.
 
 use std::ffi::OsStr;
 use std::ops::Range;
@@ -57,8 +57,8 @@ impl Kernel {
 
     /// Raises a file's size, then waits for the lock of its last page.
     ///
-    /// This is a store of the last byte, from an address that cannot be read. The kernel sets the size first, and fails
-    /// at the byte. A real one could arrive after the page is in use again, and undo a program's change.
+    /// This sends `FUSE_NOTIFY_STORE` for the last byte, from an unreadable address. The kernel sets the size, and then
+    /// fails to copy the byte. A real byte could arrive after the page is in use again, and undo a program's change.
     pub(crate) fn raise_size(&self, number: u64, size: u64) {
         const STORE: u32 = 4;
         let [unique, node, offset] = [0, number, size - 1].map(u64::to_ne_bytes);

@@ -1,8 +1,8 @@
 //! Lets the thread that has read a request serve it, which saves waking another.
 //!
-//! Only one thread reads at a time, so that requests keep their order. Before it serves one, it hands the reading over to
-//! the kernel: if the next request arrives meanwhile, that wakes a spare thread, which reads from then on. So it does
-//! not matter what the first thread waits for.
+//! Only one thread reads at a time, so that requests keep their order. Before it serves a request, it adds `/dev/fuse`
+//! to an epoll set. If the next request arrives meanwhile, that wakes a *spare* thread, which reads from then on. So
+//! the first thread may block on anything. A thread's *turn* is its run of one request's handler.
 //!
 //! ```text
 //! first thread                      spare thread
@@ -13,7 +13,7 @@
 //! ```
 //!
 //! fuser owns the threads, and each of them reads when its handler returns. So a spare thread sleeps in its last
-//! handler, and the first [`THREADS`] requests of a mount have no order. Those cannot yet race on an open file.
+//! handler, and the first [`THREADS`] requests of a mount have no order. That is too early for a race on an open file.
 
 use std::cell::RefCell;
 use std::io;
@@ -32,7 +32,7 @@ use tokio::runtime::Handle;
 use crate::filesystem::locked;
 use crate::filesystem::mount::caller::is_asleep_in;
 
-/// If all but one are serving, that one passes requests to the pools.
+/// The number of fuser's threads. If all but one are serving, that one passes requests to the pools.
 pub(super) const THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -45,7 +45,7 @@ pub(crate) struct Readers {
 
 #[derive(Default)]
 struct State {
-    /// The threads that have had a request. Until that is all of them, the others read.
+    /// How many threads have had a request. The others are still reading, whichever thread is `reader`.
     started: usize,
     reader: Option<u32>,
     spares: usize,
@@ -78,7 +78,7 @@ impl Readers {
         })
     }
 
-    /// Returns whether the kernel has no request that the daemon has not queued.
+    /// Returns whether the daemon has read and queued every request that the kernel has sent.
     pub(crate) fn has_read_all(&self) -> bool {
         let reader = locked(&self.state).reader;
         let is_waiting = |thread| is_asleep_in(thread, libc::SYS_read);
@@ -123,7 +123,7 @@ impl Readers {
         Ok(())
     }
 
-    /// Makes `id` the reader if there is none. If there is, it waits for that as a spare thread if it `may_wait`.
+    /// Makes `id` the reader. If another thread is the reader, sleeps as a spare if `may_wait`, and otherwise returns.
     fn take_over(&self, id: u32, may_wait: bool) {
         let mut state = locked(&self.state);
         while state.started < THREADS || state.reader.is_some() {
@@ -168,7 +168,7 @@ pub(crate) fn resume() {
 impl Drop for Turn {
     fn drop(&mut self) {
         let (readers, id, job) = THREAD.with_borrow_mut(|thread| {
-            let thread = thread.as_mut().expect("the turn has set it");
+            let thread = thread.as_mut().expect("`begin_turn` has set the thread");
             thread.may_serve = false;
             (Arc::clone(&thread.readers), thread.id, thread.job.take())
         });

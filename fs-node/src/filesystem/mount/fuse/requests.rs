@@ -1,8 +1,8 @@
-//! Decodes the kernel's requests, and passes each to the thread that may serve it.
+//! Implements fuser's handlers: each decodes a request and passes it on through `dispatch.rs`. `../mod.rs` defines
+//! glock, pin, pause, own call and stand-in.
 //!
-//! The kernel does three things itself after ENOSYS. Without other nodes it opens directories, and caches their
-//! listings. It serves `statx` from GETATTR, which has all that gfs2 stores. It serves `copy_file_range` through its
-//! pages.
+//! After `ENOSYS`, the kernel does three things itself. It serves `statx` from GETATTR, which has all that gfs2 stores,
+//! and `copy_file_range` through its pages. If there are no other nodes, it also opens directories and caches listings.
 
 use std::ffi::OsStr;
 use std::io;
@@ -91,7 +91,7 @@ impl fuser::Filesystem for Requests {
         if name != b"." {
             return it.serve(reply, move |call| call.look_up(&name));
         }
-        // Only a file handle asks for this name, of an inode that the kernel does not have.
+        // The kernel looks "." up only to resolve an exported file handle whose inode it does not have.
         let (caller, number, reply) = (it.caller, it.number, it.accept(reply));
         if it.caller.is_own {
             return reply(Err(ENOENT));
@@ -435,7 +435,7 @@ impl fuser::Filesystem for Requests {
         let it = self.take(request, "flush", node);
         let (stale, reply) = (it.check(handle), it.accept(reply));
         let done = Box::new(move |result| reply(stale.and(result)));
-        // A close without locks need not wait in a pause, and that of a killed program still has to unlock.
+        // A close without locks need not wait in a pause. Passing no id lets a killed program's close still unlock.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
             true => Admission::All,
             false => Admission::None,
@@ -493,7 +493,7 @@ impl fuser::Filesystem for Requests {
 
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let it = self.take(request, "opendir", node);
-        // The kernel fills its cache of a listing after the answer, when an invalidation may have come and gone.
+        // A shared listing is not cached: the kernel fills that cache after the answer, and may miss an invalidation.
         match node {
             _ if !it.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
             INodeNo::ROOT => reply.answer(Ok(Directory(it.daemon.new_handle())), 0),
@@ -529,7 +529,7 @@ impl fuser::Filesystem for Requests {
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
         let it = self.take(request, "statfs", node);
         if it.caller.is_own {
-            // The daemon only wants to know that it has read all earlier requests.
+            // This own call only shows that the daemon has read all earlier requests, so the numbers do not matter.
             let shift = it.daemon.filesystem.block_shift();
             return reply.answer(Ok(StatfsChange::default()), shift);
         }
@@ -546,7 +546,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let it = self.take(request, "getxattr", node);
         if it.caller.is_own {
-            // The kernel caches no error, and goes on to the daemon's capabilities.
+            // The kernel does not cache this error as an ACL, and goes on to check the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);
         }
         let name = owned(name);

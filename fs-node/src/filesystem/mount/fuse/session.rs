@@ -1,4 +1,4 @@
-//! Mounts, and starts the threads that read the kernel's requests.
+//! Mounts and unmounts the volume, and starts the threads that read the kernel's requests.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::synchronous::SyncOption;
 
-/// Larger reads suit the device, but a page fault reads as much again after each recall.
+/// Larger reads suit the device, but a page fault reads as much again whenever another node has had the file.
 const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {

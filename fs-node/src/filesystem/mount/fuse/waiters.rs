@@ -1,7 +1,8 @@
-//! The replies to all unanswered requests, so that a pause can answer some of them early.
+//! Holds the replies to all unanswered requests, so that a pause (`../pause.rs`) can answer some of them *early*: a
+//! write-back with success before it is applied, and other requests with an error.
 //!
-//! The kernel lets no program end while the daemon has its request, and drops no dirty page before its write-back is
-//! answered. A request that has begun still runs to its end after an early answer, when the node has its lease again.
+//! The kernel lets no program exit while the daemon has its request, and drops no dirty page before its write-back is
+//! answered. A request that has begun still runs to its end after an early answer, once the node has its lease again.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -27,9 +28,9 @@ pub(super) enum Effect {
     /// Fills pages, perhaps ahead of a program that has ended.
     Read,
     Change,
-    /// The kernel holds the file's write-backs until the answer.
+    /// The kernel holds the file's write-backs back until the answer.
     Truncation,
-    /// Has this many bytes.
+    /// With its length in bytes.
     WriteBack(u32),
     Lock,
     Sync,
@@ -41,11 +42,11 @@ struct Waiter {
     caller: Caller,
     inode: u64,
     effect: Effect,
-    /// The most that the kernel's size of the file could be at an early answer.
+    /// The upper bound of the kernel's size of the file at the time of an early answer.
     size_max: u64,
 }
 
-/// By the kernel's numbers.
+/// The unfinished requests, by the kernel's ids.
 #[derive(Default)]
 pub(in crate::filesystem::mount) struct Waiters(Mutex<HashMap<u64, Waiter>>);
 
@@ -68,7 +69,7 @@ impl Waiters {
 pub(super) struct Pending<R> {
     daemon: Arc<Daemon>,
     id: u64,
-    /// Counts the changes before an `fsync`.
+    /// How many changes were answered before this request. An `fsync` covers those.
     changes: u64,
     reply: PhantomData<fn(R)>,
 }
@@ -108,7 +109,7 @@ impl<R: Refuse> Pending<R> {
     {
         let daemon = &self.daemon;
         let mut waiters = locked(&daemon.waiters.0);
-        let waiter = waiters.get_mut(&self.id).expect("it goes with this");
+        let waiter = waiters.get_mut(&self.id).expect("a pending request");
         let (reply, inode, effect) = (waiter.reply.take(), waiter.inode, waiter.effect);
         let size_max = waiter.size_max;
         if reply.is_some() {
@@ -126,7 +127,7 @@ impl<R: Refuse> Pending<R> {
         match (reply, result) {
             (Some(reply), result) => {
                 let reply = (reply as Box<dyn Any>).downcast::<R>();
-                (reply.expect("it was an R")).answer(result, daemon.filesystem.block_shift());
+                (reply.expect("the reply is an R")).answer(result, daemon.filesystem.block_shift());
                 daemon.pause.note_answer();
             }
             (None, Ok(value)) if !matches!(effect, Effect::WriteBack(_)) => {
@@ -152,7 +153,6 @@ impl<R> Drop for Pending<R> {
 }
 
 impl Daemon {
-    /// Gives the early answers that are due.
     pub(in crate::filesystem::mount) fn end_waits(self: &Arc<Self>, lease: Lease) {
         let waiters = locked(&self.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
@@ -170,9 +170,9 @@ impl Daemon {
                 Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
                 Effect::Read if has_ended(caller.pid) => EINTR,
-                // umount(8) looks at the mount first, and does without if that fails.
+                // umount(8) first calls stat on the mount, and goes on if that fails.
                 Effect::None if inode == self.filesystem.root() && caller.is_unmounting() => EIO,
-                // The kernel would go on showing the pages behind the first dirty one.
+                // The truncation blocks write-backs, so all pages from the first dirty one on would stay readable.
                 Effect::Truncation if lease.left().is_zero() && self.has_stuck_pages(inode) => EIO,
                 _ => continue,
             };
@@ -210,7 +210,7 @@ impl Daemon {
         drop(waiters);
         if let Some((reply, Effect::WriteBack(bytes))) = found {
             let reply = (reply as Box<dyn Any>).downcast::<ReplyWrite>();
-            reply.expect("it is a write").written(bytes);
+            reply.expect("a write-back's reply").written(bytes);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The locks that programs were told they have, and have not given up. These outlast the node's session.
+//! Records the file locks that programs believe they hold: granted, and not yet released. The real locks end with the
+//! node's session, and a failed mount may rejoin (`rejoin.rs`) only once the programs have released all of these.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -41,7 +42,7 @@ impl Believed {
         }
     }
 
-    /// Ends the locks that came through an open file.
+    /// Ends the locks that were taken through this handle.
     pub(super) fn release(&mut self, inode: u64, handle: u64) {
         let of_file = (inode, Who::Fcntl(0))..=(inode, Who::Flock(u64::MAX));
         let of_file = self.beliefs.range(of_file);

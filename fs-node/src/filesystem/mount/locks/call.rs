@@ -1,4 +1,4 @@
-//! One lock request from its arrival to its result.
+//! Runs one file lock request from its arrival to its result, in a turn of its owner (see `owners.rs`).
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,14 +11,13 @@ use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// The lock manager's locks for all programs on a mount: an eighth of a session's default limit, so that the glocks
-/// keep their room. A whole file takes one, and a reader of an SQLite database about 40.
+/// The most server locks for all programs on a mount: an eighth of a session's default limit, which leaves the rest for
+/// the filesystem's own. A whole file takes one, and a reader of an SQLite database about 40.
 const MOUNT_LOCKS_MAX: usize = 1 << 17;
 
 /// How often `F_GETLK` looks for the holder of a range that changes hands, or whose holder is unknown in a recovery.
 const GETLK_ATTEMPTS: usize = 3;
 
-/// The state that all requests share.
 pub(super) struct Table {
     pub(super) node: Node,
     owners: Mutex<Owners>,
@@ -39,7 +38,7 @@ impl Table {
     }
 }
 
-/// Keeps its owner in the table.
+/// A running request. Its owner stays in the table until this is dropped.
 pub(super) struct Call {
     table: Arc<Table>,
     inode: u64,
@@ -92,8 +91,8 @@ impl Call {
         self.end_turn(&mut held).and(done)
     }
 
-    /// Unlocks everything if the last lock came through `handle`. From this call on, new locks in the file wait for
-    /// that, because close(2) does not.
+    /// Unlocks everything if the last lock was taken through `handle`. From this call on, new locks in the file wait
+    /// for the unlock, because close(2) returns without waiting for it.
     pub(super) fn release(self, handle: u64) -> impl Future<Output = Result<(), IoError>> {
         let releasing = self.releases.subscribe();
         async move {
@@ -107,7 +106,7 @@ impl Call {
         }
     }
 
-    /// Finds a lock in the way. A probe decides whether there is one, since a listing is slow and not atomic.
+    /// Finds a conflicting lock. A trial request decides whether there is one, since a listing is slow and not atomic.
     pub(super) async fn test(
         self,
         range: Range<u64>,

@@ -1,4 +1,5 @@
-//! The owners that hold or request locks through the mount, and the turns that an owner's threads take.
+//! Tracks the *owners* of the mount's file locks: processes and open files. The requests of one owner in one file take
+//! *turns* at changing its locks. A new request *displaces* one that is blocked, and that one retries.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -17,7 +18,7 @@ use crate::filesystem::error::IoError;
 /// If several threads of one owner wait in one file, one waits at the server, and the others retry this often.
 const TURN: Duration = Duration::from_millis(50);
 
-/// A lock in the way: its kind, first and last byte, and its process, or 0 if that is not of this mount.
+/// A conflicting lock: its kind, first and last byte, and its process, or 0 if that does not use this mount.
 pub(in crate::filesystem::mount) type Conflict = (LockKind, u64, u64, u32);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +30,8 @@ pub(super) enum Who {
 }
 
 impl Who {
-    /// Returns its number for the lock manager, which is the same in all files and above those of the node's tasks.
-    /// It has 53 bits, which every reader of JSON keeps; exclusion does not depend on it.
+    /// Returns the owner's number for the lock manager, which is the same in all files and above those of the node's
+    /// tasks. It has 53 bits, so that no JSON parser rounds it. Mutual exclusion does not depend on it.
     pub(super) const fn owner(self) -> Owner {
         const FIRST: u64 = 1 << 52;
         let (Self::Fcntl(number) | Self::Flock(number)) = self;
@@ -50,7 +51,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Sets this owner's share of `room` to so many locks. Lowering it never fails.
+    /// Sets this owner's share of `room`, the mount's limit on server locks, to `locks`. Lowering it never fails.
     pub(super) fn reserve(&mut self, room: &Arc<Semaphore>, locks: usize) -> Result<(), IoError> {
         let had = self.reserved.as_ref().map_or(0, |had| had.num_permits());
         let more = Arc::clone(room).try_acquire_many_owned(locks.saturating_sub(had) as u32);
@@ -67,7 +68,7 @@ impl Held {
     }
 }
 
-/// Gives one request at a time an owner's locks. A request that waits for another owner makes way for the next.
+/// Gives one request at a time access to an owner's locks in a file.
 #[derive(Default)]
 pub(super) struct Turns {
     held: Mutex<Held>,
@@ -75,7 +76,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Waits for a turn. A displaced request is `patient`, or two waiters would displace each other without a pause.
+    /// Waits for a turn. A displaced request is `patient`, or two waiters would displace each other nonstop.
     pub(super) async fn take(&self, mut patient: bool) -> MutexGuard<'_, Held> {
         if let Ok(held) = self.held.try_lock() {
             return held;
@@ -136,7 +137,7 @@ impl Owners {
         self.0.get_mut(&inode)?.entries.get_mut(&who)
     }
 
-    /// See [`super::FileLocks::users`]. Those with a request come first.
+    /// See [`super::FileLocks::users`]. Owners with a request come first.
     pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
         let all = |asks: bool| {
             self.0.iter().flat_map(move |(&inode, file)| {
@@ -171,7 +172,7 @@ impl Owners {
         }
     }
 
-    /// Forgets all locks. Those of an owner with a request go when that ends.
+    /// Forgets all locks. An owner with a running request loses its locks when that request ends.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }
