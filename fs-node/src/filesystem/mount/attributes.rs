@@ -76,7 +76,7 @@ impl Call {
     /// Reads the attributes. `has_searched` means that the names which were stale at the request's arrival are gone.
     fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
         let (daemon, number) = (&self.daemon, self.inode.number);
-        self.await_arrivals();
+        self.await_fetches();
         self.begin_turn()?;
         let look = self.look();
         let is_directory = || self.inode.state().shown.iter().all(Dinode::is_directory);
@@ -103,8 +103,8 @@ impl Call {
         let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
             state.show(&dinode);
             state.has_attributes = true;
-            let has_arrivals = daemon.inodes.places.lock().awaited(number, None).is_some();
-            Progress::Ready(dinode, is_searchable && !has_arrivals)
+            let has_fetches = daemon.inodes.places.lock().awaited(number, None).is_some();
+            Progress::Ready(dinode, is_searchable && !has_fetches)
         } else {
             Progress::NeedsSize(dinode)
         };
@@ -214,10 +214,10 @@ impl Call {
         self.change(|filesystem, owner, number| match value {
             _ if ACLS.contains(&name) => {
                 let dinode = filesystem.attributes(owner, number)?;
-                let is_at_stake =
+                let may_lose_setgid =
                     dinode.mode & libc::S_ISGID != 0 && name == ACLS[0] && value.is_some();
                 let keeps_setgid = match self.caller.is_in(dinode.gid) {
-                    _ if self.caller.is_root() || !is_at_stake => true,
+                    _ if self.caller.is_root() || !may_lose_setgid => true,
                     Some(is_member) => is_member,
                     // The kernel knows the membership, but fuser hides it. A directory's bit grants no privilege.
                     None if dinode.is_directory() => true,

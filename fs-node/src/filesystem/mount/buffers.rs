@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::caller::{Caller, has_moved_on, read};
+use super::caller::{Caller, has_applied, read};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use crate::filesystem::locked;
@@ -70,7 +70,7 @@ impl Daemon {
         };
         drop(copying);
         for (reader, since) in readers {
-            while since.elapsed() < ASLEEP_MAX && !reader.thread().is_some_and(has_moved_on) {
+            while since.elapsed() < ASLEEP_MAX && !reader.thread().is_some_and(has_applied) {
                 sleep(POLL_INTERVAL);
             }
         }

@@ -99,7 +99,7 @@ pub(super) fn is_running(thread: u32) -> bool {
 
 /// Returns whether a thread is known to have applied its last answer. It has if it has ended or sleeps interruptibly,
 /// because the kernel has no such sleep between waking it and applying the answer.
-pub(super) fn has_moved_on(thread: u32) -> bool {
+pub(super) fn has_applied(thread: u32) -> bool {
     state_of(thread).map_or_else(|| has_ended(thread), |state| !"RD".contains(state))
 }
 

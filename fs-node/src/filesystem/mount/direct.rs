@@ -77,7 +77,7 @@ impl Call {
         let (owner, file, bytes) = (self.owner, self.pin()?, write.bytes());
         // Another node may truncate the file before the kernel takes the write's end for its size.
         (self.daemon).step_size(&self.inode, Input::DirectBegun(bytes.end));
-        let landed = self.land(owner, &file, write);
+        let landed = self.apply(owner, &file, write);
         self.drop_outdated(&bytes, bypass);
         let landed = landed?;
         if write.kind == WriteKind::Durable {
@@ -86,7 +86,7 @@ impl Call {
         Ok((landed.end - landed.start) as u32)
     }
 
-    fn land(&self, owner: Owner, file: &CachedInode, write: &Write) -> Result<Range<u64>, Errno> {
+    fn apply(&self, owner: Owner, file: &CachedInode, write: &Write) -> Result<Range<u64>, Errno> {
         let (filesystem, at) = (self.filesystem(), WritePosition::At(write.offset));
         if filesystem.overwrite(owner, file, write.offset, &write.data)? {
             return Ok(write.bytes());

@@ -13,7 +13,7 @@ use fs_core::gfs2::directory;
 use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 
-use super::caller::{Caller, has_moved_on, is_stuck};
+use super::caller::{Caller, has_applied, is_stuck};
 use super::daemon::{Call, Daemon, POLL_INTERVAL};
 use super::own_calls::{NO_NAME, own_thread};
 use crate::filesystem::locked;
@@ -125,7 +125,7 @@ impl Daemon {
         let pause = || (since.elapsed() / 2).clamp(POLL_INTERVAL, PAUSE_MAX);
         while events.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
             if is_stuck(thread, since) {
-                self.confirm_sleepers();
+                self.confirm_applied();
                 self.step_names(Input::Stuck(number));
             }
         }
@@ -133,9 +133,9 @@ impl Daemon {
     }
 
     /// Asks `/proc` which threads have applied their answers, because they may never send another request.
-    pub(super) fn confirm_sleepers(self: &Arc<Self>) {
+    pub(super) fn confirm_applied(self: &Arc<Self>) {
         let unapplied = self.names().unapplied();
-        for asker in unapplied.into_iter().filter(|it| has_moved_on(it.thread)) {
+        for asker in unapplied.into_iter().filter(|it| has_applied(it.thread)) {
             self.step_names(Input::Applied(asker));
         }
     }
@@ -146,11 +146,11 @@ impl Call {
     pub(super) fn note_found(&self, name: &[u8], inum: Inum) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
-        let is_calm = daemon.options.name_cache && !is_busy && !state.is_contended();
+        let is_stable = daemon.options.name_cache && !is_busy && !state.is_contended();
         drop(state);
         let (place, mut names, mut outputs) =
             ((self.inode.number, name), daemon.names(), Vec::new());
-        let may_cache = is_calm && names.may_cache(place, inum.address);
+        let may_cache = is_stable && names.may_cache(place, inum.address);
         let asker = self.caller.asker().filter(|_| may_cache);
         names.step(daemon.now(), Input::Found(place, inum, asker), &mut outputs);
         drop(names);

@@ -126,7 +126,7 @@ impl Call {
         let mut entry = match self.make_child(name, new, umask) {
             Ok(entry) => entry,
             Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => {
-                return self.open_rival(name.unwrap_or_default(), new, umask, flags, reply);
+                return self.open_existing(name.unwrap_or_default(), new, umask, flags, reply);
             }
             Err(errno) => return reply(Err(errno)),
         };
@@ -156,7 +156,7 @@ impl Call {
     ///
     /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode alone
     /// allows the open, the answer is `ESTALE`, which makes the kernel repeat the lookup.
-    fn open_rival(
+    fn open_existing(
         &self,
         name: &[u8],
         new: &New<'_>,
@@ -205,13 +205,13 @@ impl Call {
             });
         });
         match truncates {
-            true => file.resize(Self::empty, open),
+            true => file.resize(Self::truncate, open),
             false => open(Ok(())),
         }
     }
 
     /// Truncates the file for `O_TRUNC`, although the kernel has sent no SETATTR.
-    fn empty(&self) -> Result<(), Errno> {
+    fn truncate(&self) -> Result<(), Errno> {
         let set = SetAttributes {
             size: Some(0),
             ..SetAttributes::default()

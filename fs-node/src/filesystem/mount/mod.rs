@@ -314,7 +314,7 @@ impl Mount {
             }
             daemon.inodes.end_lingering();
             if ticked_at.elapsed() > NAME_LIFETIME / 2 {
-                daemon.confirm_sleepers();
+                daemon.confirm_applied();
                 daemon.step_names(kernel_names::Input::Tick);
                 ticked_at = Instant::now();
             }

@@ -148,7 +148,7 @@ impl Call {
                 self.daemon.sweep_doubts(directory);
                 waited.swept.push(directory);
             }
-            Obstacle::Fetch(call) if is_kept_out(&call) => waited.probe = Probe::Taken,
+            Obstacle::Fetch(call) if is_blocked_on_lock(&call) => waited.probe = Probe::Taken,
             Obstacle::Fetch(_) => waited.probe = Probe::Free,
         }
     }
@@ -171,7 +171,7 @@ impl Call {
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
         let fetch = (self.daemon.inodes.places.lock().fetch_of(self.inode.number)).cloned();
         let dinode = self.daemon.with_times(self.look().map_err(|_| ESTALE)?.1);
-        let may_answer = !dinode.is_directory() || fetch.is_some_and(|it| is_kept_out(&it));
+        let may_answer = !dinode.is_directory() || fetch.is_some_and(|it| is_blocked_on_lock(&it));
         may_answer.then_some((dinode, false)).ok_or(ESTALE)
     }
 
@@ -225,7 +225,7 @@ impl Call {
     }
 
     /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.
-    pub(super) fn await_arrivals(&self) {
+    pub(super) fn await_fetches(&self) {
         let (places, thread) = (&self.daemon.inodes.places, Some(self.caller.pid));
         let awaited = || places.lock().awaited(self.inode.number, thread).cloned();
         if awaited().is_some() {
@@ -237,7 +237,7 @@ impl Call {
 }
 
 /// Waits until a fetch has got the kernel's lock on the parent, or seems blocked on it. Returns true for the latter.
-fn is_kept_out(fetch: &OwnCall) -> bool {
+fn is_blocked_on_lock(fetch: &OwnCall) -> bool {
     let since = Instant::now();
     while !fetch.has_arrived() && !fetch.has_ended() {
         if fetch.is_stuck(since) {

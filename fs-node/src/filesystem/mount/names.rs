@@ -57,7 +57,7 @@ impl Call {
             }
             if self.walks_to(found, false) {
                 drop(holder);
-                self.fetch_from(name, found);
+                self.prefetch_from(name, found);
                 continue;
             }
             (daemon.users).found(self.owner, number, self.inode.number, name);
@@ -166,7 +166,7 @@ impl Call {
             && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
             && self.walks_to(found, true)
         {
-            self.fetch_from(name, found);
+            self.prefetch_from(name, found);
         }
         let removed = kernel_names::Input::Removed((directory, name), self.caller.asker());
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);

@@ -56,7 +56,7 @@ pub(super) struct Pause {
     /// Whether the files' machines are paused. It changes only under the mutex.
     is_on: AtomicBool,
     /// Whether the kernel may have cached something since its caches were dropped.
-    has_news: AtomicBool,
+    needs_drop: AtomicBool,
     is_dropping: AtomicBool,
     is_beating: AtomicBool,
 }
@@ -85,7 +85,7 @@ impl Pause {
 
     pub(super) fn note_answer(&self) {
         if self.is_on() {
-            self.has_news.store(true, Ordering::SeqCst);
+            self.needs_drop.store(true, Ordering::SeqCst);
         }
     }
 
@@ -101,7 +101,7 @@ impl Pause {
 impl Daemon {
     /// Begins a pause if the lease is about to end. The reading thread calls this for each request, because that thread
     /// may be the first to run after the process was stopped.
-    pub(super) fn look_at_lease(&self) {
+    pub(super) fn check_lease(&self) {
         let pause = &self.pause;
         if pause.is_on() || !self.node.is_paused() {
             return;
@@ -111,7 +111,7 @@ impl Daemon {
             state.admission = Admission::None;
             state.paused_at.get_or_insert_with(Instant::now);
             pause.is_on.store(true, Ordering::SeqCst);
-            pause.has_news.store(true, Ordering::SeqCst);
+            pause.needs_drop.store(true, Ordering::SeqCst);
         }
     }
 
@@ -133,7 +133,7 @@ impl Daemon {
 
     /// Takes the pause's next step, without a wait. Returns when to call this again at the latest.
     pub(super) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Duration {
-        self.look_at_lease();
+        self.check_lease();
         self.save_if_unrenewed(lease);
         if self.pause.length().is_none() {
             return Some(time_for_writes(lease))
@@ -175,7 +175,7 @@ impl Daemon {
 
     /// Waits while the files' machines are paused. Returns `EIO` if the mount has failed meanwhile.
     pub(super) fn await_resume(&self) -> Result<(), Errno> {
-        self.look_at_lease();
+        self.check_lease();
         if !self.pause.is_on() {
             return Ok(());
         }
@@ -187,7 +187,8 @@ impl Daemon {
 
     fn drop_kernel_caches(self: &Arc<Self>) {
         let pause = &self.pause;
-        if pause.is_dropping.load(Ordering::SeqCst) || !pause.has_news.swap(false, Ordering::SeqCst)
+        if pause.is_dropping.load(Ordering::SeqCst)
+            || !pause.needs_drop.swap(false, Ordering::SeqCst)
         {
             return;
         }
@@ -254,7 +255,7 @@ impl Daemon {
     /// Runs the queued requests that level `to` admits, unless another pause begins. New ones queue behind them.
     fn admit_held(self: &Arc<Self>, to: Admission) {
         loop {
-            self.look_at_lease();
+            self.check_lease();
             let mut state = locked(&self.pause.state);
             if self.pause.is_on() {
                 return;

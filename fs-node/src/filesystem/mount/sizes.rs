@@ -298,12 +298,12 @@ impl Call {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.see(daemon.now(), dinode);
         state.step_size(daemon.now(), Input::Heard(self.caller.thread()));
-        let is_news = !state.size.is_exact();
+        let differs = !state.size.is_exact();
         state.step_size(daemon.now(), Input::Offered);
         state.show(dinode);
         state.has_attributes = true;
         daemon.act_on_size(&self.inode, state);
-        if is_news {
+        if differs {
             daemon.kernel().drop_attributes(self.inode.number);
         }
     }

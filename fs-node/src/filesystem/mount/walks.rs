@@ -82,7 +82,7 @@ impl Call {
             && self.inode.state().lister == self.caller.pid
     }
 
-    /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::fetch_from`].
+    /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::prefetch_from`].
     pub(super) fn walks_to(&self, found: Found, removes: bool) -> bool {
         if !self.is_walking() {
             return false;
@@ -98,7 +98,7 @@ impl Call {
 
     /// Prefetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller holds
     /// no glock. Errors are left to the requests that need those inodes.
-    pub(super) fn fetch_from(&self, name: &[u8], found: Found) {
+    pub(super) fn prefetch_from(&self, name: &[u8], found: Found) {
         let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
         let (state, credit) = self.with_walk(|walk| {
             walk.missed = found.inum.address;

@@ -91,7 +91,7 @@ impl<R: Refuse> Pending<R> {
         };
         let (id, changes) = (caller.request, daemon.changes.count());
         locked(&daemon.waiters.0).insert(id, waiter);
-        daemon.look_at_lease();
+        daemon.check_lease();
         if matches!(effect, Effect::WriteBack(_)) && daemon.pause.is_on() {
             daemon.answer_write_back(id);
         }
