@@ -218,14 +218,14 @@ impl Daemon {
         if self.node.is_paused() {
             return;
         }
-        if self.filesystem.volume.door().has_recent_beat() {
+        if self.filesystem.volume.device().has_recent_beat() {
             self.pause.is_on.store(false, Ordering::SeqCst);
             state.resumed_at = Some(Instant::now());
             drop(state);
             self.step_all();
         } else if !self.pause.is_beating.swap(true, Ordering::SeqCst) {
             self.spawn(&self.recalls, |daemon, _| {
-                if let Err(error) = daemon.filesystem.volume.door().beat() {
+                if let Err(error) = daemon.filesystem.volume.device().beat() {
                     daemon.filesystem.failed(&error);
                 }
                 daemon.pause.is_beating.store(false, Ordering::SeqCst);
