@@ -54,6 +54,8 @@ pub(super) struct ScsiResult {
     /// Not 0 if the adapter or the transport has lost the command or its answer.
     pub(super) host_status: u16,
     pub(super) sense: [u8; 32],
+    /// How many bytes at the end of the buffer were not transferred.
+    pub(super) residue: usize,
 }
 
 /// Runs a command that sends `data` or, if it `reads`, fills it.
@@ -88,6 +90,7 @@ pub(super) fn scsi(
         status: request.status,
         host_status: request.host_status,
         sense,
+        residue: request.residue.try_into().unwrap_or(0),
     })
 }
 

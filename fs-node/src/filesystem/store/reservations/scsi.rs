@@ -91,7 +91,7 @@ pub(super) fn send(disk: &impl Transport, call: Call) -> io::Result<bool> {
         data.len() as u8,
         0,
     ];
-    run(disk, &command, &mut data)
+    judge(&run(disk, &command, &mut data)?)
 }
 
 /// Returns a report without its header.
@@ -99,17 +99,25 @@ fn report(disk: &impl Transport, action: u8) -> io::Result<Vec<u8>> {
     let [high, low] = REPORT_BYTES.to_be_bytes();
     let command = [RESERVE_IN, action, 0, 0, 0, 0, 0, high, low, 0];
     let mut data = vec![0; REPORT_BYTES.into()];
-    if !run(disk, &command, &mut data)? {
+    let result = run(disk, &command, &mut data)?;
+    if !judge(&result)? {
         let why = "another machine has reserved the whole device with SCSI-2's RESERVE";
         return Err(io::Error::other(why));
     }
     let bytes = u32::from_be_bytes([data[4], data[5], data[6], data[7]]);
     let body = data[8..].get(..bytes as usize).map(Vec::from);
-    body.ok_or_else(|| io::Error::other("the device has more than 2,047 keys"))
+    let body = body.ok_or_else(|| io::Error::other("the device has more than 2,047 keys"))?;
+    // A key that is cut off would count as removed, and its node as fenced.
+    if 8 + body.len() + result.residue > data.len() {
+        return Err(temporary(
+            "a report of reservations is incomplete; check the paths to the device",
+        ));
+    }
+    Ok(body)
 }
 
-/// Returns `false` for a conflict.
-fn run(disk: &impl Transport, command: &[u8; 10], data: &mut [u8]) -> io::Result<bool> {
+/// Sends a command, and repeats it while the disk is busy or has a unit attention.
+fn run(disk: &impl Transport, command: &[u8; 10], data: &mut [u8]) -> io::Result<ScsiResult> {
     let mut send = || disk.execute(command, data, command[0] == RESERVE_IN);
     let mut result = send()?;
     for _ in 1..ATTEMPTS {
@@ -118,7 +126,7 @@ fn run(disk: &impl Transport, command: &[u8; 10], data: &mut [u8]) -> io::Result
             _ => break,
         }
     }
-    judge(&result)
+    Ok(result)
 }
 
 /// Returns the sense key and the additional code with its qualifier.
@@ -129,6 +137,7 @@ const fn sense_of(ScsiResult { sense, .. }: &ScsiResult) -> (u8, [u8; 2]) {
     }
 }
 
+/// Returns whether a command has succeeded, or `false` for a reservation conflict.
 fn judge(result: &ScsiResult) -> io::Result<bool> {
     let (status, host, (key, code)) = (result.status, result.host_status, sense_of(result));
     // A deferred error concerns an earlier command, and this one has not run.
@@ -208,7 +217,8 @@ mod tests {
             // A disk cuts its answer off at the allocation length.
             let bytes = answer.len().min(data.len());
             data[..bytes].copy_from_slice(&answer[..bytes]);
-            Ok(result)
+            let residue = data.len() - bytes;
+            Ok(ScsiResult { residue, ..result })
         }
     }
 
@@ -219,6 +229,7 @@ mod tests {
             status,
             host_status,
             sense,
+            residue: 0,
         }
     }
 
@@ -339,12 +350,15 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_reservation_never_counts_as_that_of_nodes() {
-        // SCOPE and TYPE are byte 21.
-        for bytes in 0..=21 {
-            let disk = reporting(empty(), reserved(0x07)[..bytes].to_vec());
-            let is_ours = read(&disk).is_ok_and(|state| state.is_ours());
-            assert!(!is_ours, "{bytes} bytes");
+    fn a_truncated_report_is_a_temporary_error() {
+        let keys = with_header([0, 0, 0, 0x10], &[OWN_BYTES, OTHER_BYTES].concat());
+        for bytes in 0..24 {
+            for disk in [
+                reporting(keys[..bytes].to_vec(), empty()),
+                reporting(empty(), reserved(0x07)[..bytes].to_vec()),
+            ] {
+                assert!(is_temporary(&read(&disk).unwrap_err()), "{bytes} bytes");
+            }
         }
     }
 
