@@ -1,16 +1,17 @@
-//! Compiles the .proto files into `proto/generated/`.
+//! Checks that `proto/generated/` matches the .proto files. With `GLOCKWORK_WRITE=1`, it first writes that folder anew.
 //!
 //! The result is in the repository, so that a program that takes locks does not have to build a protobuf compiler.
 
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs;
+use std::ffi::OsString;
 use std::path::Path;
-use std::process::ExitCode;
+use std::{env, fs};
 
 use tonic_prost_build::manual::{Builder, Method, Service};
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/generated");
 
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
@@ -27,27 +28,10 @@ const SERVER: [&str; 8] = [
 ];
 /// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];
-/// The services of a fence agent.
+/// The services of the container fencer.
 const FENCE: [&str; 1] = ["fence.proto"];
 /// The services of a machine's agent.
 const AGENT: [&str; 1] = ["hold.proto"];
-
-fn main() -> ExitCode {
-    if std::env::args_os().len() > 1 {
-        eprintln!(
-            "glockwork-codegen: run it without arguments to compile proto/proto into proto/generated"
-        );
-        return ExitCode::from(2);
-    }
-    match generate(Path::new(GENERATED)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // Only the debug form of protox's errors has the file and the line.
-            eprintln!("glockwork-codegen: {error:?}");
-            ExitCode::FAILURE
-        }
-    }
-}
 
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     // Compile everything first, so that a mistake in one file changes nothing.
@@ -93,31 +77,26 @@ fn link() -> Service {
         .build()
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::ffi::OsString;
+fn files(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+    entries
+        .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
+        .collect()
+}
 
-    use super::*;
-
-    fn files(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
-        let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
-        entries
-            .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
-            .collect()
+#[test]
+fn the_generated_files_match_their_sources() {
+    if env::var_os("GLOCKWORK_WRITE").is_some() {
+        generate(Path::new(GENERATED)).unwrap();
     }
-
-    #[test]
-    fn the_generated_files_match_their_sources() {
-        let fresh = tempfile::tempdir().unwrap();
-        generate(fresh.path()).unwrap();
-        let [fresh, kept] = [fresh.path(), Path::new(GENERATED)].map(files);
-        for name in fresh.keys().chain(kept.keys()) {
-            assert!(
-                fresh.get(name) == kept.get(name),
-                "proto/generated/{} is stale; run: cargo run -p glockwork-codegen",
-                name.display()
-            );
-        }
+    let fresh = tempfile::tempdir().unwrap();
+    generate(fresh.path()).unwrap();
+    let [fresh, kept] = [fresh.path(), Path::new(GENERATED)].map(files);
+    for name in fresh.keys().chain(kept.keys()) {
+        assert!(
+            fresh.get(name) == kept.get(name),
+            "proto/generated/{} is stale; run: GLOCKWORK_WRITE=1 cargo test -p glockwork-proto --test generated",
+            name.display()
+        );
     }
 }
