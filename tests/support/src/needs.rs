@@ -32,7 +32,7 @@ pub fn has<T>(feature: &str, found: Result<T, impl Display>) -> bool {
     let notice = format!("SKIPPED {test}: {feature} is missing: {why}\n");
     // The test harness would hide what a passing test prints with `eprintln`.
     let _ = io::stderr().write_all(notice.as_bytes());
-    // nextest hides that too, so tests/system/run collects the notices.
+    // tests/skipped.sh counts the notices.
     if let Some(path) = env::var_os("GLOCKWORK_SKIPPED") {
         let list = fs::File::options().append(true).open(path);
         let _ = list.and_then(|mut list| list.write_all(notice.as_bytes()));
