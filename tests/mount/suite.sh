@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# What `fsx` and `xfstests` share. Takes PROGRAMS and XFSTESTS off their arguments, builds the suite, and starts a lock
-# server. All else happens in the directory $work, which stays only after a failure.
+# What `fsx` and `xfstests` share. Takes PROGRAMS off their arguments, and starts a lock server. All else
+# happens in the directory $work, which stays only after a failure.
 set -euo pipefail
 
-if [[ $# -lt 2 || ! -x $1/fs-node || ! -x $1/dlm-server || ! -f $2/ltp/fsx.c || $EUID != 0 ]]; then
+if [[ $# = 0 || ! -x $1/fs-node || ! -x $1/dlm-server || $EUID != 0 ]]; then
     sed -n '2,/^$/s/^# \?//p' "$0" >&2
     exit 2
 fi
@@ -12,16 +12,9 @@ fi
 # Its copies of other volumes' mounts would keep their daemons from ending.
 umount -acil -t fuse.glockwork || true
 
-programs=$(realpath "$1") suite=$(realpath "$2")
-shift 2
+programs=$(realpath "$1")
+shift
 PATH=$programs:$PATH
-
-if [[ ! -x $suite/ltp/fsx || ! -f $suite/tests/generic/group.list ]]; then
-    make -s -C "$suite" -j "$(nproc)" || {
-        echo "xfstests does not build: install the packages that its README names" >&2
-        exit 1
-    }
-fi
 
 work=$(mktemp -d "${TMPDIR:-/var/tmp}/glockwork.XXXXXX")
 # Some tests act as other users.
