@@ -179,8 +179,9 @@ END
     apt reinstall /host/new/glockwork-server_*.deb
     [ "$(property MainPID dlm-server)" = "$server" ]
     sed -i '$d' $settings
-    echo unsynced >/srv/data/last
 }
+
+a_file_is_not_synced() { echo unsynced >/srv/data/last; }
 
 all_is_back() {
     await systemctl is-active glockwork-lockstart
@@ -273,4 +274,63 @@ the_kernel_and_a_node_take_turns() {
     follow kernel-gfs2.md rgrplvb
     grep -x 'from the kernel' /srv/data/kernel
     fs-node reservations /dev/mapper/shared | grep 'paths of this machine'
+}
+
+# Prints all that a program sees of the files below $1, but for access times and inode numbers.
+contents() (
+    cd "$1"
+    find . -mindepth 1 \( -type d -printf '%p %M %n %U:%G\n' -o -printf '%p %M %n %U:%G %s %T@ %l\n' \) | sort
+    find . -type f -exec md5sum {} + | sort
+    getfacl tree/punched
+)
+
+# Makes changes of many kinds in the new directory $1, and commits them to the node's journal.
+make_changes() (
+    mkdir "$1" && cd "$1"
+    mkdir many gone
+    # The directory outgrows its inode, and the large file gets indirect blocks.
+    touch many/a-name-that-is-rather-long-{1..150}
+    head -c 3M /dev/urandom >large
+    head -c 100K /dev/urandom | tee cut punched removed replaced >/dev/null
+    echo small >small
+    sync large cut punched removed replaced small
+    truncate -s 5000 cut
+    fallocate --punch-hole --offset 8K --length 32K punched
+    rm removed many/*-1?
+    rmdir gone
+    ln small linked
+    ln -s large symbolic
+    mv small replaced
+    chown 12:34 cut
+    setfacl -m u:56:r punched
+    # This data takes the blocks that were freed, whose older copies in the journal must not be replayed.
+    head -c 200K /dev/urandom >late
+    sync late .
+)
+
+the_kernel_replays_the_journals_of_two_nodes() {
+    local node daemons=()
+    fs-node mkfs -q -O -j 2 -J 8 -t test:replay /dev/vdc
+    for node in a b; do
+        fs-node mount --foreground --name "replay-$node" "$(losetup --find --show --direct-io=on /dev/vdc)" "/mnt/$node" &
+        daemons+=($!)
+        await mountpoint "/mnt/$node"
+    done
+    mkdir /mnt/a/{a,b}
+    for node in a b; do make_changes "/mnt/$node/$node/tree"; done
+    # Each node lists only its own files, so that neither has to write its changes in place.
+    for node in a b; do contents "/mnt/$node/$node"; done >/tmp/before
+    kill -KILL "${daemons[@]}"
+    wait "${daemons[@]}" || true
+    umount -l /mnt/{a,b}
+    losetup --detach-all
+    blockdev --flushbufs /dev/vdc
+
+    dmesg --clear
+    mount -t gfs2 -o lockproto=lock_nolock /dev/vdc /mnt/a
+    dmesg
+    [ "$(dmesg | grep -c 'jid=[01]: Replayed [1-9]')" = 2 ]
+    for node in a b; do contents "/mnt/a/$node"; done | diff /tmp/before -
+    umount /mnt/a
+    fsck.gfs2 -n /dev/vdc
 }
