@@ -32,6 +32,8 @@ fetch_old_kernel() (
         install -D -m 644 kernel "$1"
 )
 
+command -v cargo-nextest >/dev/null || cargo install --locked cargo-nextest
+
 required=uffd,gfs2-utils,strace
 # Tests simulate a full disk by mounting a small one. If mounting is not allowed, they report that they are skipped.
 small=$(mktemp -d)

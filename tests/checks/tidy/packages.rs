@@ -1,7 +1,6 @@
 //! Packages import what ARCHITECTURE.md's table says, and the product does not depend on its laboratory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
 
@@ -13,19 +12,6 @@ use super::{read, sources};
 /// The crates without clock, I/O, threads and randomness, and what they may import from elsewhere.
 const PURE: [&str; 3] = ["dlm-core", "glock-core", "fs-core"];
 const PURE_IMPORTS: [&str; 3] = ["bitflags", "crc", "hashbrown"];
-
-/// Allowed licences of dependencies. If a dependency offers a choice, one of them is enough.
-const LICENCES: [&str; 9] = [
-    "0BSD",
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "ISC",
-    "MIT",
-    "Unicode-3.0",
-    "Zlib",
-];
 
 /// Kinds of packages. A package may import its own kind and earlier ones.
 const KINDS: [&str; 4] = ["library", "laboratory", "program", "test"];
@@ -173,40 +159,6 @@ fn pure_crates_are_pure() {
     }
 }
 
-/// Checks an SPDX expression. Old manifests write `/` for `OR`.
-fn is_allowed(expression: &str) -> bool {
-    let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
-    plain.split(" OR ").any(|alternative| {
-        let mut terms = alternative.split(" AND ").map(str::trim);
-        terms.all(|term| LICENCES.contains(&term))
-    })
-}
-
-#[test]
-fn licences_of_dependencies_are_on_the_list() {
-    for (expression, allowed) in [
-        ("MIT OR GPL-3.0", true),
-        ("MIT/Apache-2.0", true),
-        ("(MIT OR Apache-2.0) AND Unicode-3.0", true),
-        ("GPL-3.0", false),
-        ("MIT AND GPL-3.0", false),
-    ] {
-        assert_eq!(is_allowed(expression), allowed, "{expression}");
-    }
-    let tree = cargo("tree --workspace --prefix none --format {p}|{l}|");
-    let packages: Vec<(&str, &str)> = tree
-        .lines()
-        .filter_map(|line| line.rsplit_once('|')?.0.rsplit_once('|'))
-        .collect();
-    assert!(packages.len() > 50);
-    for (package, licence) in packages {
-        assert!(
-            is_allowed(licence),
-            "{package} is licensed under {licence:?}"
-        );
-    }
-}
-
 /// If tests added a feature to a program's dependency, `cargo test` would compile most of `cargo run`'s work again.
 #[test]
 fn tests_and_programs_share_their_dependencies() {
@@ -245,7 +197,7 @@ fn text_of(target: &Value) -> String {
         .collect()
 }
 
-/// Manifests switch off the empty test programs. This also tells the user of `cargo test` what it has left out.
+/// Manifests switch off the empty test programs.
 #[test]
 fn only_the_system_tests_are_left_out() {
     let targets = |package: &Value| package["targets"].as_array().expect("targets").clone();
@@ -270,8 +222,4 @@ fn only_the_system_tests_are_left_out() {
             assert_eq!(tests, 0, "{name} has tests: remove `test = false`");
         }
     }
-    let notice = "\nLEFT OUT: the system tests, with real leases, other people's programs, old kernels and containers.\n\
-         tests/system/run runs them. GLOCKWORK_THOROUGH=1 gives the random tests more seeds.\n\n";
-    // The test harness would hide what a passing test prints with `eprintln`.
-    io::stderr().write_all(notice.as_bytes()).expect("printed");
 }

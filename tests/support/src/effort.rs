@@ -1,7 +1,6 @@
 //! How many seeds and cases a random test tries.
 //!
-//! By default, few enough for a first try. `GLOCKWORK_THOROUGH=1` asks for those of `.ci/run`, and `GLOCKWORK_LONG=1`
-//! for many more.
+//! By default, few enough for a first try. `GLOCKWORK_THOROUGH=1` asks for more, and `GLOCKWORK_LONG=1` for many more.
 
 use std::env;
 
@@ -17,7 +16,7 @@ pub fn is_long() -> bool {
     is_set("GLOCKWORK_LONG")
 }
 
-/// Returns whether a test may take a minute, as in `.ci/run`. A long run is thorough too.
+/// Returns whether a test may take a minute. A long run is thorough too.
 #[must_use]
 pub fn is_thorough() -> bool {
     is_set("GLOCKWORK_THOROUGH") || is_long()
