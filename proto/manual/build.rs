@@ -1,7 +1,7 @@
 //! Adds the commit to the version that the programs print.
 //!
-//! `GLOCKWORK_COMMIT` names it. Otherwise an optimized build asks git. A debug build does not, because then every
-//! commit would compile all programs again.
+//! `GLOCKWORK_COMMIT` names the commit. Otherwise an optimized build asks git. A debug build does not, because then
+//! every commit would compile all programs again.
 
 use std::env;
 use std::path::Path;
@@ -22,7 +22,7 @@ fn checked_out() -> Option<String> {
     if env::var("PROFILE").ok()? != "release" || !Path::new("../../.git").exists() {
         return None;
     }
-    // A commit changes the log of HEAD, and a checkout changes both.
+    // A commit changes the log of HEAD, and a checkout also changes HEAD itself.
     for file in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--git-path", file])?;
         if Path::new(&path).exists() {

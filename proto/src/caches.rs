@@ -1,4 +1,4 @@
-//! Statistics of the sessions' glock caches.
+//! Statistics that client sessions report about their glocks (cluster locks that a client caches after use).
 
 use dlm_core::{LockspaceId, SessionId};
 

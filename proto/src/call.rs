@@ -1,4 +1,5 @@
-//! Converts between the generic `CallAnswer` and each gRPC method's typed outcome.
+//! Converts between `CallAnswer`, the lock server's answer to any call of its cluster service, and each gRPC method's
+//! typed outcome.
 //!
 //! A server converts its answer to a [`CallOutcome`] and encodes that:
 //! `render::join_reply(CallOutcome::try_from(answer)?)`. A client does the reverse:

@@ -1,4 +1,4 @@
-//! Decoded replies of the cluster service.
+//! Decoded replies of the lock servers' cluster service, through which clients start sessions and open lockspaces.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, ReplayOrder};
 use dlm_core::{LockspaceId, LogIndex, SessionId};
@@ -31,7 +31,7 @@ pub struct Joined {
 /// The reply to a live session's keepalive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alive {
-    /// The log index of the cluster's current slot map.
+    /// The log index of the cluster's current slot map, which assigns resources to lock servers.
     pub map_index: LogIndex,
     /// The journals that the session has to replay.
     pub replays: Vec<ReplayOrder>,

@@ -1,4 +1,5 @@
-//! How much of a cluster a view shows.
+//! How complete a *view* is: a listing of locks that was collected from all lock servers. Resources are hashed into 256
+//! *slots*, and each slot's locks are on one server, its master.
 
 use std::collections::{BTreeMap, BTreeSet};
 

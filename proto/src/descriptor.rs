@@ -4,11 +4,11 @@
 /// The services of a lock server.
 pub const SERVER_DESCRIPTORS: &[u8] = include_bytes!("../generated/server.bin");
 
-/// The services of a container fencer.
+/// The services of `dlm fence agent`, which kills the containers of dead nodes.
 pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!("../generated/fence.bin");
 
 /// The services of a filesystem node.
 pub const NODE_DESCRIPTORS: &[u8] = include_bytes!("../generated/node.bin");
 
-/// The services of a machine's agent.
+/// The services of `dlm agent`, which keeps one lock session for all programs of a machine.
 pub const AGENT_DESCRIPTORS: &[u8] = include_bytes!("../generated/agent.bin");

@@ -1,4 +1,5 @@
-//! Errors in received messages.
+//! Errors in received messages of the lock protocol. A *frame* is a batch of messages on a stream, a *slot* is one of
+//! the 256 parts into which resources are hashed, and a *glock* is a lock that a client caches.
 
 use dlm_core::cluster::TextRefusal;
 use dlm_core::ids::BASES;
@@ -63,7 +64,7 @@ pub enum WireError {
     /// A resource name is too long, in a message that has no operation to refuse.
     #[error("a resource's name has {bytes} bytes; it has at most 64")]
     ResourceNameLength { bytes: usize },
-    /// Too many operations, or events, in one frame; a claim counts as two.
+    /// Too many operations, or events, in one frame. A claim (a lock reported to a new master) counts as two.
     #[error(
         "a frame of {count} operations; send at most {OPERATIONS_PER_FRAME_MAX} in one and the \
          rest in the next"
@@ -162,7 +163,7 @@ pub enum WireError {
     /// A histogram bucket is invalid or repeated.
     #[error("a histogram with a bucket {bucket} out of order; the sender is broken")]
     Latencies { bucket: u32 },
-    /// A workload ledger is inconsistent or exceeds a limit.
+    /// A test workload's ledger, the record of the pages that a task wrote, is inconsistent or exceeds a limit.
     #[error("the ledger of task {task} on node {node} is inconsistent; the sender is broken")]
     Ledger {
         /// The node's index.
@@ -201,7 +202,7 @@ pub enum WireError {
     /// There is no slot of this number.
     #[error("slot {number} of 256; they are counted from 0")]
     Slot { number: u32 },
-    /// There is no lockspace base of this number.
+    /// A lockspace's base (its id without the generation bits) is out of range.
     #[error("lockspace base {number} of {BASES}; they are counted from 0")]
     LockspaceBase { number: u32 },
     /// A required field is missing.

@@ -1,4 +1,5 @@
-//! Lock events from a server's history, with session and lockspace names resolved.
+//! Lock events from a server's history, with session and lockspace names resolved. Resources are hashed into
+//! *slots*, and one server, the slot's master, keeps their locks.
 
 use dlm_core::{
     Epoch, LockId, Mode, Owner, ResourceName, ServerId, SessionId, SlotId, Status, Token,
@@ -21,7 +22,7 @@ pub enum EventKind {
     Cancelled,
     /// A request or conversion was not granted: it was a failed trylock, a deadlock victim, or refused.
     Denied,
-    /// A slot is served again, rebuilt from its clients' claims.
+    /// A slot is served again, rebuilt from the locks that its clients reported.
     Recovered,
     /// A slot is served again, with the table from its previous master.
     Moved,
@@ -96,7 +97,7 @@ pub struct Event {
     pub waited_us: Option<u64>,
     /// How long the lock held the mode that it gave up, in microseconds.
     pub held_us: Option<u64>,
-    /// Why it was denied.
+    /// Why the request was denied.
     pub status: Option<Status>,
     /// For a callback that a new request caused: the requesting session and its name.
     pub by: Option<(SessionId, String)>,
@@ -111,7 +112,7 @@ pub struct Event {
 pub struct History {
     /// Oldest first. Includes the slot's last recovery or move.
     pub events: Vec<Event>,
-    /// The server that masters it.
+    /// The resource's master.
     pub server: ServerId,
     pub slot: SlotId,
     pub epoch: Epoch,

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn every_session_is_a_client_and_no_server_is() {
+    fn the_member_for_all_sessions_covers_sessions_but_no_server() {
         let one: Member = "node1".parse().unwrap();
         let server = Member::Server(ServerId(1));
         assert!(Member::Sessions.covers(&one) && !one.covers(&Member::Sessions));

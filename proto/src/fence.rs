@@ -1,4 +1,5 @@
-//! Decoded requests to a container fencer, and its replies.
+//! Decoded requests and replies of the container fencer (`dlm fence agent`, "the agent"). A lock server asks it to kill
+//! the containers of a dead session's node, so that the node cannot write after its locks go to others.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! How servers introduce themselves to each other before they have a cluster in common.
+//! The introductions that lock servers exchange to find their cluster, or to found a new one.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +22,10 @@ pub struct Introduction {
 /// A server's membership status in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// No member has its number.
+    /// No member has the server's id.
     Stranger,
-    /// A member has its number, but different storage.
+    /// A member has the server's id, but its storage has another identity.
     OtherStorage,
-    /// It is a member, and its storage matches.
+    /// The server is a member, and its storage matches.
     Member,
 }

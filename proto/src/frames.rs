@@ -1,4 +1,4 @@
-//! Encodes and decodes the frames of a session's stream.
+//! Encodes and decodes *frames*: the batches of protobuf messages between a client's session and a lock server.
 //!
 //! A lock operation is a few numbers and a name. Building its generated message first takes four times the
 //! instructions, so this module codes operations, acknowledgements and their replies directly. Any other frame goes

@@ -1,5 +1,5 @@
-//! A session's glocks, as reported for a dump. This crate does not import `glock-core`, so states appear as lock modes
-//! and flags as raw bits.
+//! A session's glocks (cluster locks that a node caches, as in gfs2), as it reports them for a dump like gfs2's debugfs
+//! file. This crate does not import `glock-core`, so states appear as lock modes and flags as raw bits.
 
 use dlm_core::{LockspaceId, Mode, Owner, ResourceName, SessionId};
 
@@ -56,7 +56,7 @@ pub struct Glock {
     pub holders: Vec<GlockHolder>,
     /// How many holders did not fit into the page.
     pub holders_left_out: u32,
-    /// The protected object's lines in the dump.
+    /// The dump's description of the object that the glock protects, such as an inode.
     pub object: Option<ObjectLines>,
 }
 

@@ -1,4 +1,5 @@
-//! A session's report of which tasks hold or wait for its locks.
+//! A client session's report of which of its tasks hold or wait for its glocks (cluster locks that it caches). Servers
+//! ask for it to build the graph of who waits for whom.
 
 use dlm_core::Owner;
 use dlm_core::deadlock::GlockReport;
@@ -29,7 +30,8 @@ impl HoldersReport {
     }
 }
 
-/// An entry in a report's task list that carries something other than a task's name. Older servers never look it up.
+/// An entry in a report's task list that carries other text than a task's name. Its key is an owner number with a tag
+/// in the top two bits, which older servers never look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Note {
@@ -40,7 +42,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// The most pieces of a path.
+    /// The maximum number of pieces into which a path is split.
     pub const PIECES_MAX: u8 = 8;
     const PROGRAM: u64 = 2 << 62;
     const PATH: u64 = 3 << 62;

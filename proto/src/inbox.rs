@@ -1,7 +1,8 @@
 //! Several queues for one task, under one mutex.
 //!
 //! It is the reverse of an [outbox](crate::outbox): many tasks put, and one takes. With a channel per kind of message,
-//! the task would poll and register with each of them on every wait. That took longer than an uncontended lock.
+//! the task would poll and register with each of them on every wait. That takes longer than handling an uncontended
+//! lock request.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};

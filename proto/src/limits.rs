@@ -1,4 +1,5 @@
-//! Size limits for messages, and the server's default address.
+//! Size limits for the lock protocol's messages, and the lock server's default address. A *frame* is a batch of
+//! messages on a stream, and a *glock* is a cluster lock that a node caches.
 
 use dlm_core::value::VALUE_BYTES_MAX;
 
@@ -16,7 +17,8 @@ pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// This limit is far higher, but keeps the lock table's work per frame on the order of a millisecond.
 pub const OPERATIONS_PER_FRAME_MAX: usize = 2048;
 
-/// The maximum number of claims in one frame. Each counts as two operations, because it may carry two values.
+/// The maximum number of claims (locks that a session reports to a new master) in one frame. Each counts as two
+/// operations, because it may carry two value blocks.
 pub const CLAIMS_PER_FRAME_MAX: usize = OPERATIONS_PER_FRAME_MAX / 2;
 
 /// The maximum total of tasks, glocks and holders in one report from a node.

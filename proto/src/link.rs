@@ -1,4 +1,5 @@
-//! The frames of the stream between a session and a server. [`dlm_core::link`] defines their messages.
+//! *Frames*: the batches of messages on the stream between a client's session and a lock server. [`dlm_core::link`]
+//! defines the messages.
 
 use std::collections::VecDeque;
 
@@ -36,8 +37,8 @@ pub struct FromServerFrame {
 }
 
 impl ToServerFrame {
-    /// Returns how many entries a message counts towards [`OPERATIONS_PER_FRAME_MAX`]. A claim counts as two, because
-    /// it may carry two values.
+    /// Returns how many entries a message counts towards [`OPERATIONS_PER_FRAME_MAX`]. A claim (a lock reported to a
+    /// new master) counts as two, because it may carry two value blocks.
     #[must_use]
     pub fn entries_of(message: &ToServer) -> usize {
         match message {

@@ -1,4 +1,4 @@
-//! Decoded listings of locks and lockspaces.
+//! The locks and lockspaces that a lock server lists for inspection tools, in decoded form.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{
@@ -17,9 +17,9 @@ pub struct LockedResource {
     pub value_valid: bool,
     /// The granted locks (newest first), then the converting and the waiting locks in queue order.
     pub locks: Vec<LockedLock>,
-    /// The server that masters it.
+    /// The resource's master.
     pub server: ServerId,
-    /// Its slot's epoch.
+    /// The epoch of the resource's slot (its hash partition), which grows when the slot gets a new master.
     pub epoch: Epoch,
 }
 
@@ -41,7 +41,7 @@ pub struct LockedLock {
     pub flags: RequestFlags,
     /// The status flags of the last completion.
     pub status: StatusFlags,
-    /// The token of its last grant, zero before the first.
+    /// The fencing token of the last grant, zero before the first.
     pub token: Token,
     /// The strongest mode in a blocking callback since the last grant.
     pub told: Option<Mode>,

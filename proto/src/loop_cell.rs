@@ -43,7 +43,7 @@ struct Closable<Q> {
     closed: bool,
 }
 
-/// A loop's state `S` and its queues `Q`. `LANES` of the queues are bounded; the loop numbers them from 0.
+/// A loop's state `S` and its queues `Q`. A *lane* is a bounded queue; there are `LANES`, numbered from 0.
 #[derive(Debug)]
 pub struct LoopCell<Q, S, const LANES: usize> {
     inbox: Inbox<Closable<Q>>,
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_can_wake_the_loop_yield_or_decline() {
+    fn an_inline_handler_can_wake_the_loop_yield_or_queue_the_message() {
         let cell = Cell::new([1]);
         let _running = cell.start(Box::new(0));
         let woken = Arc::<Woken>::default();

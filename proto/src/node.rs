@@ -1,4 +1,5 @@
-//! Types for a filesystem node's gRPC service: its status, and the workloads that it runs on request.
+//! Types for a filesystem node's gRPC service: its status, its quotas, and the I/O stress tests (*workloads*) that it
+//! runs on request. A *glock* is a cluster lock that the node caches.
 
 mod latencies;
 mod tally;

@@ -1,4 +1,4 @@
-//! The queue of unsent messages for one stream.
+//! The queue of unsent messages for one network stream, which sends them in batches called frames.
 //!
 //! Senders put messages in. Whenever the transport asks for more, the stream takes as many as fit into a frame. So
 //! frames grow automatically if the peer or the network is slow, and no message is delayed to fill a frame.

@@ -1,4 +1,4 @@
-//! The frames of the stream from one server to another. [`dlm_core::peer`] defines their messages.
+//! *Frames*: the batches of messages from one lock server to another. [`dlm_core::peer`] defines the messages.
 
 mod bytes;
 

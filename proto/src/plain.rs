@@ -1,4 +1,5 @@
-//! The plain link: a session's frames over a connection of their own, without HTTP/2. PROTOCOL.md has the format.
+//! The plain link: carries frames (batches of messages) between a client and a lock server without HTTP/2, for speed.
+//! Its unit is the *record*: a frame, a final status, a ping or a pong. PROTOCOL.md has the format.
 //!
 //! One task does all of a connection's work inside [`Link::message`]. If the caller queues a reply to a frame, its next
 //! call writes that reply, so a request costs one read, one write and one wait.
@@ -26,10 +27,10 @@ const END: u8 = 1;
 const PING: u8 = 2;
 const PONG: u8 = 3;
 
-/// A server has thousands of connections, and most carry short frames.
+/// The read buffer's initial size. Small, because a server has thousands of connections, mostly with short frames.
 const BUFFER_BYTES_MIN: usize = 1 << 10;
 /// A buffer grows up to this size while reads fill it, and shrinks to it after a longer frame. No further frame is
-/// taken from the outbox while this much is unwritten.
+/// taken from the outgoing stream while this much is unwritten.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
 /// How long the other end has to read the last records.
@@ -218,7 +219,7 @@ where
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let mut is_drained = false;
-            // While the socket is full, messages stay in the outbox, where they have a limit and share frames.
+            // While the socket is full, messages stay in the sender's queue, which is bounded and batches them.
             if self.output.is_empty() {
                 is_drained = self.take_outgoing(context);
             }
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_of_any_size_arrive_in_any_pieces_and_the_status_last() {
+    async fn fragmented_frames_of_any_size_arrive_whole_before_the_final_status() {
         for (piece, largest) in [
             (1, 3000),
             (7, 3000),

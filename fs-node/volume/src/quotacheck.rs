@@ -87,7 +87,8 @@ fn sound(
     }
 }
 
-/// Writes the counted usage to the quota records, several per transaction.
+/// Writes the counted usage to the quota records, several per transaction. Also clears the pending changes: those that
+/// a node has noted in its quota change file, and not yet added to the records.
 fn correct(
     device: &Device,
     system: &System,
@@ -109,7 +110,7 @@ fn correct(
         let head = journal::look(device, &journal).map_err(failed)?;
         journal::commit(device, &journal, &head, changes, now(), LogFlags::USERSPACE)
     };
-    // Erase duplicates first. Otherwise a user's second entry would start to count once the first is gone.
+    // Only a user's first entry in a change file counts. Erase the duplicates before it, or one would start to count.
     for node in &pending {
         for some in node.duplicates().chunks(Pending::ERASED_MAX) {
             let space = Space {

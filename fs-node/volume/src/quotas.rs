@@ -1,4 +1,5 @@
-//! Reads the recorded and the actual usage of all users and groups on an unmounted volume.
+//! Reads the recorded and the actual disk usage of all users and groups on an unmounted gfs2 volume, and formats it for
+//! `fs-node inspect` and `fs-node quotacheck`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use serde::Serialize;
 /// The recorded and the actual usage of a user or group, in blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Quota {
-    /// The quota record, with the nodes' unpublished changes added.
+    /// The quota record, plus the changes that are still in the nodes' quota change files.
     pub(crate) record: QuotaRecord,
     /// The blocks that the owner's inodes actually use.
     pub(crate) counted: i64,

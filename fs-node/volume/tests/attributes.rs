@@ -1,5 +1,5 @@
 //! Checks that extended attributes are placed as by the kernel's gfs2. The test repeats, in the same order, the calls
-//! that the kernel ran on the recorded volumes.
+//! that the kernel ran on the *recorded* volumes: images that it wrote, stored with a listing of their files.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Checks that inspecting a damaged volume terminates without a panic, in a bounded number of reads.
 //!
-//! A seed selects a recorded volume, a directory in it to use as the root, and the bytes to change in the metadata that
-//! the inspection reads. `GLOCKWORK_SEED=7` or `GLOCKWORK_SEED=7..90` runs only those seeds, and `GLOCKWORK_LONG=1`
-//! runs many more.
+//! A seed selects a recorded volume (a gfs2 image that Linux wrote), a directory in it to use as the root, and the
+//! bytes to change in the metadata that `fs-node inspect` reads. `GLOCKWORK_SEED=7` or `GLOCKWORK_SEED=7..90` runs only
+//! those seeds, and `GLOCKWORK_LONG=1` runs many more.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

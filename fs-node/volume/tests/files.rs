@@ -1,4 +1,5 @@
-//! Tests seeking, truncating, punching and writing on files that a kernel wrote.
+//! Tests our gfs2 code for seeking, truncating, punching and writing on *recorded* volumes: images that Linux wrote,
+//! stored with its listing of their files.
 
 use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
 use fs_core::gfs2::space::{Index, Space};

@@ -1,4 +1,5 @@
-//! Compares `fs-node inspect` with the kernel's view of volumes that the kernel wrote.
+//! Compares `fs-node inspect` with the kernel's view of *recorded* volumes: gfs2 images that Linux wrote, stored with
+//! its listing of their files.
 
 use std::collections::BTreeSet;
 use std::fs::File;

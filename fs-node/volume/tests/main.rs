@@ -1,4 +1,4 @@
-//! The offline tools, on new volumes and on those that a kernel wrote.
+//! Integration tests of the tools for unmounted gfs2 volumes, on new volumes and on images that Linux wrote.
 
 mod attributes;
 mod damage;

@@ -26,6 +26,7 @@ fn mkfs(device: &Path, arguments: &str) -> Result<String, MkfsError> {
     Ok(String::from_utf8(out).expect("a text"))
 }
 
+/// Asserts that `fsck.gfs2`, if it is installed, finds no fault in the volume.
 fn sound(volume: &Path) {
     if let Some((code, complaints)) = gfs2_utils::verdict(volume) {
         assert_eq!((code, complaints.as_str()), (0, ""));

@@ -1,4 +1,4 @@
-//! Compares our replay with the kernel's, on journals that a kernel left dirty.
+//! Compares `fs-node replay` with the kernel's journal replay, on recorded gfs2 images that Linux left dirty.
 
 use std::path::Path;
 
@@ -21,8 +21,8 @@ fn run(path: &Path, dry_run: bool, json: bool) -> String {
     String::from_utf8(out).expect("a text")
 }
 
-/// Finds the journals. Their own blocks may differ from the kernel's result, because both implementations write to a
-/// journal after replaying it, but not the same headers.
+/// Finds the journals. The comparison skips their blocks, because we and the kernel write different headers to a
+/// journal after replaying it.
 fn journals(device: &Device) -> Vec<Journal> {
     let system = System::find(device, device.superblock()).expect("the system's files");
     let journals = system.journals.iter();

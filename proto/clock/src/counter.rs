@@ -1,4 +1,5 @@
-//! Detects pauses with the time stamp counter: during a pause it advances, and boot time does not.
+//! Detects that a hypervisor has paused this virtual machine, so that leases expire on time. During a pause the
+//! processor's time stamp counter advances, and boot time (`CLOCK_BOOTTIME`) does not.
 //!
 //! Every clock reading checks the counter, so no thread can get a stale time after a pause. The two clocks are compared
 //! only if the counter has advanced by [`COMPARE_US`] since the last comparison.

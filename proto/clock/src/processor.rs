@@ -1,4 +1,5 @@
-//! Processor queries: whether it runs under a hypervisor, and its time stamp counter.
+//! Asks the processor whether it runs under a hypervisor, and reads its time stamp counter. The lease clock needs both
+//! to detect that a virtual machine was paused. Only x86-64 is supported.
 
 pub(crate) use arch::{is_virtual, ticks};
 

@@ -1,5 +1,7 @@
-//! Detects pauses with the real-time clock. A hypervisor emulates that clock from its host's time, so it may advance
-//! even if the time stamp counter does not. It counts seconds and is slow to read, so a thread watches it.
+//! Uses the real-time clock (RTC) to detect that this virtual machine was paused, so that leases expire on time.
+//!
+//! A hypervisor emulates the RTC from its host's time, so it may advance in a pause even if boot time and the time
+//! stamp counter do not. The RTC counts seconds and is slow to read, so a thread watches it.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,7 +14,7 @@ use crate::{US_PER_S, grantor_us, processor};
 
 const READ_EVERY: Duration = Duration::from_millis(200);
 
-/// A smaller difference may come from the clock's resolution.
+/// The shortest pause that counts. A smaller difference between the clocks may come from the RTC's resolution.
 const PAUSE_S_MIN: u64 = 2;
 
 /// Time zones differ by multiples of this.
@@ -101,10 +103,10 @@ mod tests {
             ("the next second", (0, 130, 100), (200, 131, 100), 0),
             ("a stopped process", (0, 130, 100), (60_000, 191, 160), 0),
             ("the date is set", (0, 100, 100), (200, 100, 40), 0),
-            ("it is set to the date", (0, 40, 100), (200, 101, 100), 0),
+            ("RTC set to the date", (0, 40, 100), (200, 101, 100), 0),
             ("both are set", (0, 100, 100), (200, 500, 500), 0),
             ("summer time", (0, 3700, 100), (200, 7299, 100), 0),
-            ("it is set back", (0, 100, 100), (200, 40, 100), 0),
+            ("RTC set back", (0, 100, 100), (200, 40, 100), 0),
         ] {
             let paused_us = reading(later).paused_us_since(reading(earlier));
             assert_eq!(paused_us, paused_ms * 1000, "{what}");

@@ -1,7 +1,7 @@
-//! Addresses, including link-local ones with a zone: `[fe80::1%eth0]:7170`.
+//! Parses, resolves and connects to addresses, including link-local ones with a zone: `[fe80::1%eth0]:7170`.
 //!
 //! A zone names an interface of one machine and means nothing on another (RFC 4007, section 6). Servers and nodes
-//! pass their addresses on all the same, so a process dials them through the zones that its own user gave.
+//! still send each other such addresses, so a process replaces the zone with one that its own user has configured.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};

@@ -1,4 +1,5 @@
 //! Opens connections for gRPC, and reports the cause if the peer has the wrong protocol or rejects a certificate.
+//! Also opens *plain links*: connections to the same port that carry a lock session's messages without HTTP/2.
 //!
 //! The dialer opens HTTP/2 itself and waits for the answer. That costs a round trip per connection, but is the only
 //! reliable way to learn the cause: in TLS 1.3 a client learns that its certificate was refused only when it reads, and
@@ -26,13 +27,13 @@ use crate::tls::any_name::AnyName;
 use crate::tls::{Credentials, cause};
 use crate::{address, resolver};
 
-/// The most that a server may send before it acknowledges our settings. Some fifty bytes are usual.
+/// The maximum number of bytes that a server may send before it acknowledges our settings. About fifty are usual.
 const OPENING_BYTES_MAX: usize = 16 << 10;
 
-/// The most characters of a server's own error text that a message quotes.
+/// The maximum length of a server's own error text that a message quotes.
 const REASON_CHARS_MAX: usize = 200;
 
-/// The shortest interval that Linux allows.
+/// The interval of TCP keepalive probes: the shortest that Linux allows.
 const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
@@ -262,7 +263,7 @@ fn boxed<S: Io, F: Future<Output = io::Result<S>> + Send + 'static>(
     })
 }
 
-/// Returns the frames before the acknowledgement of our settings. hyper must not see that one: it did not send them.
+/// Returns the frames before the acknowledgement of our settings. hyper did not send those, so it must not see it.
 async fn until_acknowledged(socket: &mut Socket) -> io::Result<Vec<u8>> {
     let mut frames = Vec::new();
     loop {

@@ -6,7 +6,8 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::places::{Party, Place, Places};
 
-/// The kernel's default for `fs.nr_open`. Children inherit the limit, and some close every descriptor below it.
+/// The highest limit that we set: the kernel's default for `fs.nr_open`. A higher one would slow down child processes
+/// that close every descriptor below their limit.
 const RAISED_MAX: u64 = 1 << 20;
 
 /// Raises the soft limit on open files to the hard one, or to about a million if that is less.
@@ -40,7 +41,8 @@ pub(crate) fn shortage(party: Party) -> String {
 pub(crate) enum Share {
     /// Connections to a lock server or an HTTP port.
     Clients,
-    /// Connections to a node or a container fencer, which need most descriptors for other purposes.
+    /// Connections that bring commands to a filesystem node, or to the service that fences containers. These programs
+    /// need most descriptors for other purposes.
     Orders,
     /// For a party over its limit: connections that have not yet shown whether they come from a server.
     Unknown,
@@ -85,7 +87,7 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Makes the permit also hold a place at a port that has its own limit.
+    /// Makes the permit also count against a port's own limit on connections.
     pub(crate) fn with(self, at_port: Place) -> Self {
         let _at_port = Some(at_port);
         Self { _at_port, ..self }

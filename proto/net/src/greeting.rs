@@ -1,4 +1,5 @@
 //! The first bytes of a connection: which protocol they belong to, and the opening of HTTP/2 (RFC 9113, section 3.4).
+//! A lock server's gRPC port also accepts the *plain link*, which carries a session's messages without HTTP/2.
 
 /// The first bytes that every HTTP/2 client sends.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

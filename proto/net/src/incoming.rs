@@ -1,4 +1,5 @@
 //! The connections of a gRPC port: each is checked for its protocol and certificate, and refused with a reason.
+//! The port may also accept *plain links*, which carry a lock session's messages without HTTP/2.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -22,10 +23,11 @@ use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
 use crate::turns::Turns;
 
-/// How many new connections get a turn at once. Kept small, so that established clients are served first.
+/// How many new connections proceed in one round of the event loop. Small, so that established clients come first.
 const OPENINGS_AT_ONCE: usize = 2;
 
-/// How long a caller may take to open its protocol if the process is full: a server may be waiting behind it.
+/// How long a caller over its connection limit may take to send its preface. Short, because it occupies a spare file
+/// descriptor that another lock server may need.
 const OPENING_IF_FULL_MAX: Duration = Duration::from_millis(500);
 
 /// Information about a connection, stored in the extensions of its requests.

@@ -1,6 +1,7 @@
 //! Accepts sockets without exhausting the process's file descriptors, and without spinning if they run out anyway.
 //!
-//! A caller over its limit is accepted and closed at once. In the kernel's queue it would block all callers behind it.
+//! Each *party* (a local user or a remote host) has a limit on its connections. A connection over that limit is
+//! accepted and closed at once, because in the kernel's queue it would block all callers behind it.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -23,7 +24,7 @@ use crate::user;
 /// How long accepting pauses if there is no free file descriptor.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// How long a caller may take to open its protocol.
+/// How long a caller may take for the TLS handshake and the first bytes of its protocol.
 pub(crate) const OPENING_MAX: Duration = Duration::from_secs(10);
 
 /// The kind of service at a port, which decides how many file descriptors its connections get.
@@ -31,9 +32,9 @@ pub(crate) const OPENING_MAX: Duration = Duration::from_secs(10);
 pub enum Port {
     /// gRPC of a lock server.
     Locks,
-    /// gRPC of a node or a container fencer.
+    /// gRPC commands to a filesystem node, or to the service that fences containers.
     Orders,
-    /// A page or metrics.
+    /// A web page or metrics.
     Http,
 }
 

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_misses_are_read_as_they_were_meant() {
+    fn synonyms_case_and_spaces_are_normalized() {
         for (written, meant) in [
             ("warning", "warn"),
             (" WARNING\r", "warn"),

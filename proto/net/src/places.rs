@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_users_leave_room_for_another_and_root_always_gets_in() {
+    fn many_users_cannot_take_the_places_reserved_for_root() {
         let (places, size) = (Places::default(), 63_488);
         let all: Vec<_> = (1..1000)
             .map(|user| grab(&places, Party::User(user), size))

@@ -1,4 +1,4 @@
-//! A connection whose first bytes we exchange or inspect before a library takes it over.
+//! A connection whose first bytes we exchange or inspect before rustls or hyper ("the library") takes it over.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -40,7 +40,7 @@ pub struct Socket<T = ()> {
     pub(crate) written_ahead: usize,
     /// The first bytes that arrived: they tell the protocol if the library fails.
     pub(crate) first: Vec<u8>,
-    /// Set if reads have to wait for their turn.
+    /// Set if reads are throttled, so that many clients cannot delay the traffic between lock servers.
     pub(crate) paced: Option<Paced<()>>,
     pub(crate) attached: T,
 }

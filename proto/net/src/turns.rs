@@ -1,8 +1,8 @@
-//! Keeping a runtime's queue short if thousands of tasks become ready at once.
+//! Keeps tokio's run queue short if thousands of tasks become ready at once.
 //!
 //! tokio runs tasks in the order in which they were woken. A message between lock servers passes several tasks, and
 //! behind 4,096 clients each of them would wait for longer than a lease. So clients' tasks are woken through a
-//! [`Turns`], which lets only a few of them into each pass over the queue. All other tasks overtake the rest.
+//! [`Turns`], which lets only a few of them into each pass over the queue. Other tasks overtake the waiting clients.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,7 +28,7 @@ struct Line {
 }
 
 impl Default for Turns {
-    /// Admits about a millisecond of reading or writing at a time.
+    /// Wakes 16 tasks at a time, which is about a millisecond of reading or writing.
     fn default() -> Self {
         Self::new(16)
     }
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_task_overtakes_thousands_which_keep_their_order() {
+    async fn an_unpaced_task_overtakes_paced_tasks_which_keep_their_order() {
         let (turns, (ran, mut order)) = (Turns::new(16), mpsc::unbounded_channel());
         let mut bells = Vec::new();
         for number in 0..4096 {

@@ -1,4 +1,5 @@
-//! Decodes the cluster service's calls and their answers.
+//! Decodes the calls of the lock servers' cluster service (sessions, lockspaces, membership) and their answers from
+//! protobuf. A *nonce* is a session's secret, with which its client proves that a call is its own.
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::{Endpoint, NamedReplay};
@@ -140,7 +141,7 @@ pub fn call_remove_server(wire: wire::RemoveServerRequest) -> Result<Call, WireE
     Ok(Call::RemoveServer { server })
 }
 
-/// Decodes a request for the slot map.
+/// Decodes a request for the slot map, which assigns resources to lock servers.
 #[must_use]
 pub const fn call_map(_: wire::MapRequest) -> Call {
     Call::Map

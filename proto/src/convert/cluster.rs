@@ -1,4 +1,4 @@
-//! Decodes the cluster service's messages and the Raft log's entries.
+//! Decodes the protobuf messages of the lock servers' cluster service, and the entries of their Raft log.
 
 use dlm_core::cluster::{
     Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
@@ -141,7 +141,7 @@ pub fn open_lockspace_reply(
     })
 }
 
-/// Decodes the reply with the slot map.
+/// Decodes the reply with the slot map, which names the server for each of the 256 slots that resources hash into.
 ///
 /// # Errors
 /// [`WireError::Missing`] unless the map lists all slots in order, or the error of an invalid field.

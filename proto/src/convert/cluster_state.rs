@@ -1,4 +1,5 @@
-//! Decodes the cluster's state from a snapshot.
+//! Decodes a Raft snapshot of the lock servers' replicated state: servers, sessions, lockspaces, and the master of each
+//! *slot* (one of the 256 parts into which resources are hashed).
 
 use dlm_core::cluster::{
     ClusterState, Death, EndedLockspace, Fence, Fenced, Life, Lockspace, LockspaceNumbers, Master,

@@ -1,4 +1,4 @@
-//! Decodes the wire's enumerations.
+//! Decodes the lock protocol's protobuf enumerations from their numbers.
 
 use dlm_core::deadlock::{Queue, Reason, Role};
 use dlm_core::{Mode, Refusal, Status};
@@ -74,7 +74,7 @@ fn refusal(value: i32) -> Result<Refusal, WireError> {
     })
 }
 
-/// Decodes a holder's role.
+/// Decodes why a task holds a cached lock: for an operation, for a pinned buffer, or for a page fault.
 ///
 /// # Errors
 /// [`WireError::Enumeration`].
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
     use crate::render::fields;
 
-    /// More than the largest number of any enumeration here.
+    /// Covers every number of the enumerations here, and invalid numbers on both sides.
     const VALUES: std::ops::Range<i32> = -1..20;
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decodes requests to a container fencer, and its replies.
+//! Decodes the requests and replies of the container fencer (`dlm fence agent`), which kills dead nodes' containers.
 
 use dlm_core::SessionId;
 

@@ -1,4 +1,5 @@
-//! Decodes the fields that several messages share, such as the slot map.
+//! Decodes the protobuf fields that several messages of the lock protocol share. One is the *slot map*, which names the
+//! master server for each of the 256 slots that resources hash into.
 
 use dlm_core::cluster::{ClusterOptions, Name, Text};
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotMap, SlotPlace};

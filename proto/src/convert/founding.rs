@@ -1,4 +1,5 @@
-//! Decodes the introductions that servers exchange to find their cluster.
+//! Decodes the introductions that lock servers exchange to find their cluster or to found a new one. An introduction
+//! has the sender's identity, its cluster, and the recipient's membership status there (its *standing*).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The fallback decoder for frames that a server sends to a session.
+//! The fallback decoder for frames (batches of protobuf messages) that a lock server sends to a client's session.
 //!
 //! **The usual frames never get here: `frames/from_server.rs` decodes them straight from their bytes.** This file
 //! handles all other frames, and reports what is wrong with a malformed one.

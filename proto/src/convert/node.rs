@@ -1,4 +1,4 @@
-//! Decodes a node's status and quotas, and requests to a node.
+//! Decodes the protobuf messages of a filesystem node's control service: its status, quotas and injected disk faults.
 
 use dlm_core::SessionId;
 
@@ -36,7 +36,7 @@ pub fn node_status(wire: wire::NodeStatusReply) -> Result<NodeStatus, WireError>
     })
 }
 
-/// Decodes a direct-I/O policy.
+/// Decodes the policy by which a node handles the two locks of a direct I/O whose buffer is a mapped file.
 ///
 /// # Errors
 /// [`WireError::Enumeration`].
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_a_store_have_a_kind_and_a_limit() {
+    fn storage_faults_round_trip_and_need_a_kind_and_a_bounded_delay() {
         for fault in [
             StoreFault::None,
             StoreFault::Stall,

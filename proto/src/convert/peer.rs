@@ -1,4 +1,5 @@
-//! Decodes the messages between servers.
+//! Decodes the protobuf messages between lock servers: Raft traffic, lease renewals, relayed client calls, proposals to
+//! the leader, and the lock tables (*images*) of slots that move. A slot is a share of the resources.
 
 use dlm_core::call::CallId;
 use dlm_core::cluster::ServerStarted;

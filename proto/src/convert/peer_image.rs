@@ -1,4 +1,5 @@
-//! Decodes a chunk of a slot's lock table, with the replies that its sessions may not have received.
+//! Decodes the message that moves a *slot* (a share of the resources) from one lock server to another. It has a chunk
+//! of the slot's lock table (the *image*), and the replies that sessions may not have received (the *ledger*).
 
 use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage};
 use dlm_core::recovery::{

@@ -1,4 +1,5 @@
-//! Decodes what sessions report about themselves (glocks, holders and cache counters), and the replies that pass it on.
+//! Decodes what client sessions report for inspection tools, and the servers' replies that pass it on: their glocks
+//! (cluster locks that a client caches), the tasks that hold or await those, and cache counters.
 
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use dlm_core::{LockspaceId, Owner, SessionId};

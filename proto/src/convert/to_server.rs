@@ -1,4 +1,4 @@
-//! The fallback decoder for frames that a session sends to a server.
+//! The fallback decoder for frames (batches of protobuf messages) that a client's session sends to a lock server.
 //!
 //! **The usual frames never get here: `frames/to_server.rs` decodes them straight from their bytes.** This file
 //! handles all other frames, and reports what is wrong with a malformed one.
@@ -141,6 +141,7 @@ fn operation(number: u64, wire: wire::SlotOperation) -> Result<ToServer, WireErr
     })
 }
 
+/// A decoded operation, or the reason to refuse it. Unlike a `WireError`, a refusal does not end the stream.
 type InVain<T> = Result<T, Refusal>;
 
 fn request(wire: &wire::Request) -> Result<InVain<OperationKind>, WireError> {
@@ -197,6 +198,7 @@ fn everywhere(wire: &wire::everywhere_operation::Kind) -> EverywhereKind {
     }
 }
 
+/// Decodes a lock that a session reports to a new master, so that the master can rebuild its lock table.
 fn claim(wire: wire::Claim) -> Result<Claim, WireError> {
     Ok(Claim {
         lock: LockId(wire.lock),

@@ -1,4 +1,5 @@
-//! Decodes workloads and their results.
+//! Decodes *workloads*, the I/O stress tests that `dlm workload` runs on filesystem nodes, and their results: counts
+//! and latencies (the *tally*), and the contents that the written pages may have (the *ledgers*).
 
 use super::fields::{required, unknown};
 use super::node::policy;

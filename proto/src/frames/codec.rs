@@ -1,4 +1,5 @@
-//! The tonic codec for frames.
+//! The tonic codec for frames, the batches of messages between a client and a lock server. It replaces prost's codec,
+//! so that gRPC streams use our faster encoder and decoder.
 
 use std::fmt;
 use std::marker::PhantomData;

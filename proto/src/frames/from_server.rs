@@ -1,4 +1,5 @@
-//! The fast encoder and decoder for a server's common frames: completions, queue notices and blocking callbacks.
+//! Hand-written protobuf code for a lock server's common frames (batches of messages) to a client: completions, queue
+//! notices and blocking callbacks. The literal numbers are the field numbers of the `.proto` messages.
 
 use dlm_core::link::{Done, Event, FromServer};
 use dlm_core::{Epoch, LockId, OpId, SlotId, StatusFlags, Token, ValueBlock};

@@ -1,7 +1,7 @@
-//! Decodes a message whose fields are in the order of their numbers, as common encoders write them.
+//! A fast reader for a protobuf message whose fields are in the order of their numbers, as common encoders write them.
 //!
 //! A method returns `None` if the bytes are unexpected. They may still be valid: protobuf allows fields in any order,
-//! and repeated.
+//! and repeated. The caller then falls back to prost.
 
 /// The unread part of a message.
 #[derive(Clone, Copy, Debug)]

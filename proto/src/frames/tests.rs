@@ -1,4 +1,5 @@
-//! Tests that the fast and the fallback codecs agree, also on damaged bytes.
+//! Tests that our fast protobuf codec for frames (batches of messages between a client and a lock server) agrees with
+//! the fallback codec, which uses prost, also on damaged bytes.
 
 use dlm_core::link::{Event, FromServer, ToServer};
 use proptest::prelude::*;

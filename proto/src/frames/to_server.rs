@@ -1,4 +1,5 @@
-//! The fast encoder and decoder for a session's common frames: lock operations and acknowledgements.
+//! Hand-written protobuf code for a client's common frames (batches of messages) to a lock server: lock operations and
+//! acknowledgements. The literal numbers are the field numbers of the `.proto` messages.
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{

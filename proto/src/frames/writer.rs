@@ -1,4 +1,5 @@
-//! Encodes a message back to front, so that each part's length is known when its prefix is written.
+//! A fast protobuf writer for lock operations and events. It encodes a message back to front, so that each part's
+//! length is known when its prefix is written.
 
 /// An upper bound on an encoded operation or event with the longest name or value.
 const BYTES_MAX: usize = 512;

@@ -1,4 +1,4 @@
-//! The counters of a workload run, for a task, a node or the cluster.
+//! The counters of a *workload*, an I/O stress test on filesystem nodes: for one task, one node or the cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,31 +32,31 @@ impl Errors {
     }
 }
 
-/// The counters of one run. An operation is one direct (or, in the same-file group, buffered) I/O whose buffer is
-/// mapped. The stores, checks and preparatory I/O around it are neither counted nor timed, but their errors are
-/// counted.
+/// The counters of one run. An operation is one direct I/O (in the `same-file` workload, also a buffered one) whose
+/// buffer is a mapped file. The memory writes, checks and preparatory I/O around it are neither counted nor timed, but
+/// their errors are counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     /// Successful operations.
     pub ops: u64,
     /// Their latencies, in microseconds.
     pub latency_us: Latencies,
-    /// How often an I/O was restarted from its current position.
+    /// How many times an I/O was restarted from its current position.
     pub retries: u64,
     pub trylock_failed: u64,
-    /// Times that locks were dropped and taken again in order.
+    /// The number of *lock cycles*, in which a task drops its locks and takes them again in order.
     pub lock_cycles: u64,
-    /// The most lock cycles in one operation.
+    /// The highest number of lock cycles in one operation.
     pub lock_cycles_max: u32,
     /// Operations that used a bounce buffer.
     pub bounced: u64,
-    /// Operations that reached a bound of their policy and finished on a fallback path.
+    /// Operations that reached a limit of their locking policy, such as on retries, and finished on a fallback path.
     pub fallbacks: u64,
     /// Operations that were interrupted.
     pub interrupted: u64,
     /// Pages with wrong contents.
     pub data_errors: Errors,
-    /// I/O that failed or was short, and operations that broke their policy's bound.
+    /// I/O that failed or was short, and operations that exceeded their policy's limit.
     pub io_errors: Errors,
     /// Lock operations sent and callbacks received by the whole node during the run.
     pub lock_messages: u64,
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_add_and_maxima_do_not() {
+    fn merging_adds_the_counts_and_keeps_the_larger_maxima() {
         let one = Tally {
             ops: 3,
             lock_cycles: 4,

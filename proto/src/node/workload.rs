@@ -1,4 +1,6 @@
-//! A workload's parameters, progress reports and results.
+//! The parameters, progress reports and results of a *workload*: an I/O stress test that `dlm workload` runs on several
+//! filesystem nodes at once. Tasks write *stamps* (words that identify the write) into pages, and keep a *ledger* of
+//! what each page may contain. A *witness* task on each node checks that a lock is exclusive.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +17,7 @@ pub const WORKLOAD_NODES_MAX: usize = 16;
 pub const WORKLOAD_TASKS_MAX: usize = 32;
 /// The maximum number of files. Every node maps each file in full.
 pub const WORKLOAD_FILES_MAX: usize = 256;
-/// The maximum number of pages in one I/O (4 MiB): far above any window or chunk that a node uses.
+/// The maximum number of pages in one I/O (4 MiB): far more than a node handles in one piece.
 pub const WORKLOAD_PAGES_MAX: usize = 1024;
 /// The maximum number of pages in one task's part of a file (64 MiB). A task has memory for two parts.
 pub const PART_PAGES_MAX: usize = 1 << 14;
@@ -93,13 +95,13 @@ impl FromStr for Group {
     }
 }
 
-/// The direct-I/O policies by name. `fs_core::direct_io` defines their behaviour.
+/// How a direct I/O takes the locks of its file and of its mapped buffer. `fs_core::direct_io` has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
     /// Waits for every lock that it needs, and can deadlock.
     Block,
-    /// The policy of gfs2 since Linux 5.16.
+    /// The policy of gfs2 since Linux 5.16: disables page faults while it holds the file's lock.
     Nofault,
     /// The policy proposed for gfs2 in May 2023: tries a lock that is out of order, and on failure retakes all in
     /// order.
@@ -196,11 +198,11 @@ pub struct WorkloadResult {
     pub stall_us: u64,
     /// When that began, in microseconds from the start.
     pub stall_at_us: u64,
-    /// The findings of the witness task, which takes turns with other nodes.
+    /// The findings of the witness task.
     pub witness: Witnessed,
 }
 
-/// The result of a mutual exclusion check: nodes take turns under a lock, and each writes its token to a shared file.
+/// The result of the witness's check: nodes take a lock in turn, and each writes its fencing token to a shared file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witnessed {
     /// The number of turns.

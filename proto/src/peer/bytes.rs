@@ -1,4 +1,6 @@
-//! Upper bounds on the encoded size of messages between servers, in bytes.
+//! Upper bounds on the protobuf size of messages between lock servers, in bytes. A sender uses them to fill a batch of
+//! messages without encoding them first. A *slot* is a share of the resources. If it moves to another server, its lock
+//! table travels as an *image*, with a *ledger* of the replies that sessions may have missed.
 //!
 //! A number takes up to ten bytes, or five if it has 32 bits, and its tag takes one. The constants here are larger than
 //! necessary, and a test checks them against encoded messages.
@@ -10,22 +12,22 @@ use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage, Proposal};
 use dlm_core::recovery::{ImageChunk, ImageEntry, ImageStart};
 
 /// The tags and lengths around a message and its parts, and a few numbers.
-const AROUND: usize = 96;
+const OVERHEAD: usize = 96;
 
-/// A name of a session or lockspace, nonces and options.
+/// A client's call that a server relays to the leader: a session's or lockspace's name, nonces and options.
 const CALL: usize = 256;
 
-/// Two addresses of a server, and numbers.
-const STARTED: usize = 640;
+/// A proposal to the leader. The largest of fixed size announces a server's start, with its two addresses.
+const PROPOSAL: usize = 640;
 
-/// One address, or a refusal.
-const ENDED: usize = 320;
+/// The fixed part of the answer to a call: at most the leader's address, or a refusal.
+const ANSWER: usize = 320;
 
-/// A session's name, and two numbers.
+/// An order to replay a dead session's journal: the session's name, and two numbers.
 const REPLAY: usize = 96;
 
 /// A slot map entry, including its master.
-const PLACE: usize = 384;
+const MAP_ENTRY: usize = 384;
 
 /// The number of a slot, and an epoch.
 const SLOT: usize = 24;
@@ -40,7 +42,7 @@ const RESOURCE: usize = 96;
 const EVENT: usize = 128;
 
 pub(super) fn of_message(message: &PeerMessage) -> usize {
-    AROUND
+    OVERHEAD
         + match message {
             PeerMessage::Raft(bytes) => bytes.len(),
             PeerMessage::Renew { .. }
@@ -57,17 +59,17 @@ pub(super) fn of_message(message: &PeerMessage) -> usize {
 
 fn of_answer(answer: &CallAnswer) -> usize {
     match answer {
-        CallAnswer::Alive { replays, .. } => ENDED + replays.len() * REPLAY,
+        CallAnswer::Alive { replays, .. } => ANSWER + replays.len() * REPLAY,
         CallAnswer::Opened { replays, .. } => CALL + replays.len() * 16,
-        CallAnswer::Map(map) => map.slots.len() * PLACE,
-        _ => ENDED,
+        CallAnswer::Map(map) => map.slots.len() * MAP_ENTRY,
+        _ => ANSWER,
     }
 }
 
 fn of_proposal(proposal: &Proposal) -> usize {
     match proposal {
         Proposal::Serving { slots, .. } => slots.len() * SLOT,
-        _ => STARTED,
+        _ => PROPOSAL,
     }
 }
 
@@ -77,9 +79,9 @@ fn of_chunk(chunk: &ImageChunk) -> usize {
 }
 
 fn of_start(start: &ImageStart) -> usize {
-    let streams = start.streams.iter().map(|part| AROUND + part.bytes.len());
+    let streams = start.streams.iter().map(|part| OVERHEAD + part.bytes.len());
     let unknown = start.unknown.iter();
-    let unknown = unknown.map(|(_, lockspaces)| AROUND + lockspaces.len() * 8);
+    let unknown = unknown.map(|(_, lockspaces)| OVERHEAD + lockspaces.len() * 8);
     streams.sum::<usize>() + unknown.sum::<usize>()
 }
 
@@ -107,7 +109,7 @@ fn of_ledger(ledger: &HandedLedger) -> usize {
 fn of_session(part: &HandedSession) -> usize {
     let answered = part.answered.iter().map(|(_, event)| of_event(event));
     let notices = part.notices.iter().map(of_event);
-    AROUND + answered.chain(notices).sum::<usize>() + part.waiting.len() * EVENT
+    OVERHEAD + answered.chain(notices).sum::<usize>() + part.waiting.len() * EVENT
 }
 
 fn of_event(event: &Event) -> usize {

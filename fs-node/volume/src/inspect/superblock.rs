@@ -1,4 +1,4 @@
-//! Prints the superblock's fields.
+//! Prints the fields of a gfs2 volume's superblock, as text or JSON, for `fs-node inspect`.
 
 use std::io::Write;
 
@@ -19,6 +19,7 @@ struct Document<'a> {
     uuid: String,
 }
 
+/// Identifies an inode: `ino` is its block, and `formal` distinguishes the inodes that have used that block.
 #[derive(Serialize)]
 struct Number {
     ino: u64,

@@ -1,4 +1,4 @@
-//! Formatting for human-readable output.
+//! Formats names, sizes, times and tables for the text output of the volume tools, such as `fs-node inspect`.
 
 use std::fmt::{self, Write};
 use std::io;

@@ -1,4 +1,4 @@
-//! Read-only access to a volume, independent of where its blocks come from.
+//! Read-only access to a gfs2 volume for `fs-node inspect`: as it is on disk, or with its journals replayed in memory.
 
 use std::path::Path;
 

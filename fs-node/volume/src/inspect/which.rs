@@ -1,4 +1,4 @@
-//! Parses the command-line argument that selects an inode.
+//! Parses the argument of `fs-node inspect` that selects an inode.
 
 use std::ffi::OsString;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Detects existing data on a device from its first bytes.
+//! Detects existing data on a device from its first bytes, so that mkfs does not overwrite it by accident.
 
 use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 

@@ -169,7 +169,7 @@ impl Mkfs {
 /// Generates a default lock table name. It includes a part of the UUID, because the nodes of two volumes with the same
 /// name would wait for each other's locks.
 fn own_table(device: &Path, uuid: Uuid) -> String {
-    /// 30 bytes are allowed; a hyphen and eight digits follow.
+    /// A volume's name may have 30 bytes, of which a hyphen and eight digits of the UUID take nine.
     const STEM_BYTES_MAX: usize = 21;
     let stem = device.file_stem().unwrap_or_default().to_string_lossy();
     let is_known = |letter: &char| letter.is_ascii_alphanumeric() || "-_".contains(*letter);

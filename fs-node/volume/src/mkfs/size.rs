@@ -1,4 +1,4 @@
-//! Parses the volume size on the command line.
+//! Parses the volume size on the command line of `fs-node mkfs`.
 
 use std::str::FromStr;
 

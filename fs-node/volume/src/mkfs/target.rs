@@ -1,4 +1,4 @@
-//! The file or device that becomes a volume.
+//! Opens, checks and writes the file or block device that `fs-node mkfs` formats as a gfs2 volume.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,7 +16,7 @@ use crate::direct::DirectFile;
 use crate::usage::busy;
 use crate::{Usage, Use};
 
-/// The most bytes in one write.
+/// The maximum size of one write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// The file or device that becomes a volume.
@@ -24,7 +24,7 @@ pub(super) struct Target {
     path: PathBuf,
     /// `None` if the file does not exist yet.
     file: Option<DirectFile>,
-    /// Whether a node has claimed the device, so that it can only be read.
+    /// Whether a node on this host has mounted the device, so that mkfs can only read it.
     is_mounted: bool,
     /// The size in bytes.
     length: u64,
@@ -58,7 +58,7 @@ impl Target {
             return Err(MkfsError::Kind { path: path.into() });
         }
         let file = match options.open(path) {
-            // `--if-missing` must still see what is there.
+            // `--if-missing` must be able to read the superblock of a mounted volume.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 target.is_mounted = matches!(Usage::find(path), Ok(Some(Use::Mount)));
                 match target.is_mounted {

@@ -1,4 +1,4 @@
-//! Reads a block device's I/O topology from sysfs.
+//! Reads a block device's I/O topology from sysfs, so that mkfs can align a volume to its sectors and stripes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

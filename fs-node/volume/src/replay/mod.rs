@@ -1,4 +1,6 @@
-//! `fs-node replay`: writes the blocks in a volume's journals in place.
+//! `fs-node replay`: copies the blocks in the journals of an unmounted gfs2 volume to their home locations.
+//!
+//! It also *publishes* each node's statfs changes: it moves them from the node's own file into the volume's totals.
 
 mod overlay;
 mod report;

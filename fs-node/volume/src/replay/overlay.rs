@@ -18,7 +18,7 @@ pub struct Overlay {
     system: System,
     index: Index,
     replays: Vec<journal::Replay>,
-    /// The blocks of the statfs files, after the nodes' changes are published.
+    /// The blocks of the statfs files, with each node's changes added to the volume's totals.
     numbers: BTreeMap<u64, Block>,
 }
 

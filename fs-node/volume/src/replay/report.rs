@@ -17,7 +17,7 @@ pub struct JournalReport {
     pub state: JournalState,
     /// The sequence number of the newest header before the replay.
     pub sequence: u64,
-    /// Flushes that were replayed, up to that header.
+    /// The number of log flushes that were replayed. Each ends with a header.
     pub flushes: u32,
     /// Block copies found in those flushes.
     pub found: u32,

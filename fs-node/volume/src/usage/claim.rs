@@ -2,7 +2,8 @@
 //!
 //! The kernel grants it to one open file. So the nodes of a machine share that file ([`handover`]), and the claim lasts
 //! until the last of them ends. A node that cannot reach the holders, as from another container, keeps trying to claim
-//! the device itself. Every holder sets a mark (see [`super`]), which tells its claim from another program's.
+//! the device itself. Every holder sets a *mark*, a byte-range lock that all processes see in `/proc/locks` (see
+//! [`super`]). That distinguishes a node's claim from another program's.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -32,7 +33,7 @@ pub(crate) fn busy() -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, why)
 }
 
-/// This node's share in the claim, which lasts until this is dropped.
+/// This node's share in the claim, until it is dropped.
 #[derive(Debug)]
 pub(super) struct Claim {
     stop: UnixStream,

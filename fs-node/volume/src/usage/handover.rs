@@ -1,9 +1,9 @@
 //! Passes the descriptor with which a node has claimed a device (`O_EXCL`) to another node on the same machine.
 //!
 //! All holders of a claim share one datagram socket, whose abstract name follows from the device's number. Any process
-//! can write to it, so an asker proves that it may open the device: it locks the byte of the device file that its own
-//! address selects. The asker sends no descriptor, because anyone may have taken that name. A holder keeps nothing for
-//! an asker and never waits for one.
+//! can write to it, so a node that asks for the descriptor must prove that it may open the device: it locks one byte of
+//! the device file, whose offset is a hash of its own socket's name. The asker does not send a descriptor as proof,
+//! because any process may have bound the holders' name. A holder keeps no state for an asker and never waits for one.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};

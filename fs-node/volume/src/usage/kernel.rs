@@ -1,5 +1,5 @@
 //! The system calls that neither std nor our build of rustix has: locks of open file descriptions, `poll`, and a loop
-//! device's status.
+//! device's status. The parent module needs them to detect which processes on this machine use a volume.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Detects which processes on this machine use a volume.
+//! Detects which processes on this machine use a volume, so that, for example, mkfs refuses one that is mounted.
 //!
 //! A lock on the volume's file is not enough: a loop device, a second device file and a container's own `/dev` all lead
 //! to the same blocks through other inodes. So each process also sets *marks*: locks on bytes of its own memory file,
@@ -68,7 +68,7 @@ impl Use {
 /// An extra mark code, after those of [`Use`]. It tells a refused process that [`Usage::begin_alone`] is the cause.
 const ALONE: u64 = 3;
 
-/// Returns the mark for a use of the blocks `key`, or of a part of them.
+/// Returns the offset of the mark for a use (`code`) of the file or device that `key` identifies, or of a part of it.
 const fn mark(code: u64, key: u64, is_part: bool) -> u64 {
     FIRST_BYTE | (key >> 8 << 4) | (code << 2) | ((is_part as u64) << 1)
 }
@@ -154,7 +154,7 @@ impl Usage {
 
     /// Ends the use. Closing the files would not do that while a child process that is being started shares them.
     pub fn end(&self) {
-        // The claim goes first, because a command that waits for the marks then claims the device.
+        // Drop the claim first, because a command that waits for the marks then claims the device.
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = None;
         for file in [&self.volume, &self.marks] {
             // If the unlock fails, the file was never locked.

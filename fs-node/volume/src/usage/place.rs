@@ -1,4 +1,5 @@
-//! Resolves a file or device to the real location of its blocks, regardless of the path that opened it.
+//! Resolves a file or device to the real location of its blocks, regardless of the path that opened it. Processes
+//! compare hashes of these locations (*keys*) to detect that they use the same volume.
 
 use std::fs::{self, File};
 use std::io;
@@ -42,7 +43,7 @@ impl DeviceLocation {
         u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes"))
     }
 
-    /// Returns the key for the claim on a block device. No location has it, because no file has this inode number.
+    /// Returns the key for a node's `O_EXCL` claim on a block device. It is unique: no file has this inode number.
     pub(super) fn claim_key(device: u64) -> u64 {
         Self::of_file(device, u64::MAX).key()
     }

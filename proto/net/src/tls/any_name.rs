@@ -1,4 +1,4 @@
-//! Verifies a server's certificate without checking its host name.
+//! Verifies a server's certificate without checking its host name, for loopback addresses, which no certificate names.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl AnyName {
         let usual = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider);
         Self {
             roots: Arc::clone(roots),
-            usual: usual.build().expect("parse found an authority"),
+            usual: usual.build().expect("the root store is not empty"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Explains why a handshake failed, for the client and for the server.
+//! Turns a failed TLS handshake into a message with advice. The constants complete the sentence "the certificate …".
 
 use std::io::{self, ErrorKind};
 

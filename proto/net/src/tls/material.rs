@@ -1,4 +1,5 @@
-//! One version of the authorities, the certificate and the key: parsed, and known to fit together.
+//! Parses a program's TLS files (CA certificates, own certificate and key), checks that they fit together, and builds
+//! the rustls configurations. A reload of the files creates a new [`Material`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl Material {
         Ok(material)
     }
 
-    /// Makes the configurations. Neither resumes sessions, which would let in a certificate that has since expired.
+    /// Builds the client and server configurations, without session resumption: it would accept an expired certificate.
     fn new(roots: Arc<RootCertStore>, identity: Option<CertifiedKey>, pem: [String; 3]) -> Self {
         const SUPPORTED: &str = "ring supports the default versions";
         let provider = Arc::new(ring::default_provider());

@@ -29,7 +29,7 @@ pub use material::Material;
 use crate::log;
 use material::Content;
 
-/// Many times the size of all public authorities together.
+/// The maximum size of a PEM file: many times that of a bundle of all public authorities.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// How long a connection waits for the files. If their disk hangs, it uses the previous contents.
@@ -166,7 +166,7 @@ impl Credentials {
                 }
             }
         });
-        // If the runtime is shutting down, the old ones stay.
+        // If the runtime is shutting down, the old certificates stay in use.
         let _ = renewing.await;
     }
 }
@@ -210,7 +210,7 @@ impl Source {
 }
 
 /// Takes over SIGHUP for the process. The future, which never ends, renews `tls` on that signal and every few seconds,
-/// and warns before it expires.
+/// and warns before the certificate expires.
 ///
 /// # Errors
 /// If the signal handler cannot be installed.

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_however_they_were_saved_and_joined() {
+    fn concatenated_files_parse_in_any_encoding_and_line_ending() {
         let forms: [Vec<u8>; 9] = [
             ONE.into(),
             format!("\u{feff}{ONE}").into(),

@@ -1,4 +1,4 @@
-//! Round-trip tests for calls and their answers, and tests of invalid calls.
+//! Tests the protobuf conversion of calls to the lock servers' cluster service: round trips, and invalid calls.
 
 use proptest::prelude::*;
 use prost::Message;

@@ -1,4 +1,4 @@
-//! Round-trip tests for commands, states and replies.
+//! Round-trip tests of the protobuf encoding of the lock servers' Raft commands, snapshots and cluster service replies.
 
 use dlm_core::cluster::{
     ClusterOptions, ClusterState, Death, Endpoint, Fenced, NAME_BYTES_MAX, Name, Reason, Role, Text,
@@ -65,7 +65,7 @@ fn of_servers() -> impl Strategy<Value = Command> {
 
 fn of_sessions() -> impl Strategy<Value = Command> {
     let session = || (0_u64..6).prop_map(SessionId);
-    // Lockspace ids with the bases 0 to 3, each in its first generation.
+    // A lockspace's id is a reusable number (here 0 to 3) and a generation (here the first).
     let lockspace = || (0_u32..4).prop_map(|base| LockspaceId(base << GENERATION_BITS | 1));
     let why = select(vec![
         Death::LeaseRanOut,
@@ -169,7 +169,7 @@ proptest! {
 
     /// Corrupted bytes decode to an error, or to a command that survives a round trip.
     #[test]
-    fn damage_is_an_error_or_another_command(
+    fn a_corrupted_command_fails_to_decode_or_round_trips(
         one in any_command(),
         damage in vec((any::<usize>(), any::<u8>()), 1..6),
     ) {
@@ -255,7 +255,7 @@ fn every_refusal_and_the_leader_round_trip() {
 }
 
 #[test]
-fn the_map_round_trips_and_has_all_slots() {
+fn a_slot_map_round_trips_and_must_list_all_slots_in_order() {
     let master = MasterPlace {
         server: ServerId(3),
         incarnation: Incarnation(8),

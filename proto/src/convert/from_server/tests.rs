@@ -1,4 +1,5 @@
-//! Tests of which frames from a server a session accepts.
+//! Tests the decoding and the size of frames (batches of messages) from a lock server to a client. A "map" is the slot
+//! map, which names the server for each of the 256 slots that resources hash into.
 
 use dlm_core::cluster::Endpoint;
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotMap, SlotPlace};
@@ -63,7 +64,7 @@ fn a_malformed_item_is_an_error() {
 }
 
 #[test]
-fn a_map_that_contradicts_itself_is_an_error() {
+fn a_map_with_a_bad_server_index_or_too_many_entries_is_an_error() {
     let slot = wire::MapSlot {
         master: Some(1),
         ..wire::MapSlot::default()
@@ -121,7 +122,7 @@ fn a_map_names_each_server_once() {
 }
 
 #[test]
-fn the_fullest_frames_fit() {
+fn the_largest_frames_stay_within_the_size_limit() {
     let done = FromServer::Event {
         sequence: u64::MAX,
         slot: Some((SlotId::new(255).unwrap(), Epoch(u32::MAX))),

@@ -1,4 +1,4 @@
-//! Tests of which messages one server accepts from another.
+//! Tests the decoding of protobuf messages between lock servers: round trips, missing fields and limits.
 
 use dlm_core::ServerId;
 use dlm_core::recovery::IMAGE_ENTRIES_MAX;
@@ -199,7 +199,7 @@ fn limits_on_messages_entries_slots_and_bits_are_enforced() {
 }
 
 #[test]
-fn a_server_that_started_has_a_number_and_versions() {
+fn a_start_proposal_needs_a_server_id_and_a_valid_version_range() {
     let started = |server, version_min| {
         let started = wire::ServerStartedCommand {
             server,

@@ -1,4 +1,5 @@
-//! Tests of which frames from a session a server accepts.
+//! Tests the decoding of frames (batches of messages) from a client's session to a lock server. A *claim* is a lock
+//! that the session reports to a new master. An *unreadable* operation is refused without ending the stream.
 
 use dlm_core::recovery::{Claim, KnownValue, Stands};
 use dlm_core::{Mode, SlotId, Token};
@@ -119,7 +120,7 @@ fn an_oversized_name_or_value_is_unreadable_but_keeps_its_numbers() {
     else {
         panic!("a request");
     };
-    assert_eq!(flags.bits(), 0x8000_0000, "bits without a name do nothing");
+    assert_eq!(flags.bits(), 0x8000_0000, "unknown flags are kept");
     // Encoding an unreadable operation must not turn it into a valid one.
     let again = render::to_server_frame(frame);
     let op = 11;
@@ -243,7 +244,7 @@ fn an_invalid_trace_context_is_an_error() {
 }
 
 #[test]
-fn the_largest_acknowledgement_counts_and_comes_last() {
+fn acknowledgements_merge_into_the_highest_at_the_end_of_the_frame() {
     let acknowledge = |sequence| ToServer::Acknowledge { sequence };
     let number = 1;
     let op = OpId(2);
@@ -291,9 +292,9 @@ fn largest_claim() -> Claim {
     }
 }
 
-/// The largest report and the largest operations fit into one frame together.
+/// The largest operations fit into one frame together with the largest report of lock holders.
 #[test]
-fn the_fullest_frames_fit_and_one_more_is_too_many() {
+fn the_largest_frames_fit_and_one_more_item_is_refused() {
     let slot = SlotId::new(255).unwrap();
     let epoch = Epoch(u32::MAX);
     let claims = |count| ToServer::Claims {

@@ -1,4 +1,4 @@
-//! A file's data ranges and checksums.
+//! Finds the data ranges of a gfs2 file and computes its checksums, for the JSON output of `fs-node inspect tree`.
 
 use std::cell::RefCell;
 
@@ -12,7 +12,8 @@ use serde::{Serialize, Serializer};
 
 use crate::inspect::text::hex;
 
-/// A larger file, which may be mostly holes, gets a checksum for each data range instead of one for its whole content.
+/// The maximum size of a file that gets one checksum for its whole content. A larger file, which may be mostly holes,
+/// gets a checksum for each data range.
 pub(super) const WHOLE_BYTES_MAX: u64 = 100 << 20;
 
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];

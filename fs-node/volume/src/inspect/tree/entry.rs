@@ -1,4 +1,4 @@
-//! Serializes a file as JSON, as a program would see it on the mounted volume.
+//! Serializes one file for `fs-node inspect tree --json`, as a program would see it on the mounted gfs2 volume.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,6 +36,7 @@ pub(super) struct Entry<'a> {
     visit: &'a Visit<'a>,
     attributes: Vec<(Vec<u8>, Value)>,
     target: Option<Vec<u8>>,
+    /// Whether to compute checksums of the file's data.
     content: bool,
     sum: Option<String>,
     /// The first error found in the file. Final only after serialization.
@@ -175,7 +176,7 @@ impl<'a> Entry<'a> {
 /// Formats an inode's flags as programs see them.
 fn flags(inode: &Dinode) -> String {
     let mut flags = inode.flags;
-    // A directory shows `INHERIT_JDATA` as `JDATA`. That its own table is journaled is an internal detail.
+    // A directory shows `INHERIT_JDATA` as `JDATA`. Its own `JDATA` flag is internal to gfs2.
     if inode.is_directory() {
         flags.set(
             DinodeFlags::JDATA,

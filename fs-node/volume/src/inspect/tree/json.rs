@@ -1,4 +1,4 @@
-//! Streams a JSON array, one element per line.
+//! Streams a JSON array, one element per line, for `fs-node inspect tree --json`.
 //!
 //! The formatting matches the listings of the recorded test volumes, so that the texts can be compared: a space follows
 //! each comma and colon, and non-ASCII characters are escaped.

@@ -1,4 +1,4 @@
-//! Streams a listing of all files on a volume, each directory before its contents.
+//! `fs-node inspect tree`: streams a listing of all files on a gfs2 volume, each directory before its contents.
 
 mod content;
 mod entry;

@@ -1,4 +1,4 @@
-//! Prints the files as an indented, human-readable list.
+//! The text output of `fs-node inspect tree`: a volume's files as an indented list.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! A depth-first walk of a volume's directories.
+//! A depth-first walk of a gfs2 volume's directories, for `fs-node inspect tree`.
 //!
 //! The walk terminates even on a damaged volume: it enters a directory only from the parent that its `..` names, and
 //! only once from there.
@@ -18,7 +18,7 @@ const NAMES_MAX: usize = 1024;
 pub(super) struct Visit<'a> {
     /// The path from the root, without a leading slash. Empty for the root.
     pub(super) path: &'a [u8],
-    /// How many directories there are above it.
+    /// The number of directories above the file.
     pub(super) depth: usize,
     /// The entry in the parent directory. `None` for the root, and for an unreadable part of a directory.
     pub(super) place: Option<ListedName>,
@@ -30,7 +30,7 @@ pub(super) struct Visit<'a> {
 /// A directory entry's position and contents.
 #[derive(Clone, Copy)]
 pub(super) struct ListedName {
-    /// How many names come before it.
+    /// The number of entries before this one in the directory's listing.
     pub(super) position: u64,
     /// The offset at which a listing resumes after this entry, as from `telldir`.
     pub(super) next: u32,
