@@ -33,7 +33,7 @@ pub enum IoError {
     /// A mapped page is unavailable.
     #[error("EFAULT: {0}")]
     Bus(#[from] BusError),
-    /// The node interrupts its tasks.
+    /// A wait for a lock ended because the node was told to interrupt its tasks.
     #[error("EINTR: interrupted while waiting for a lock")]
     Interrupted,
     /// Another owner has locked the file or the range.
@@ -50,7 +50,7 @@ pub enum IoError {
     /// The lock server's session is gone, and all locks with it.
     #[error("EIO: {0}")]
     SessionLost(String),
-    /// The glock layer refused, or a hook failed.
+    /// The glock layer refused, or one of its hooks (such as the write-back before a release) failed.
     #[error("EIO: {0}")]
     Lock(String),
     /// The volume's device failed.

@@ -1,4 +1,4 @@
-//! The filesystem, which is all of the library. Each module imports only those below it.
+//! The gfs2 cluster filesystem in user space, which is all of this library. Each module imports only those below it.
 //!
 //! | module | job |
 //! |---|---|

@@ -12,8 +12,8 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
-/// The pause before each retry in milliseconds, as in gfs2's `do_flock`. Another node may have the glock cached but
-/// unused, and the first try sends it a callback.
+/// The delay before each retry of a non-blocking request, in milliseconds, as in gfs2's `do_flock`. Another node may
+/// have the glock cached but unused, and the first try sends it a callback.
 pub(super) const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
 
 /// A lock on a file as a whole. Dropping it unlocks.

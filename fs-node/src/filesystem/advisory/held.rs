@@ -1,4 +1,8 @@
-//! The range locks of one owner in one file.
+//! The fcntl(2) byte-range locks of one owner in one file, and how they change.
+//!
+//! A file's bytes form a tree of *blocks*, each with a lock in the lock manager. A *cover* is the set of blocks that an
+//! owner's ranges need. Under a *delegation*, this node has a shared lock on the whole file and grants shared ranges
+//! itself.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,9 +35,10 @@ pub(crate) struct Change {
     ranges: Ranges,
     cover: BTreeMap<Block, Access>,
     missing: Vec<Want>,
-    /// The most block locks that the owner holds during the change.
+    /// The maximum number of block locks that the owner holds during the change.
     pub(crate) blocks: usize,
-    /// Whether the change only unlocks or downgrades. If so, only provisional locks can block it.
+    /// Whether the change only unlocks or downgrades. If so, only the locks that another owner holds briefly during its
+    /// own attempt can block it.
     gives_up: bool,
 }
 

@@ -1,4 +1,7 @@
-//! Queries the cluster's range locks, to find conflicts and deadlocks.
+//! Lists the cluster's fcntl(2) byte-range locks, to find a conflicting lock (`F_GETLK`) or a deadlock.
+//!
+//! The lock manager sees each range as locks on *blocks*, the nodes of a tree over the file's bytes. It does not see
+//! the shared ranges that a node grants itself under a *delegation*.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,7 +53,7 @@ impl RangeLocks {
     }
 
     /// Finds the first lock of another owner that conflicts with the requested range. It misses those that a node has
-    /// granted by itself since the last probe or [`Self::end_delegations`].
+    /// granted by itself since the last `HeldRanges::probe` or [`Self::end_delegations`].
     pub(crate) async fn in_the_way(
         &self,
         inode: u64,
@@ -148,7 +151,8 @@ impl RangeLocks {
     async fn claims(&self) -> Result<Vec<Claim>, IoError> {
         let mut claims = Vec::new();
         let note = |claim: Claim, _| {
-            // The holder of a serialization lock releases it without waiting for another owner.
+            // A serialization lock makes a request for several blocks atomic. Its holder waits for no other owner, so
+            // it is in no deadlock.
             if !claim.name.ends_with(SERIALIZATION_SUFFIX.as_bytes()) {
                 claims.push(claim);
             }

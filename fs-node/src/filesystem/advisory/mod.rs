@@ -1,5 +1,5 @@
-//! Advisory locks on files, for the programs of the whole cluster: flock(2)'s on a file as a whole, and fcntl(2)'s on
-//! ranges of its bytes.
+//! Advisory locks on files, for the programs of the whole cluster: flock(2) locks on a whole file, and fcntl(2) locks
+//! on ranges of its bytes.
 //!
 //! flock(2) uses glocks of a separate type, as in gfs2 (`flock.rs`). gfs2 leaves range locks to a daemon; here they are
 //! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So they need no recovery of their own: a dead node

@@ -1,4 +1,7 @@
-//! The lockspace for a node's range locks, and the names and modes of the locks in it.
+//! The lockspace for a node's fcntl(2) byte-range locks, and the names and modes of the locks in it.
+//!
+//! A range is locked as a set of *blocks*, the nodes of a tree over the file's bytes. Under a *delegation*, a node has
+//! a shared lock on the whole file and grants shared ranges itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +22,16 @@ pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::N
 /// requests ignore the queue's order, so they detect deadlocks themselves.
 pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
 
-/// Further tries and unlocks wait, so that they never fill the session's queue, which the glocks need too.
+/// The limit on concurrent trylocks and unlocks. Further ones wait, so that they never fill the session's queue, which
+/// the glocks need too.
 const RANGE_OPERATIONS_MAX: usize = 4096;
 
 /// Ends the resource name of a file's serialization lock ([`Asker::serialize`]). Nodes of all versions must use the
 /// same name.
 pub(super) const SERIALIZATION_SUFFIX: &str = " door";
 
-/// A wait for a serialization lock lasts this long only during a recovery. If interrupts ended it earlier, frequent
-/// signals could keep a program from locking a free range.
+/// How long a wait for a serialization lock ignores interrupts. It lasts this long only during a recovery. If
+/// interrupts ended it earlier, frequent signals could keep a program from locking a free range.
 const SERIALIZATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The node's side of all locks on ranges.
@@ -56,7 +60,7 @@ pub(super) struct Asker<'a> {
 }
 
 impl RangeLocks {
-    /// Derives the lockspace from the name and the `fenced` option of the volume's own.
+    /// Derives the lockspace from the name and the `fenced` option of the volume's lockspace.
     pub(crate) fn new(client: &Client, volume: &str, fenced: bool, runtime: &Handle) -> Self {
         Self {
             client: client.clone(),
@@ -142,7 +146,7 @@ impl Asker<'_> {
         }
     }
 
-    /// Runs an operation that waits for no other owner, once there is room for it.
+    /// Runs an operation that waits for no other owner, once fewer than `RANGE_OPERATIONS_MAX` are running.
     pub(super) async fn paced<T>(&self, operation: impl Future<Output = T>) -> T {
         let _room = self.locks.operations.acquire().await;
         operation.await

@@ -1,4 +1,5 @@
-//! The memory files behind the cache. They work even with a low limit on open files.
+//! The memory files (memfd) that hold the page cache's pages, one `Memory` for each inode. They work even with a low
+//! limit on open files.
 //!
 //! A `Memory` gets its own file if a descriptor can be spared. Otherwise it gets a window in one shared sparse file.
 //! That is only a fallback, because the kernel serializes the calls that drop pages of one file.
@@ -13,10 +14,10 @@ use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create}
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
-/// Half of the address space: the node could hardly map more of one file.
+/// The size of a window. It is half of the address space: the node could hardly map more of one file.
 const WINDOW_BYTES: usize = 1 << 46;
 
-/// As many as fit into a file, and twice as many as a process has mappings by default.
+/// The number of windows that fit into a file. It is twice the default limit on a process's mappings.
 const WINDOWS: usize = isize::MAX as usize / WINDOW_BYTES;
 
 /// The cache leaves this many descriptors, and half of the rest, to connections and the embedding program.

@@ -1,8 +1,8 @@
-//! One inode's pages: filled from the volume, mapped into user space, written back, dropped.
+//! One inode's pages in the node's page cache: filled from the volume, mapped into user space, written back, dropped.
 //!
-//! A thread holds the inode's glock locally while it fills, maps or pins a page, and revocation runs only when the
-//! glock has no holder. So the glock controls access, and the page lock (this file's mutex) makes each step atomic. No
-//! thread waits while holding the page lock.
+//! A thread holds the inode's glock locally while it fills, maps or pins a page, and the pages are revoked for another
+//! node only when the glock has no holder. So the glock controls access, and the page lock (this file's mutex) makes
+//! each step atomic. No thread waits while holding the page lock.
 
 use std::io;
 use std::ops::Range;
@@ -35,8 +35,8 @@ const GROWN_MAX: usize = 1 << 30;
 pub(super) struct Inner {
     pub(super) pages: Pages,
     pub(super) vmas: Vec<Arc<Vma>>,
-    /// Pages whose accesses were refused because the file had no such page. A refusal stays in its mapping until
-    /// `clear_refusals`.
+    /// Mapped pages that were made to fail (SIGBUS or SIGSEGV) because the file had no such page. Such a *refusal*
+    /// stays in its mapping until `clear_refusals`.
     refused: Vec<(Arc<Vma>, Refusal)>,
 }
 
@@ -314,14 +314,14 @@ impl CachedInode {
         self.memory.copy_from(offset, from);
     }
 
-    /// Counts the finished write-backs, as `since` for [`Self::update`] and [`Self::bypassed`]. Call it before reading
-    /// the volume.
+    /// Returns the number of finished write-backs, to pass as `since` to [`Self::update`] and [`Self::bypassed`]. Call
+    /// it before reading the volume.
     pub(crate) fn write_backs(&self) -> u64 {
         self.lock().pages.write_backs()
     }
 
-    /// Records that a block of page `index` has just entered the journal. Apart from the operation's changes, it has
-    /// the contents from when `write_backs` returned `since`.
+    /// Records that an operation has just written a block of page `index` to the journal, bypassing the cache. Apart
+    /// from the operation's changes, the block has the contents from when `write_backs` returned `since`.
     pub(crate) fn bypassed(&self, index: usize, since: u64) {
         let mut inner = self.lock();
         if inner.pages.is_resident(index) {

@@ -1,4 +1,5 @@
-//! User-space mappings of files.
+//! The library's mmap(2): mappings of a volume's files into this process. The node serves their page faults from its
+//! own page cache, through userfaultfd.
 
 use std::io;
 use std::ops::Range;
@@ -24,9 +25,9 @@ pub(crate) struct Vma {
 /// How accesses to the page at an address were made to fail.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Refusal {
-    /// With SIGBUS, since Linux 6.6.
+    /// userfaultfd has poisoned the page, so an access raises SIGBUS. Needs Linux 6.6.
     Poisoned(usize),
-    /// With SIGSEGV.
+    /// The page has `PROT_NONE`, so an access raises SIGSEGV.
     Barred(usize),
 }
 
@@ -64,8 +65,8 @@ impl Vma {
         self.first_page * PAGE_BYTES + (addr - self.memory.addr())
     }
 
-    /// Write-protects this mapping's part of `pages`. A private mapping needs none, since only its own copies are
-    /// writable.
+    /// Write-protects this mapping's part of `pages`. A private mapping needs no protection, since only its own copies
+    /// are writable.
     pub(crate) fn protect(&self, uffd: &Userfaultfd, pages: Range<usize>) -> io::Result<()> {
         let last = self.first_page + self.memory.len() / PAGE_BYTES;
         let shown = pages.start.max(self.first_page)..pages.end.min(last);

@@ -1,4 +1,4 @@
-//! Memory that the cache owns: memory files, the node's own view of them, and user space's mappings.
+//! Memory that the node's page cache owns: memory files, the node's own view of them, and user space's mappings.
 //!
 //! A memory file holds the pages of one inode. The node accesses all of it through an *alias*, a mapping that is not
 //! registered with userfaultfd, so that the node's own accesses, and I/O on its pages, never wait for the node. User
@@ -310,11 +310,11 @@ impl UserMemory {
         unsafe { access::copy(self.addr + offset, from.as_ptr() as usize, from.len()) }
     }
 
-    /// Clears the refusal of the page at `addr` by dropping its page table entry, so that the next access faults again.
+    /// Drops the page table entry of a page whose accesses were made to fail, so that the next access faults again.
     pub(crate) fn forget_page(&self, addr: usize) {
         assert!((self.addr..self.addr + self.len).contains(&addr));
         let page = addr / PAGE_BYTES * PAGE_BYTES;
-        // SAFETY: in the mapping; there are no bytes that could be lost, since the page was refused.
+        // SAFETY: in the mapping; there are no bytes that could be lost, since the page was inaccessible.
         unsafe { libc::madvise(page as *mut _, PAGE_BYTES, libc::MADV_DONTNEED) };
     }
 

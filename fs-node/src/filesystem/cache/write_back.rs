@@ -1,4 +1,4 @@
-//! Writing an inode's dirty pages back.
+//! Writes an inode's dirty pages from the node's page cache to the volume, and drops clean pages.
 
 use std::io;
 use std::ops::Range;
@@ -16,8 +16,9 @@ const WRITE_BACK_PAGES: usize = 64;
 impl CachedInode {
     /// Writes the dirty pages of `range` back and waits until none is being written.
     ///
-    /// Protects a page, marks it clean and copies it under the page lock, then writes the copy. A later store faults
-    /// and dirties the page again. An outstanding pin dirties it on release.
+    /// Under the page lock (the inode's mutex), write-protects a page, marks it clean and copies it. Then writes the
+    /// copy. A later store faults and dirties the page again. An I/O that has pinned the page for writing dirties it
+    /// when it unpins it.
     ///
     /// If the write fails, the pages become dirty again.
     pub(crate) fn write_back(&self, range: Range<usize>) -> io::Result<()> {

@@ -1,4 +1,5 @@
-//! Copies between user memory and memory of the node, with no lock held: the user's pages fault freely.
+//! Bounce buffers for file I/O. The node copies between them and the caller's memory while it holds no glock, because
+//! that memory may be a mapped file whose page faults need a glock.
 
 use std::ffi::CStr;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use crate::filesystem::cache::{CachedInode, Memory, Share, Vma, page_of};
 
 const NAME: &CStr = c"glockwork-bounce";
 
-/// The most bytes moved under one hold of the glock, and the size of a pooled buffer.
+/// The maximum number of bytes that an I/O moves before it releases the glock, and the size of a pooled buffer.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 /// A pool of idle buffers, about as many as threads use at once. Creating one takes ten times as long as reading a
@@ -26,6 +27,7 @@ const SPARE_MAX: usize = 16;
 /// A buffer of the node that stands in for pieces of user memory.
 pub(super) struct Bounce {
     pub(super) memory: Arc<Memory>,
+    /// Whether it returns to the pool when dropped.
     is_kept: bool,
 }
 

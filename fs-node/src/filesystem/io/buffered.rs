@@ -1,7 +1,8 @@
-//! Buffered I/O: through the page cache, under SH to read and EX to write.
+//! Buffered I/O: through the page cache, with the file's glock in SH to read and in EX to write.
 //!
 //! User memory is touched with no lock held, before the glock is taken or after it is released, so that
-//! the buffer may lie in any mapping, one of the same file included.
+//! the buffer may lie in any mapping, even a mapping of the same file. A *piece* is a part of the buffer that lies in
+//! one kind of memory.
 
 use dlm_locks::State;
 use fs_core::direct_io::{Access, Direction};

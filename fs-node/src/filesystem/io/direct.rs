@@ -1,8 +1,9 @@
 //! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
 //!
-//! The I/O holds the glock of its *target*, the file that it reads or writes, in DF. It walks the buffer, and pins each
-//! mapped page under the rules of its policy ([`fs_core::direct_io`]). The kernel then moves the bytes between the
-//! device and the pinned pages. It uses the node's own mapping of those pages, which never faults.
+//! The I/O holds the glock of its *target*, the file that it reads or writes, in DF (the shared state in which no node
+//! caches pages). It walks the buffer, and pins each mapped page under the rules of its policy
+//! ([`fs_core::direct_io`]). The kernel then moves the bytes between the device and the pinned pages. It uses the
+//! node's own mapping of those pages, which never faults.
 
 mod pass;
 
@@ -16,7 +17,8 @@ use super::{IoContext, IoError, Outcome, UserBuf};
 use crate::filesystem::cache::CachedInode;
 use pass::{Exit, Pass};
 
-/// The most bytes in one pass. This bounds the bounce memory of a long I/O.
+/// The maximum number of bytes in one *pass*, which locks, transfers and unlocks. This bounds the bounce memory of a
+/// long I/O.
 const PASS_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) fn direct_io(
@@ -113,8 +115,8 @@ fn length(
     })
 }
 
-/// Switches the rest of the I/O to bounce memory or to the page cache. Returns whether that finished the I/O, possibly
-/// at the end of the file in the middle of a sector.
+/// Switches the rest of the I/O to bounce memory or to the page cache. The policy gives the reason in `why`. Returns
+/// whether the I/O is finished, possibly at the end of the file in the middle of a sector.
 fn leave(
     task: &IoContext<'_>,
     direction: Direction,

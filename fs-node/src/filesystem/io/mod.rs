@@ -37,9 +37,9 @@ pub struct Outcome {
     pub trylock_failed: u32,
     /// Times that locks were dropped and taken again.
     pub lock_cycles: u32,
-    /// Whether some of it went through bounce memory.
+    /// Whether some of the data went through bounce memory.
     pub bounced: bool,
-    /// Whether the policy gave up and another path finished.
+    /// Whether a direct I/O could not lock its buffer's pages, and finished through bounce memory or the page cache.
     pub fallback: bool,
     /// Whether a direct I/O went through the page cache. As on gfs2, it does if it writes to unallocated blocks, or if
     /// the file's data are stuffed or journaled.

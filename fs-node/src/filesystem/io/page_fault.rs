@@ -24,10 +24,11 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::volume::{CachedOnly, now};
 
-/// Log filters select this module by this name.
+/// The name by which log filters select this module.
 const LOG_TARGET: &str = "fs_node::cache::fault";
 
-/// Further faults wait in the queue. No fault depends on another, so the queue always drains.
+/// The limit on worker threads. Further faults wait in the queue. No fault depends on another, so the queue always
+/// drains.
 const WORKERS_MAX: usize = 256;
 
 /// The threads that serve a node's page faults.

@@ -1,4 +1,5 @@
-//! Splits a buffer by the kind of memory behind it. The node knows its own mappings, so this touches no page.
+//! Splits the buffer of a read or write into *pieces* by the kind of memory behind it: plain memory, or a mapped file
+//! of the volume, whose pages need a glock. The node knows its own mappings, so this touches no page.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use fs_core::limits::PAGE_BYTES;
 use super::UserBuf;
 use crate::filesystem::cache::{Cache, Share, Vma};
 
-/// The longest piece in a private mapping: it is bounced whole, and bounce memory is bounded.
+/// The maximum length of a piece in a private mapping. Such a piece is *bounced*: copied whole through a buffer of the
+/// node, whose size is limited.
 const PRIVATE_BYTES: usize = 1 << 20;
 
 /// The memory behind a piece of a buffer.

@@ -1,7 +1,7 @@
 //! Read-ahead for sequential access, such as writing a mapping out from front to back.
 //!
-//! The thread reads under the inode's glock like any reader, but takes it only if it is cached and free. So no task,
-//! here or on another node, waits for a speculative read.
+//! A background thread reads under the inode's glock like any reader, but takes it only if it is cached and free. So no
+//! task, here or on another node, waits for a speculative read.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
-//! Keeps other nodes from appending in the middle of a record. `mod.rs` defines loan, own call and errand.
+//! Keeps other nodes from appending in the middle of a *record*, the data of one write(2) on the FUSE mount.
 //!
 //! The kernel picks an append's offset from its own size, copies the record into its cache there, and sends it in
 //! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
-//! `fcntl` sets later goes through the cache. The daemon then holds the file's loan until the last part has arrived.
+//! `fcntl` sets later goes through the cache. The daemon then holds the file's *loan*, which keeps the file's cluster
+//! lock on this node, until the last part has arrived.
 //!
-//! No request marks the last part, but the writer holds the kernel's inode lock until then. So an own call queues for
-//! that lock. If that takes long, the writer may be waiting for a file that another node holds for the same reason. The
-//! daemon then releases the loan, and refuses a further part that would follow another node's record. The program sees
-//! a short write.
+//! No request marks the last part, but the writer holds the kernel's inode lock until then. So the daemon queues for
+//! that lock, with a system call on its own mount. If that takes long, the writer may be waiting for a file that
+//! another node holds for the same reason. The daemon then releases the loan, and refuses a further part that would
+//! follow another node's record. The program sees a short write.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Serves the requests about an inode's attributes and extended attributes, and the ioctls.
 //!
 //! GETATTR is also the kernel's *search* of a directory: the permission check before it uses a name there. So it waits
-//! until stale names are dropped (`directories.rs`), and until the kernel's size is right (`sizes.rs`). `mod.rs`
-//! defines glock, loan, keep, pin and fetch. The *hold time* is the minimum length of a loan.
+//! until stale names are dropped (`directories.rs`), and until the kernel's size is right (`sizes.rs`). A file's *loan*
+//! keeps its glock (cluster lock) on this node while the kernel may cache its pages, for at least the *hold time*.
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
@@ -86,7 +86,7 @@ impl Call {
                 return Ok(Progress::NeedsNames);
             }
             Ok(look) => look,
-            // The daemon cannot pin a working directory or an open pipe, because the kernel sends no request for them.
+            // Other nodes can free a working directory or an open pipe, because the kernel does not report its use.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let shown = self.inode.state().shown.clone();
                 let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);

@@ -1,7 +1,7 @@
 //! Keeps an uncached read (`direct.rs`) from losing its bytes if its buffer is a shared mapping of the volume.
 //!
 //! The kernel pins the buffer's pages in memory before it sends the request. If another node then wants the mapped
-//! file, a *recall* (see `mod.rs`) drops those pages, and the answer goes into pages that belong to no file:
+//! file, the daemon *recalls* (invalidates) those pages, and the answer goes into pages that belong to no file:
 //!
 //! ```text
 //! reader                 kernel                          daemon
@@ -28,7 +28,7 @@ use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use crate::filesystem::locked;
 
-/// With more reading threads, the daemon forgets the last requests of all.
+/// The maximum number of threads in `Buffers::readers`. At this limit, the daemon clears that table.
 const READERS_MAX: usize = 4096;
 
 /// How long a thread may take to fall asleep after it has sent its request.

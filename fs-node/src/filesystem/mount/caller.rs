@@ -1,4 +1,4 @@
-//! Identifies the thread that sent a request, and reads hints about its state from `/proc`.
+//! Identifies the thread that sent a FUSE request, and reads hints about its state from `/proc`.
 //!
 //! A hint may save time or avoid an error. Correct answers and the end of a wait never depend on one, because a thread
 //! outside the daemon's PID namespace has no entry. This file reads only `status` and `comm` of other programs, for
@@ -15,7 +15,7 @@ use fs_core::kernel_names::Asker;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
-/// How long one of the daemon's threads has to wait for a lock before it counts as stuck, with a hint and without.
+/// How long a daemon's thread must wait before it counts as stuck: if `/proc` shows it blocked, and if it has no entry.
 const STUCK_MIN: Duration = Duration::from_millis(1);
 const STUCK_UNSEEN: Duration = Duration::from_millis(20);
 

@@ -1,4 +1,4 @@
-//! Counts a mount's requests, invalidations and waits by kind.
+//! Counts a FUSE mount's requests, invalidations and waits by kind.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use crate::filesystem::locked;
 pub struct MountCounters {
     /// Requests of the kernel, by their FUSE names.
     pub requests: Vec<(&'static str, u64)>,
-    /// What the daemon made the kernel drop: `pages`, `repair` (pages that lack a write), `attributes`, `size` or
+    /// What the daemon made the kernel drop: `pages`, `repair` (pages outdated by a write), `attributes`, `size` or
     /// `names`.
     pub invalidations: Vec<(&'static str, u64)>,
     /// Waits and their total time: for the `glock` of a file's pages, and for the kernel's `invalidation` of them.

@@ -1,11 +1,11 @@
-//! The state that a mount's requests share ([`Daemon`]), the context of one request ([`Call`]), and the thread pools.
-//! `mod.rs` defines glock, loan, recall, pin, own call, task and lock graph.
+//! The state that a FUSE mount's requests share ([`Daemon`]), one request's context ([`Call`]), and the thread pools.
+//! A file's *loan* keeps its glock (cluster lock) on this node while the kernel may cache its pages, until a *recall*
+//! drops them. A *pin* keeps all nodes from freeing an inode. An *own call* is the daemon's system call on its mount.
 //!
 //! The thread that reads a request must not block until another thread can take over the reading (`fuse/readers.rs`).
 //! All other work runs in separate pools, so that waiting jobs cannot occupy the threads that would wake them.
 //!
-//! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together
-//! with the methods of `Daemon` that use it.
+//! The files of this folder import each other, because each has a part of `Daemon`'s state and the methods that use it.
 
 use std::cell::Cell;
 use std::io;
@@ -41,10 +41,10 @@ use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 
-/// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
+/// The maximum number of threads in a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
-/// A helper may block on a kernel lock that a waiting program holds, so no helper's job may queue. An inode needs few.
+/// The limit for the pool `helpers`. Its jobs must never queue: one may block on a kernel lock of a waiting program.
 const HELPERS_MAX: usize = 1 << 15;
 
 /// How often the daemon polls a thread whose progress causes no request.
@@ -91,7 +91,7 @@ pub(super) struct Daemon {
     pub(super) waiters: Waiters,
     pub(super) pause: Pause,
     pub(super) changes: Changes,
-    /// Lower handles are those of earlier daemons.
+    /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
     pub(super) kernel: OnceLock<Arc<Kernel>>,
     pub(super) abilities: OnceLock<Abilities>,
@@ -115,7 +115,7 @@ pub(super) struct Daemon {
     /// Inodes without a name that the kernel has forgotten.
     pub(super) to_free: Mutex<Vec<Inum>>,
     started: Instant,
-    /// Tasks of the lock graph that no thread uses now.
+    /// Lock owner ids (*tasks*) that no thread uses now.
     idle_owners: Mutex<Vec<Owner>>,
     busy: AtomicUsize,
     last_id: AtomicU64,
@@ -274,7 +274,7 @@ type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
 pub(super) struct Call {
     pub(super) daemon: Arc<Daemon>,
     pub(super) inode: Arc<Inode>,
-    /// The inode's formal number (see `inodes.rs`) when the request arrived.
+    /// The inode's generation (gfs2's formal number) when the request arrived.
     pub(super) formal: u64,
     pub(super) caller: Caller,
     /// The task that requests its glocks. [`Self::spawn`] and [`Self::by`] assign one.

@@ -1,8 +1,8 @@
-//! Serves the I/O that bypasses the kernel's cache, and so needs no loan. `mod.rs` defines loan, pin and machine.
+//! Serves the FUSE reads and writes that bypass the kernel's page cache.
 //!
 //! By default these are only the reads of a handle with `O_APPEND`. With [`super::MountOptions::async_direct_io`] they
-//! are all direct I/O except appends, and any number of them run at once. The file's page machine ensures that none of
-//! their pages is cached meanwhile ([`fs_core::kernel_cache::KernelCache::bypass`]).
+//! are all direct I/O except appends, and any number of them run at once. A state machine for each file ensures that
+//! none of their pages is cached meanwhile ([`fs_core::kernel_cache::KernelCache::bypass`]).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Call {
-    /// Reads for a handle that bypasses the cache, or else for `O_DIRECT`. Begins on the reading thread.
+    /// Reads for a handle that bypasses the cache, or else for `O_DIRECT`. Begins on the `/dev/fuse` reader thread.
     pub(super) fn read_past_cache(
         self,
         bytes: Range<u64>,

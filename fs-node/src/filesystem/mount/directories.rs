@@ -1,7 +1,7 @@
-//! Runs the mount's name machine, [`fs_core::kernel_names::KernelNames`], so that the kernel uses no stale dentry.
+//! Runs the state machine [`fs_core::kernel_names::KernelNames`], so that the FUSE mount's kernel uses no stale dentry.
 //!
-//! After another node has had a directory, the kernel's next *search* of it, a GETATTR, waits. Meanwhile a *check*
-//! finds the cached names that have changed, and a *sweep* drops them. `mod.rs` defines machine and glock.
+//! After another node has locked a directory, the kernel's next *search* (a GETATTR to check permission) waits.
+//! Meanwhile a *check* finds the cached names that have changed, and a *sweep* makes the kernel drop them.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
-/// Lock these after an inode.
+/// The state machine and the requests that wait for it. Lock order: an inode's state first, then these mutexes.
 pub(super) struct Names {
     machine: Mutex<KernelNames>,
     waiters: Mutex<HashMap<u64, Waiter>>,

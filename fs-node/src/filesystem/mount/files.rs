@@ -1,7 +1,8 @@
-//! Serves the requests that create, open, sync, resize, seek in and close files.
+//! Serves the FUSE requests that create, open, sync, resize, seek in and close files.
 //!
-//! Each handle has a pin on its inode. An open waits until the kernel has the right size (`sizes.rs`), and an open for
-//! writing also for a loan in EX (`pages.rs`). `mod.rs` defines glock, machine, pin, loan, recall and cut.
+//! Each handle has a *pin*, which keeps all nodes from freeing its inode. An open waits until the kernel has the right
+//! size (`sizes.rs`). An open for writing also waits for a *loan* in EX, which keeps the file's glock (cluster lock) on
+//! this node while the kernel may cache pages (`pages.rs`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -176,7 +177,7 @@ impl Call {
             self.daemon.forget(number, 1);
             return reply(Err(Errno(libc::EISDIR)));
         }
-        // The kernel would take this answer's size without a lock, and cut the pages of other handles.
+        // The kernel would take this answer's size without a lock, and truncate the cached pages of other handles.
         let is_unused = matches!(self.with(number), Ok(it) if it.inode.state().handles == 0);
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
         let is_allowed = is_unused && self.look().is_ok_and(may_open);
@@ -308,7 +309,7 @@ impl Call {
             let result = owner.and_then(|owner| {
                 let call = self.by(owner);
                 let result = operation(&call);
-                // A failed operation may have changed the size, so the size machine has to read it again.
+                // A failed operation may have changed the size, so the daemon has to read it again.
                 if result.is_err() {
                     call.daemon.step_size(&call.inode, size::Input::Revoked);
                 }

@@ -13,7 +13,7 @@ use super::inodes::Errno;
 use crate::filesystem::node::{Grown, Growth};
 
 const MESSAGE_BYTES: usize = 4096;
-/// JSON takes at most six bytes for a character.
+/// The maximum length of an error text. It fits the message, since JSON takes at most six bytes for a character.
 const ERROR_CHARACTERS_MAX: usize = 600;
 
 /// `_IOWR('G', 0x80, char[MESSAGE_BYTES])`
@@ -27,7 +27,7 @@ fn encode(message: &impl Serialize) -> Vec<u8> {
 
 /// Calls [`crate::Node::grow`] in the daemon that serves `directory`, which must be in one of our mounts.
 ///
-/// If the daemon cannot be asked, or reports a failure.
+/// Fails if the daemon cannot be asked, or reports a failure.
 pub fn grow(directory: &Path, growth: Growth) -> io::Result<Grown> {
     let (file, mut message) = (File::open(directory)?, encode(&growth));
     // SAFETY: the buffer has the size that the command's number states.

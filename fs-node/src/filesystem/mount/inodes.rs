@@ -1,6 +1,7 @@
 //! The table of the inodes that the kernel knows, with the daemon's record of what the kernel caches of each. The
-//! kernel forgets inodes under memory pressure, and since Linux 6.18 also on request. `mod.rs` defines glock, machine,
-//! loan, recall, keep, repair, pin, pause, stand-in and lock graph.
+//! kernel forgets inodes under memory pressure, and since Linux 6.18 also on request. A *pin* keeps all nodes from
+//! freeing an inode. A file's *loan* keeps its glock (cluster lock) on this node while the kernel may cache its pages,
+//! until a *recall* drops them. A *repair* invalidates cached pages that may lack a write's bytes.
 //!
 //! An inode's number is its block. An entry holds no lock, so another node can free the inode and reuse that block. The
 //! *formal number*, gfs2's generation number, tells the two inodes apart.
@@ -59,19 +60,20 @@ pub(super) enum Job {
     Open(Reply<()>),
     /// Truncates or allocates. The function does that work as the given task, and answers.
     Resize(Reply<Owner>),
+    /// The daemon itself holds the loan, so that no recall begins.
     Keep(Reply<InService>),
     /// Direct I/O without a loan. While it is in service, the kernel caches no page of these bytes.
     Bypass(Range<u64>, Reply<InService>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
-    /// A request that the size machine has refused. It gets this error.
+    /// A request that fails with this error, because the kernel's size could not be corrected for it (`sizes.rs`).
     Refused(Box<Self>, Errno),
     /// A write that was applied, and waits for [`fs_core::kernel_cache::Output::Answer`].
     Answer(Result<u32, Errno>, Reply<u32>),
 }
 
 impl Job {
-    /// Describes the job to its file's machine.
+    /// Describes the job to its file's state machine, [`KernelCache`].
     pub(super) fn request(&self, id: u64) -> Request {
         let (kind, bytes) = match self {
             Self::Open(_) => (Kind::Open, 0..0),
@@ -134,7 +136,7 @@ pub(super) struct Inode {
 #[derive(Default)]
 pub(super) struct InodeState {
     pub(super) formal: u64,
-    /// For the lock graph: the name under which the mount last saw it, and the thread of the last request.
+    /// For lock listings: the name under which the mount last saw it, and the thread of the last request.
     pub(super) link: Option<Link>,
     pub(super) thread: u32,
     /// The kernel's id of the last request.
@@ -143,7 +145,7 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// The numbers of its stand-ins that the kernel has not forgotten.
+    /// The single-use inode numbers that stand in for it (`moved.rs`), and that the kernel has not forgotten.
     pub(super) stand_ins: Vec<u64>,
     /// The number of open files, and of those that allow a writable shared mapping.
     pub(super) handles: u32,
@@ -181,9 +183,9 @@ pub(super) struct InodeState {
     pub(super) unsynced: u64,
     /// Whether a write-back has failed because the node did.
     pub(super) has_lost_stores: bool,
-    /// The error of a write-back that a pause answered before it was applied. The next `fsync` reports it.
+    /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
-    /// The file's handles below this one are stale after a rejoin, and have no pin.
+    /// The file's handles below this one became stale when the mount rejoined the cluster, and have no pin.
     pub(super) first_handle: u64,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
@@ -195,7 +197,7 @@ pub(super) struct InodeState {
     pub(super) jobs: HashMap<u64, Job>,
     /// How many rounds of invalidation the present recall has begun.
     pub(super) passes: u32,
-    /// How often the loan has changed.
+    /// How many times the loan has changed.
     pub(super) loans: u64,
     /// The jobs of the writes that are being repaired, each with the repair's thread once that has started.
     pub(super) repairs: HashMap<u64, Option<u32>>,
@@ -222,7 +224,7 @@ impl InodeState {
         self.undropped_write.take_if(|write| *write == job);
     }
 
-    /// Returns whether the glock is not lent, and no machine expects an input.
+    /// Returns whether there is no loan, and neither state machine (`pages`, `size`) expects an input.
     pub(super) fn is_idle(&self) -> bool {
         self.pages.is_idle() && self.size.is_idle()
     }

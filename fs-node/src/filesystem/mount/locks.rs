@@ -27,7 +27,7 @@ use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// Blocking requests in progress. Each takes one of the session's operations in flight, which inode locks need too.
+/// The limit on blocking requests. Each takes one of the session's operations in flight, which inode locks need too.
 const LOCK_WAITS_MAX: usize = 4096;
 
 /// How often a delayed result checks whether the node has its lease again (`pause.rs`).
@@ -75,7 +75,7 @@ impl FileLocks {
         }
     }
 
-    /// Returns the programs' view of their locks, which is empty unless the mount may rejoin.
+    /// Returns the locks that programs believe they hold. They are tracked only if the mount may rejoin the cluster.
     pub(super) fn believed(&self) -> MutexGuard<'_, Believed> {
         locked(&self.believed)
     }
@@ -192,7 +192,7 @@ impl FileLocks {
                 _ = closed.wait_for(|&closed| closed) => Err(EIO),
                 result = work => result.map_err(errno),
             };
-            // A grant is worth nothing unless the lease runs.
+            // A grant is worth nothing unless the node's lease is valid.
             while result.is_ok() && node.is_paused() {
                 sleep(PAUSE_POLL_INTERVAL).await;
             }

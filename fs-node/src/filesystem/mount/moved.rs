@@ -1,5 +1,5 @@
-//! Answers the lookups of files and directories that another node has moved. `mod.rs` defines glock, machine, sweep,
-//! own call and errand.
+//! Answers the FUSE lookups of files and directories that another node has moved. A *sweep* is a notification that
+//! drops a directory's stale names under the kernel's lock on that directory.
 //!
 //! A system call that changes a name needs only the type and permissions of the inode there, because its request
 //! carries the name. If the real inode could mislead the kernel, the lookup gets a *stand-in*: the inode's attributes
@@ -11,8 +11,8 @@
 //! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
 //!
 //! [`fs_core::kernel_names`] asks for a stand-in if the inode is *in doubt*: a rename could find it under both its
-//! names. [`fs_core::kernel_places`] asks for one if a directory has a new parent. This file also runs that machine's
-//! *fetches*: own calls that look the directory up until the kernel has moved its dentry.
+//! names. [`fs_core::kernel_places`] asks for one if a directory has a new parent. This file also runs that state
+//! machine's *fetches*: the daemon looks the directory up on its own mount until the kernel has moved the dentry.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;

@@ -1,8 +1,8 @@
-//! Serves the requests that look up, create, link, remove, rename and list names, and FORGET.
+//! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET.
 //!
-//! On a shared volume they also inform the machines of `directories.rs` and `moved.rs`, which decide how long the
-//! kernel may cache a name, and whether a lookup gets a stand-in. `mod.rs` defines glock, machine, pin, own call and
-//! stand-in.
+//! On a shared volume they also inform the state machines of `directories.rs` and `moved.rs`, which decide how long the
+//! kernel may cache a name, and whether a lookup gets a *stand-in*: the inode's attributes under a single-use number. A
+//! *pin* keeps all nodes from freeing an inode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,8 +99,8 @@ impl Call {
         (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
     }
 
-    /// Reports a change of names to the machine, before another node can see it. Also drops the inodes' attributes: the
-    /// kernel updates the link count only of the inode that it looked up, which may be a stand-in or since replaced.
+    /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' attributes:
+    /// the kernel updates the link count only of the inode it looked up, which may be a stand-in or since replaced.
     fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.daemon.is_shared {
             (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));

@@ -1,4 +1,4 @@
-//! The settings of a mount.
+//! The settings of a volume's FUSE mount.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub struct MountOptions {
     pub inodes_max: usize,
     /// Whether every change is durable when its call returns. A remount can change this.
     pub sync: bool,
-    /// The same for changes of directories only.
+    /// Whether every change of a directory is durable when its call returns.
     pub dirsync: bool,
     /// Whether the kernel may cache names.
     pub name_cache: bool,
@@ -33,8 +33,8 @@ pub struct MountOptions {
     /// read is refused if its buffer may be a mapped file that another node uses, an asynchronous read does not ask for
     /// the size, and a modification time can be a second too old.
     pub async_direct_io: bool,
-    /// How long a file's pages stay in the kernel at least, before another node gets the file. Also how long the node
-    /// keeps a directory from other nodes at most, while its own changes follow each other closely.
+    /// The minimum time that a file's pages stay in the kernel before another node gets the file. Also the maximum time
+    /// that the node keeps a directory from other nodes while its own changes follow each other closely.
     pub hold: Duration,
     /// Whether the mount tracks unsaved changes and file locks, so that a new node can serve it if its session expires.
     pub may_rejoin: bool,

@@ -3,7 +3,7 @@
 //!
 //! Each call runs on a new thread with its own descriptor table. If it shared the daemon's, a killed daemon would never
 //! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests that open the call's file are
-//! answered without a glock (see `mod.rs`), because the daemon may hold one that another node is waiting for.
+//! answered without a glock (cluster lock), because the daemon may hold one that another node is waiting for.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -30,7 +30,7 @@ use super::daemon::{Daemon, POLL_INTERVAL};
 use super::names::{CACHED, Entry};
 use crate::filesystem::locked;
 
-/// The handle of a file that the daemon has opened itself. Those of programs are greater.
+/// The handle of a file that the daemon has opened itself. The handles of programs' files are greater than 0.
 pub(super) const OWN_HANDLE: u64 = 0;
 
 /// A name that is too long to exist. It is never cached, so using it always takes the kernel's lock on the directory.
@@ -78,7 +78,7 @@ impl PartialEq for OwnCall {
 }
 
 /// The state machine that tracks each directory's parent and name in the kernel. Own calls report their end to it, and
-/// may outlive the daemon. Lock it last.
+/// may outlive the daemon. Take no other mutex while holding this one.
 #[derive(Clone, Default)]
 pub(super) struct Places(Arc<Mutex<KernelPlaces<Arc<OwnCall>>>>);
 

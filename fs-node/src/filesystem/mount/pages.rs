@@ -1,8 +1,9 @@
-//! Runs each file's page machine, [`fs_core::kernel_cache::KernelCache`], which keeps cached pages coherent.
+//! Runs each file's state machine [`fs_core::kernel_cache::KernelCache`], which keeps the kernel's pages coherent.
 //!
-//! Requests enter the machine as [`Job`]s. This file carries out its outputs: it takes and lends the glock, passes jobs
-//! to `transfer.rs`, and invalidates pages. It also has the callbacks by which a glock recalls its loan or revokes the
-//! attributes. `mod.rs` defines these terms, and keep, repair, sweep and pause.
+//! FUSE requests enter it as [`Job`]s, and this file carries out its outputs. A *loan* keeps the file's glock (cluster
+//! lock) on this node while the kernel may cache pages. If another node wants the glock, a *recall* invalidates them in
+//! rounds (*passes*) and ends the loan. A *repair* invalidates the pages that may lack the bytes of a *suspect* write.
+//! In a *pause* the node has no lease, and all pages are invalidated.
 
 use std::mem::take;
 use std::ops::Range;
@@ -72,7 +73,7 @@ impl Daemon {
             drop(state);
             return job.end(EIO);
         }
-        // A waiting write has already made its pages valid, so programs can dirty them, and a pause's sweep saves them.
+        // A waiting write has already made its pages valid, so programs can dirty them, and a pause writes them back.
         let has_filled = |job: &Job| match job {
             Job::Write(write, _) if write.cached => {
                 write.offset < bytes.end && bytes.start < write.offset + write.data.len() as u64

@@ -1,11 +1,12 @@
 //! Runs a *pause*: the node's lease is not renewed, and it does not know whether the servers have declared it dead.
 //!
-//! A *beat* is the node's heartbeat on the disk ([`fs_core::tenure`]). `mod.rs` defines lease, machine and recall.
+//! A *beat* is the node's heartbeat on the disk ([`fs_core::tenure`]). A file's *machine* is the state machine that
+//! keeps its pages in the kernel coherent (`pages.rs`). An *early answer* is sent before its request has finished.
 //!
 //! | in a pause | so that |
 //! |---|---|
 //! | New requests wait in the *admission queue*. Those for pages wait in their file's machine, which has to know the locked pages. | Nothing is answered from the node's caches. |
-//! | The kernel loses its pages and attributes. Without a directory's attributes it uses none of its names. | Nothing is answered from the kernel's. |
+//! | The kernel loses its pages and attributes. Without a directory's attributes it uses none of its names. | Nothing is answered from the kernel's caches. |
 //! | Requests that began earlier go on until they need the device or a server. | Each has a result that was right while the lease ran. |
 //! | Write-backs and the requests of killed programs are answered early (`fuse/waiters.rs`). | Dirty pages can be dropped, and programs can end. |
 //! | Requests are admitted again after a beat has shown that the volume is still the cluster's, and the early answers are applied. | No `fsync` or unlock overtakes them. |

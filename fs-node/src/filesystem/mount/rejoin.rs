@@ -1,5 +1,5 @@
 //! Hands a mount whose session has expired to a new node. The kernel keeps its inodes and open files. The handles of a
-//! file that has lost a change or a file lock become *stale*: their calls go on failing. `mod.rs` defines pin.
+//! file that has lost a change or a file lock become *stale*: their calls go on failing.
 //!
 //! The daemon cannot tell which changes were lost with the old node. So a file counts as having lost some unless it was
 //! synced, or the node has saved everything, since its last change.
@@ -11,11 +11,11 @@ use super::caller::{Caller, program_of};
 use super::daemon::Daemon;
 use super::inodes::{EIO, Errno, Inode};
 
-/// Numbers the answered changes.
+/// Gives a sequence number to each change that the daemon has acknowledged to the kernel.
 #[derive(Default)]
 pub(super) struct Changes {
     last: AtomicU64,
-    /// All up to this one are durable.
+    /// All changes up to this number are durable.
     saved: AtomicU64,
 }
 
@@ -43,7 +43,7 @@ impl Daemon {
         }
     }
 
-    /// Notes a write-back that has failed. After an early answer, only the daemon can report that.
+    /// Notes a write-back that has failed. If it `was_answered` with success already, only the daemon can report that.
     pub(super) fn note_lost(&self, number: u64, errno: Errno, was_answered: bool) {
         if let Some(inode) = self.inodes.get(number) {
             let mut state = inode.state();
@@ -87,7 +87,7 @@ impl Daemon {
             let mut state = inode.state();
             let has_lost = had_lock || state.has_lost_stores || state.unsynced > saved;
             (state.unsynced, state.has_lost_stores) = (0, false);
-            // The replay has passed the old node's unlinked files on (`vfs/orphans/`), and a removal may be lost.
+            // The journal's replayer frees the old node's unlinked files (`vfs/orphans/`), and a removal may be lost.
             (state.is_nameless, state.write_back_error) = (false, None);
             state.pages.revive();
             let is_open = !state.pins.is_empty();

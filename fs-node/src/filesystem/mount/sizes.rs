@@ -1,8 +1,9 @@
-//! Runs each inode's size machine, [`fs_core::kernel_size::KernelSize`], which corrects the kernel's size and
-//! permissions after another node has changed them. That module explains raises, probes and the two kinds of call.
+//! Runs each inode's state machine [`fs_core::kernel_size::KernelSize`], which corrects the kernel's size and
+//! permissions after another node has changed them. A FUSE notification can only *raise* the size. Other changes need
+//! an *own call*, a system call of the daemon on its own mount. A *locked* call takes the kernel's inode lock, an
+//! *unlocked* one does not, and a *probe* only reads the kernel's size.
 //!
-//! A waiting request occupies no thread, and the corrections run in the pool [`Daemon::helpers`]. `mod.rs` defines
-//! machine, glock, holder, loan, keep, cut, own call and errand.
+//! A waiting request occupies no thread, and the corrections run in the pool [`Daemon::helpers`].
 
 use std::collections::HashMap;
 use std::io;
@@ -50,7 +51,7 @@ pub(super) struct SizeWork {
 struct Asked {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
-    /// A keep. Without it, the cut could zero bytes that another node has appended meanwhile.
+    /// Keeps the file on this node. Otherwise the kernel's truncation of its cache could zero another node's append.
     _loan: InService,
 }
 

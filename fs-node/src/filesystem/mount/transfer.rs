@@ -1,8 +1,8 @@
-//! Serves the reads, writes and write-backs that a file's page machine (`pages.rs`) has allowed under its loan.
+//! Serves the reads, writes and write-backs of the FUSE mount, once a file's state machine (`pages.rs`) allows them.
 //!
 //! A job may first have to wait until the kernel has the right size (`sizes.rs`). A write returns a [`Patch`] for each
-//! range in which cached pages may now be wrong, and the machine repairs those. `mod.rs` defines machine, loan, repair,
-//! keep, pin and cut.
+//! range in which cached pages may now be wrong, and the state machine *repairs* (invalidates) those. A *cut* is the
+//! kernel's truncation of its cached pages when its size drops, which zeroes the rest of the last page.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -170,7 +170,7 @@ impl Daemon {
         None
     }
 
-    /// Tells the size machine which size the kernel will derive from a write, and returns the function that answers it.
+    /// Tells `sizes.rs` which size the kernel will derive from a write, and returns the function that answers it.
     /// That size is wrong if an append was *misplaced*: written elsewhere than at the kernel's offset.
     fn follow_write(
         self: &Arc<Self>,

@@ -13,9 +13,9 @@ use super::daemon::Daemon;
 use super::inodes::InodeState;
 use crate::filesystem::locked;
 
-/// The most holders and waiters in a description. It bounds the reads of `/proc`.
+/// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
 const DESCRIBED_MAX: usize = 1024;
-/// The most directories in a path. Old names can form a circle.
+/// The maximum depth of a path. Outdated names can form a cycle.
 const DEPTH_MAX: usize = 64;
 
 /// A directory's number, and a name in it.

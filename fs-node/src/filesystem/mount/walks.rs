@@ -1,5 +1,5 @@
-//! Prefetches the glocks (see `mod.rs`) and blocks of a directory's inodes for a *walk*: a thread that uses the names
-//! of a listing one by one. This is unrelated to the fetches of `moved.rs`.
+//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes for a *walk*: a thread that uses the names
+//! of a listing one by one, as `ls -l` and `rm -r` do.
 //!
 //! Prefetching takes glocks from other nodes, so it is limited by *credit*: each name that the thread uses allows a few
 //! more ahead. The glocks are taken in EX only while the thread removes every file that it finds.
@@ -14,14 +14,14 @@ use fs_core::gfs2::disk::FileType;
 use super::daemon::Call;
 use crate::filesystem::locked;
 
-/// The most inodes that are prefetched for each one that is used.
+/// How many inodes may be prefetched for each one that is used.
 const CREDIT_PER_NAME: usize = 4;
-/// The least and the most inodes that a thread may fetch at once.
+/// The credit that a thread needs before a prefetch begins, and the maximum credit.
 const AHEAD_MIN: usize = 16;
 const AHEAD_MAX: usize = 256;
 /// After this many removals in a row, a thread is taken to remove the rest too.
 const REMOVALS_MIN: u32 = 4;
-/// With more walking threads, the daemon forgets all walks.
+/// The maximum number of tracked threads. One more makes the daemon forget all walks.
 const WALKS_MAX: usize = 256;
 
 pub(super) struct Walks {

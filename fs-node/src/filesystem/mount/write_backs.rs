@@ -1,5 +1,5 @@
 //! Makes the kernel write back *stores*, the changes that programs make through `mmap`, and waits for that. On its own,
-//! the kernel may delay them for half a minute. `mod.rs` defines loan, recall, own call and errand.
+//! the kernel may delay them for half a minute. An *own call* is the daemon's system call on its own mount.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::filesystem::locked;
 const FIRST_PROBE: Duration = Duration::from_millis(2);
 
 impl Daemon {
-    /// Waits for write-backs that outlast an invalidation. Before Linux 6.16 they use copies of the pages, and so can.
+    /// Waits for write-backs that outlast an invalidation. Before Linux 6.16 that happens, since they use copied pages.
     ///
     /// A probe that finds a write-back waits for the kernel's lock on the file, whose holder may wait for this
     /// invalidation. So further probes follow, and the first one that ends is enough.
@@ -54,7 +54,7 @@ impl Daemon {
             // The kernel only starts the write-backs. The second call's request is queued behind them.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
-                // The own call has failed. A recall works without access to the mount point, but empties the cache.
+                // The own call failed. A *recall* (invalidation) works without the mount point, but empties the cache.
                 let recall = |inode: &Arc<Inode>| {
                     let loans = inode.state().loans;
                     self.step(inode, Input::Recalled);

@@ -1,4 +1,4 @@
-//! Exclusive roles in the cluster, and the announcement of a node's address.
+//! Uses cluster locks to give a role to one node at a time, and to publish a node's name and address.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{Cancel, Node, NodeError};
 
 /// How long a node waits for the session of a crashed predecessor with the same name to end. Covers a lease, the
-/// margin, and a slow fence command.
+/// servers' safety margin after it, and a slow fence command.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 
 /// A role that only one node holds at a time. Released on drop, or when the node's session ends.
@@ -54,7 +54,7 @@ impl Node {
 
     /// Announces that the node `name` listens at `address` (`HOST:PORT`). Takes locks in a lockspace beside the
     /// volume's, so any client that may list locks can find the node. First waits for a predecessor's session to end,
-    /// which may take its lease and its fence.
+    /// which may last until its lease has expired and it is fenced.
     ///
     /// # Errors
     /// [`NodeError::Claimed`] if another node has this name. [`NodeError::Lockspace`] if a lock request fails.

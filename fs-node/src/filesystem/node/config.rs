@@ -1,4 +1,4 @@
-//! A node's configuration.
+//! The configuration of a node, which is one member of the cluster filesystem.
 
 use std::path::PathBuf;
 

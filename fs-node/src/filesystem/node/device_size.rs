@@ -20,6 +20,7 @@ const PREFIX: &str = "device blocks ";
 
 /// How long the other nodes have to measure again. A node that is joining or leaving needs a moment, too.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The interval between two checks of the other nodes.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Why the volume must not grow now.
@@ -99,7 +100,7 @@ async fn find_obstacle(volume: &Lockspace, blocks: u64) -> anyhow::Result<Option
             Some(&size) if size < blocks => {
                 let flags = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
                 let (nodes, name) = (client.lockspace(&nodes).await?, format!("{PREFIX}{size}"));
-                // The try is meant to fail.
+                // The try is meant to fail: its blocking callback makes the holders measure again.
                 drop(nodes.request(name, Mode::Ex, flags, Owner(0)).await);
                 obstacle = Some(Obstacle::Small(node.name));
             }

@@ -7,7 +7,7 @@ use crate::filesystem::cache::OpenError;
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::VolumeError;
 
-/// A node that cannot start, map or stop.
+/// Why a node cannot start, map a file or stop.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error(transparent)]

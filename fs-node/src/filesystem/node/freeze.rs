@@ -40,7 +40,7 @@ const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The steps that all nodes take in a freeze, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing. This step waits for nodes that are mounting or unmounting, and blocks further mounts.
+    /// Does no work. This step waits for nodes that are mounting or unmounting, and blocks further mounts.
     Gather,
     /// Writes back the programs' stores into mappings.
     Save,
@@ -105,8 +105,8 @@ impl StepLocks {
         taken.map_err(NodeError::Lockspace)
     }
 
-    /// Retakes all locks, because a lock gets only one callback. Holding `first` keeps freezers from the others
-    /// meanwhile.
+    /// Retakes all locks, because a lock gets only one callback. Holding `first`, the first step's lock, keeps freezers
+    /// from asking for the other locks meanwhile.
     async fn renew(&mut self, first: Guard) -> Result<(), LockError> {
         self.guards = vec![first];
         for step in &Step::ALL[1..] {
@@ -284,7 +284,8 @@ impl Member<'_> {
         Some(())
     }
 
-    /// Works on a step, and returns whether it is done. Once a barrier is closed, waits for other nodes are bounded.
+    /// Works on a step, and returns whether it is done. A closed *barrier* blocks one kind of operation, so from then
+    /// on waits for other nodes are bounded.
     fn attempt(&self, step: Step) -> Result<bool, IoError> {
         let (filesystem, volume) = (self.filesystem, &self.filesystem.volume);
         let barriers = volume.barriers();

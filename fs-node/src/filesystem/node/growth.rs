@@ -18,7 +18,7 @@ use crate::filesystem::vfs::GrowthError;
 pub enum Growth {
     /// Space, until the volume has this size. `None` stands for the device's size.
     Space { bytes: Option<u64> },
-    /// One journal of this size. `None` stands for the size of the node's own.
+    /// One journal of this size. `None` stands for the size of this node's journal.
     Journal { mib: Option<u32> },
 }
 
@@ -58,7 +58,7 @@ impl Node {
         }
         filesystem.publish_numbers(owner, self.inner.mounted.journal(), Duration::MAX)?;
         let is_changed = bytes() > bytes_before || matches!(growth, Growth::Journal { .. });
-        // Nothing can keep an old node from joining between the last check and the commit.
+        // Nothing can keep a node of an old version from joining between the last check and the commit.
         if is_changed && let Err(Obstacle::Old(node)) = self.check_nodes(0) {
             return Err(GrowthError::Refused(format!(
                 "the change is made, but {node} has joined meanwhile with an earlier version, and may have missed it; \
@@ -111,8 +111,8 @@ impl Node {
             }
             .into());
         }
-        // An attempt would fill the volume for a while, at the cost of the programs that write to it. The rest is for
-        // the journal's pointers and its node's files.
+        // Check first: a failing attempt would fill the volume for a while, at the cost of the programs that write to
+        // it. The margin is for the journal's indirect blocks and its statfs and quota files.
         let (needed, free) = (mib + mib / 50 + 2, filesystem.numbers(owner)?.free >> shift);
         if free < needed.into() {
             return Err(GrowthError::Refused(format!(

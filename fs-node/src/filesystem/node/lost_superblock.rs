@@ -18,8 +18,8 @@ use crate::filesystem::volume::{Uncached, Volume};
 const SECTOR_BYTES: usize = 512;
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The search ends after this many bytes without metadata. A journal has no such gap, so the search would have found
-/// the root before.
+/// The search ends after this many bytes without metadata. The journals before the root have no such gap, so the root
+/// cannot lie beyond one.
 const GAP_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the device with a superblock in memory, or `None` if it has no root directory either.

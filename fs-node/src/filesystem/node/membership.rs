@@ -1,13 +1,15 @@
-//! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`], which
-//! defines tenures, bids and beats.
+//! Ties a lockspace to one volume and the volume to that lockspace, with two sectors on the disk ([`fs_core::tenure`]).
+//! A *tenure* is one cluster's ownership of the volume, and a *bid* is the attempt to begin one. A *beat* is a
+//! heartbeat that the tenure's nodes write to the disk. *Reservations* are SCSI or NVMe persistent reservations, for
+//! which each node registers a *key*.
 //!
 //! Every node holds one lock in PR, whose value is the tenure's number and whether it uses reservations. A node that
 //! gets it in EX is the first, and bids for the volume. Any other node's failed try makes the holders write a beat, and
 //! it joins once it has seen that beat on its own device. A copy of the volume has the same UUID, journals and tenure,
 //! but no beat arrives on it.
 //!
-//! The lock lies in the nodes' lockspace ([`nodes_lockspace`]). In the volume's own, a node could be assigned a replay
-//! before it has proved that it has the right device.
+//! The lock lies in the nodes' lockspace ([`nodes_lockspace`]). In the volume's lockspace, a node could be assigned a
+//! replay before it has proved that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A node: one session with the lock server, one page cache, and the tasks that do I/O.
+//! A *node*, one member of the cluster filesystem: a session with the lock servers, a page cache, and the *tasks* (lock
+//! owners) that do I/O. A *glock* is a cluster lock that the node caches, as in gfs2.
 
 mod advisory;
 mod cancel;
@@ -71,7 +72,7 @@ pub struct Space {
 pub struct NodeCounters {
     /// Lock messages: operations sent and callbacks received.
     pub lock_messages: u64,
-    /// Page faults served, of user space's own accesses and of bounced copies.
+    /// Page faults served, for loads and stores in mappings and for copies through bounce buffers.
     pub faults: u64,
     /// Pages read from the volume.
     pub page_fills: u64,
@@ -308,7 +309,7 @@ impl Node {
         self.inner.filesystem.glocks.counters()
     }
 
-    /// Returns how often a task has waited for a lock server.
+    /// Returns how many times a task has waited for a lock server.
     #[must_use]
     pub fn glock_round_trips(&self) -> u64 {
         self.inner.filesystem.glocks.round_trips()

@@ -1,13 +1,14 @@
-//! Mounting: takes a journal, and replays all dirty journals that have no owner.
+//! Mounts a volume on this node: takes a journal, and replays all dirty journals that have no owner.
 //!
 //! A journal belongs to the node that holds its glock in EX. A mounting node takes the first free one, and replays it
 //! if it is dirty. After the whole cluster went down, the first node replays the others too. One glock serializes all
-//! mounts. A node runs the replays assigned to it on opening the lockspace before it takes any lock
+//! mounts. When a node opens the lockspace, the cluster may assign it replays, which it runs before it takes any lock
 //! ([`super::recover`]).
 //!
 //! A clean journal does not show that a dead node's removed files are freed: a tool or a kernel may have replayed it.
-//! Only a *settled* one does ([`journal::Head::is_settled`]). A node that finds an unsettled journal takes the work
-//! over and settles that journal. The node's own journal stays unsettled until the node has done the work and leaves.
+//! Only a journal that is marked *settled* does ([`journal::Head::is_settled`]). A node that finds an unsettled journal
+//! takes the work over and settles that journal. The node's own journal stays unsettled until the node has done the
+//! work and leaves.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -36,8 +37,9 @@ use crate::filesystem::volume::{Log, Uncached, Volume, now};
 /// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
 const GLOCKS_KEPT: usize = 1 << 18;
 
-/// How long a node waits for a journal. Its predecessor's becomes free after the fence and the replay.
+/// How long a node waits for a journal. A crashed predecessor's journal becomes free after the fence and the replay.
 const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The interval between two attempts to take a journal.
 const JOURNAL_WAIT: Duration = Duration::from_millis(100);
 
 /// The ownership of a journal. On a read-only volume a node owns none.
@@ -139,7 +141,7 @@ pub(super) fn mount(
         directory_turn: OnceLock::new(),
         retirement,
     });
-    // The cache owns the volume.
+    // A weak reference avoids a cycle, because the cache owns the volume.
     let written = Arc::downgrade(&filesystem.cache);
     filesystem.volume.log().set_data(move |number| {
         let inode = written.upgrade().and_then(|cache| cache.cached(number));

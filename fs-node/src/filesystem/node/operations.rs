@@ -14,7 +14,7 @@ use super::Task;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::SetAttributes;
 
-/// The most symbolic links followed in one path, as in Linux.
+/// The maximum number of symbolic links followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
 impl Task {

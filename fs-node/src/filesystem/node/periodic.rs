@@ -18,13 +18,15 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECKS_PER_COMMIT: u32 = 5;
 /// Checks between write-backs of the node's own page cache, as in the kernel. A mount's data bypass that cache.
 const CHECKS_PER_WRITE_BACK: u32 = 30;
-/// Leaves time for further attempts within the 30 s of gfs2's mount option `statfs_quantum`.
+/// How often the statfs counts are published. Leaves time for further attempts within the 30 s of gfs2's mount option
+/// `statfs_quantum`.
 const NUMBERS_EVERY: Duration = Duration::from_secs(20);
-/// Readers of the statfs counts queue behind this wait, which a dead node would prolong until it is fenced.
+/// How long the publisher waits for the statfs counts' glock. Their readers queue behind this wait, which a dead node
+/// would prolong until it is fenced.
 const NUMBERS_WAIT_MAX: Duration = Duration::from_millis(250);
-/// As often as dirty pages are written back.
+/// How often cached modification times are written: as often as dirty pages.
 const TIMES_EVERY: Duration = Duration::from_secs(30);
-/// gfs2's mount option `quota_quantum`.
+/// How often quota changes are published: gfs2's mount option `quota_quantum`.
 const QUOTAS_EVERY: Duration = Duration::from_secs(60);
 /// The unit of a glock's age.
 const AGEING_EVERY: Duration = Duration::from_secs(10);
@@ -32,7 +34,7 @@ const AGEING_EVERY: Duration = Duration::from_secs(10);
 const AGE_MAX_UNLOCKED: u32 = 6;
 /// The same for any other glock, whose cached blocks and pages go with it.
 const AGE_MAX_CACHED: u32 = 90;
-/// The most idle glocks that are released at once, so that programs do not queue behind them.
+/// The maximum number of idle glocks that are released at once, so that programs do not queue behind them.
 const RELEASED_MAX: usize = 4096;
 /// Smaller changes of free space are not published early, because that takes the counts' glock from all other nodes.
 const EARLY_BYTES_MIN: u64 = 1 << 20;

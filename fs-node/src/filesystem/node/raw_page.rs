@@ -1,4 +1,5 @@
-//! One page of a file as it is on the volume.
+//! Reads and writes a file's first page directly on the device, for callers that exclude other nodes by their own
+//! locks.
 
 use std::io;
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //!
 //! The cluster assigns each replay to a survivor ([`Lockspace::replay_wanted`]), which finds the journal by the session
 //! number in its headers. The survivor takes no glock: the dead node's locks stay until the replay is reported, so no
-//! node accesses those blocks meanwhile.
+//! node accesses those blocks meanwhile. Afterwards it completes the dead node's *unfinished work*, such as freeing its
+//! unlinked files.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +49,7 @@ struct Shared {
     stopping: Notify,
     replayed: AtomicU64,
     filesystem: OnceLock<Weak<Filesystem>>,
-    /// Held from a replay's order until the dead node's unfinished work is queued.
+    /// Held from the assignment of a replay until the dead node's unfinished work is queued.
     replaying: tokio::sync::Mutex<()>,
 }
 
@@ -167,8 +168,8 @@ async fn wait(
     }
 }
 
-/// Removes the key of the session `dead`, if the volume uses reservations. Until then its journal can still change.
-/// Blocks the thread.
+/// Removes the disk's key for the session `dead`, if the volume uses persistent reservations. Until then its
+/// journal can still change. Blocks the thread.
 async fn fence(volume: &Volume, dead: SessionId) -> io::Result<()> {
     match volume.registration() {
         Some(own) => own.fence(Some(dead)).await,

@@ -1,5 +1,6 @@
-//! Prepares a volume that must not be written. Names and data need none of the system files, so damage to those costs
-//! only a warning.
+//! Opens a volume for `--read-only`, even if it is damaged: journals are replayed in memory, and nothing is written.
+//! Names and data need none of gfs2's system files (journals, statfs counts, resource group index), so damage to those
+//! costs only a warning.
 
 use std::io;
 use std::sync::Arc;

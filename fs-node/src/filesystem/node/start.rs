@@ -1,4 +1,5 @@
-//! Starting a node. A failed or cancelled start closes its session, so that the cluster does not fence the node.
+//! Starts a node: opens the volume, joins the cluster, takes a journal and starts the background threads. A failed or
+//! cancelled start closes its session, so that the cluster does not fence the node.
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
@@ -119,8 +120,8 @@ impl Node {
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
-            // Only the later check is free of races, but by then the node may have an assigned replay, and be unable to
-            // leave.
+            // Only the second check, in `join`, is free of races, but by then the node may have an assigned replay, and
+            // be unable to leave.
             check_no_offline_writer(&config, &volume, &client, cancel)?;
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)

@@ -1,8 +1,9 @@
 //! Stopping a node, with or without its lock servers.
 //!
 //! Saving the programs' changes needs only the lease, so it comes first. The rest may wait for the servers. If they
-//! stay unreachable, a second thread aborts the wait: the journal then stays dirty, and the node's last words on the
-//! volume (`store/last_words.rs`) make a fence before the replay unnecessary.
+//! stay unreachable, a second thread aborts the wait: the journal then stays dirty, and the node writes its *last
+//! words*, a sector which attests that it has stopped writing (`store/last_words.rs`). They make a fence before the
+//! replay unnecessary.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -21,8 +22,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The servers count as unreachable if they have not renewed the lease for two thirds of it, or for this long.
 const UNRENEWED_MAX: Duration = Duration::from_secs(10);
 
-/// How long a node waits for a pause to end, and then for a leader to receive its *goodbye*, the message that closes
-/// the session. Each is longer than an election.
+/// How long a node waits for an expired lease to be renewed, and then for a leader to receive its *goodbye*, the
+/// message that closes the session. Each is longer than an election.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 

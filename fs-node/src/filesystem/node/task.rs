@@ -1,4 +1,4 @@
-//! Tasks, their calls for I/O, and open inodes.
+//! *Tasks*, through which a program that embeds a node reads, writes and opens files. Each task is one lock owner.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::filesystem::io::{self, IoContext, IoError, Outcome, UserBuf};
 use crate::filesystem::vfs::Filesystem;
 
 impl Node {
-    /// Creates a task for the calling thread. The lock graph shows it as `name`.
+    /// Creates a task for the calling thread. Listings of lock holders and waiters show it as `name`.
     #[must_use]
     pub fn task(&self, name: &str) -> Task {
         let owner = self.inner.filesystem.glocks.task(name);

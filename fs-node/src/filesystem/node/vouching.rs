@@ -1,5 +1,9 @@
-//! A node's part in [`dlm_admin::vouching`]: it vouches for its predecessors and for nodes that have left their last
-//! words on the volume (`store/last_words.rs`), and lets others vouch for it.
+//! A node's part in [`dlm_admin::vouching`]. To *vouch* for a session is to tell the cluster that it has stopped
+//! writing, so that its locks are released without a fence.
+//!
+//! A node vouches for its ended predecessors on this host, and for nodes that have left *last words*: a sector on the
+//! volume which attests that they have stopped (`store/last_words.rs`). It keeps a *record* of its own session on this
+//! host, so that a successor can vouch for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +19,12 @@ use super::{Cancel, NodeConfig};
 use crate::filesystem::store::last_words;
 use crate::filesystem::volume::Volume;
 
-/// A node writes its last words with a third of its lease left, so they are read before its fence begins.
+/// How often the node reads the others' last words. A node writes them with a third of its lease left, so they are read
+/// before its fence begins.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// Last words are usually followed by the closing of the session, which is cheaper for the cluster.
+/// The delay before the node vouches for last words. They are usually followed by the closing of the session, which is
+/// cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct Vouching {

@@ -132,7 +132,8 @@ pub(crate) fn write_blocks<'a>(
 /// The smallest block of a volume.
 const SECTOR_BYTES_MIN: usize = 512;
 
-/// A device that is only read. A rescue uses it for a volume whose blocks are smaller than the device's sectors.
+/// A read-only view of a device that allows reads of partial sectors. `--read-only` needs it for a volume whose blocks
+/// are smaller than the device's sectors.
 #[derive(Debug)]
 pub(crate) struct Sectors(pub(crate) Arc<dyn Store>);
 

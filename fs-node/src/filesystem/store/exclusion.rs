@@ -1,8 +1,8 @@
 //! Keeps a node from mounting while `mkfs`, `replay` or `quotacheck` writes the volume.
 //!
-//! On one machine, a [`Usage`] does that. Across machines, a session does: the command joins the cluster under
-//! [`writer_name`] and then looks for nodes; a node opens the volume's lockspace and then looks for that name. So at
-//! least one sees the other.
+//! On one machine, a [`Usage`] does that: a mark on the volume that other processes respect. Across machines, a session
+//! does: the command joins the cluster under [`writer_name`] and then looks for nodes; a node opens the volume's
+//! lockspace and then looks for that name. So at least one sees the other.
 //!
 //! A lock would not work. In the volume's lockspace, dead nodes keep their locks, and the cluster would order the
 //! command to replay their journals. A node may lack access to any other lockspace.
@@ -31,9 +31,9 @@ pub(crate) fn mark_mounted(path: &Path) -> Result<Usage, VolumeError> {
     Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
 }
 
-/// Returns the volume's disk if it is set to use reservations. A key belongs to a machine, so the node must then be
-/// this machine's only one. An earlier node counts until its last write has ended, because the new key would let that
-/// write through.
+/// Returns the volume's disk if it is set to use persistent reservations. A reservation key belongs to a machine,
+/// so the node must then be this machine's only node. An earlier node counts until its last write has ended, because
+/// the new key would let that write through.
 pub(crate) fn disk_with_reservations(
     path: &Path,
     device: &dyn Store,

@@ -1,5 +1,9 @@
-//! One pass of a direct I/O: drives one [`LockSet`], from locking the *target* (the file that is read or written) to
-//! releasing all locks.
+//! One *pass* of a direct I/O: locks the *target* (the file that is read or written), transfers a part of the buffer,
+//! and releases all locks.
+//!
+//! The buffer may be mapped from other files, whose glocks the pass then needs too. A [`LockSet`] is the state machine
+//! that decides, by the task's *policy*, how to take them without deadlock. This file carries out its actions. A
+//! *piece* is a part of the buffer in one kind of memory, and a *bounced* piece is copied through a buffer of the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +35,7 @@ const CHUNK_PINS: usize = 256;
 pub(super) enum Exit {
     /// The pass reached its end, or the kernel stopped at unmapped plain memory.
     Done,
-    /// The policy leaves the direct path.
+    /// The policy continues the I/O through bounce memory or the page cache.
     Left(Why),
     /// The buffer's next page is unavailable.
     Stopped,
@@ -39,8 +43,11 @@ pub(super) enum Exit {
 
 /// The next step of the walk over the buffer.
 enum Flow {
+    /// Continue with the next piece.
     Go,
+    /// Pin the current page, then continue.
     Pin,
+    /// The pins were dropped: restart at the first byte that is not transferred.
     Rewalk,
     Exit(Exit),
 }

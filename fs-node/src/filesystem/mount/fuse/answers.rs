@@ -49,7 +49,7 @@ refusals! {
 pub(super) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
 
-    /// Releases the handle or lookup count of a result that comes after an early answer (see `waiters.rs`).
+    /// Releases the handle or lookup count of a result whose request was already answered with an error (`waiters.rs`).
     fn take_back(_: T, _: &Arc<Daemon>, _inode: u64) {}
 }
 

@@ -1,5 +1,6 @@
-//! Takes a decoded request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
-//! `../mod.rs` defines pause, own call and errand, and `readers.rs` the reading thread and its turn.
+//! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
+//! In a *pause* the node has no lease, and requests wait to be *admitted*. An *own call* is the daemon's system call on
+//! its own mount, and its *errand* is its purpose. A *turn* is the reading thread's run of one handler (`readers.rs`).
 
 use std::sync::Arc;
 
@@ -78,7 +79,7 @@ impl Arrival {
         Self { effect, ..self }
     }
 
-    /// Makes the request fail if its handle has become stale in a rejoin.
+    /// Makes the request fail if its handle became stale when the mount rejoined the cluster.
     pub(super) fn through(self, handle: FileHandle) -> Self {
         let refusal = self.check(handle).err();
         Self { refusal, ..self }

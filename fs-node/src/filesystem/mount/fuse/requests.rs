@@ -1,5 +1,5 @@
-//! Implements fuser's handlers: each decodes a request and passes it on through `dispatch.rs`. `../mod.rs` defines
-//! glock, pin, pause, own call and stand-in.
+//! Implements fuser's handlers: each decodes a request and passes it on through `dispatch.rs`. An *own call* is the
+//! daemon's system call on its own mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
 //!
 //! After `ENOSYS`, the kernel does three things itself. It serves `statx` from GETATTR, which has all that gfs2 stores,
 //! and `copy_file_range` through its pages. If there are no other nodes, it also opens directories and caches listings.
@@ -34,8 +34,8 @@ use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
-/// Linux 6.1 has all of these. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO` is an
-/// option, because the kernel then takes the empty answer to a direct read for the end of the file.
+/// Required features, all in Linux 6.1. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO`
+/// is an option, because the kernel then takes the empty answer to a direct read for the end of the file.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPLICIT_INVAL_DATA)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
@@ -47,9 +47,9 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPORT_SUPPORT)
     .union(InitFlags::FUSE_HAS_IOCTL_DIR);
 
-/// The kernel's default limit.
+/// The maximum size of a WRITE request: the kernel's default limit.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// The smallest entry of a listing.
+/// The size of the smallest entry in a READDIR reply.
 const LISTED_BYTES_MIN: usize = 32;
 
 impl fuser::Filesystem for Requests {
@@ -75,7 +75,7 @@ impl fuser::Filesystem for Requests {
     }
 
     fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), fuser::Errno> {
-        // Programs expect EINTR only from a wait for a file lock. That may have begun, or still await admission.
+        // Programs expect EINTR only from a wait for a file lock. That request may be running, or still be queued.
         let daemon = self.daemon();
         daemon.locks.interrupt(id.0);
         daemon.admit(None, Admission::All, move |it| it.locks.interrupt(id.0));
@@ -435,7 +435,7 @@ impl fuser::Filesystem for Requests {
         let it = self.take(request, "flush", node);
         let (stale, reply) = (it.check(handle), it.accept(reply));
         let done = Box::new(move |result| reply(stale.and(result)));
-        // A close without locks need not wait in a pause. Passing no id lets a killed program's close still unlock.
+        // A close without locks need not wait for the lease. Without an id, a killed program's close still unlocks.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
             true => Admission::All,
             false => Admission::None,

@@ -15,7 +15,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::synchronous::SyncOption;
 
-/// Larger reads suit the device, but a page fault reads as much again whenever another node has had the file.
+/// The kernel's read-ahead. More suits the device, but a page fault rereads it all after another node used the file.
 const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {

@@ -1,5 +1,5 @@
-//! Holds the replies to all unanswered requests, so that a pause (`../pause.rs`) can answer some of them *early*: a
-//! write-back with success before it is applied, and other requests with an error.
+//! Holds the replies to all unanswered FUSE requests. During a *pause*, while the node has no lease, the daemon answers
+//! some of them *early*: a write-back with success before it is applied, and other requests with an error.
 //!
 //! The kernel lets no program exit while the daemon has its request, and drops no dirty page before its write-back is
 //! answered. A request that has begun still runs to its end after an early answer, once the node has its lease again.
@@ -30,7 +30,7 @@ pub(super) enum Effect {
     Change,
     /// The kernel holds the file's write-backs back until the answer.
     Truncation,
-    /// With its length in bytes.
+    /// Writes dirty mapped pages, of this length in bytes.
     WriteBack(u32),
     Lock,
     Sync,

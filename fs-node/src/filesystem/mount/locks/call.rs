@@ -1,4 +1,5 @@
-//! Runs one file lock request from its arrival to its result, in a turn of its owner (see `owners.rs`).
+//! Runs one fcntl(2) or flock(2) request of a mount. The requests of one owner in one file take *turns* at changing its
+//! locks. A new request *displaces* a blocked one, which then retries (`owners.rs`).
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,11 +12,11 @@ use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// The most server locks for all programs on a mount: an eighth of a session's default limit, which leaves the rest for
-/// the filesystem's own. A whole file takes one, and a reader of an SQLite database about 40.
+/// The limit on server locks for all programs on a mount: an eighth of a session's default limit, which leaves the rest
+/// for the filesystem's own. A whole file takes one, and a reader of an SQLite database about 40.
 const MOUNT_LOCKS_MAX: usize = 1 << 17;
 
-/// How often `F_GETLK` looks for the holder of a range that changes hands, or whose holder is unknown in a recovery.
+/// How many times `F_GETLK` looks for a range's holder, which may change meanwhile or be unknown in a recovery.
 const GETLK_ATTEMPTS: usize = 3;
 
 pub(super) struct Table {

@@ -30,8 +30,8 @@ pub(super) enum Who {
 }
 
 impl Who {
-    /// Returns the owner's number for the lock manager, which is the same in all files and above those of the node's
-    /// tasks. It has 53 bits, so that no JSON parser rounds it. Mutual exclusion does not depend on it.
+    /// Returns the owner's number for the lock manager, which is the same in all files and above the numbers of the
+    /// node's tasks. It has 53 bits, so that no JSON parser rounds it. Mutual exclusion does not depend on it.
     pub(super) const fn owner(self) -> Owner {
         const FIRST: u64 = 1 << 52;
         let (Self::Fcntl(number) | Self::Flock(number)) = self;
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_without_locks_goes_with_its_last_request() {
+    fn an_owner_without_locks_is_removed_after_its_last_request() {
         let (mut owners, who) = (Owners::default(), Who::Fcntl(1));
         owners.enter(7, who);
         owners.enter(7, who);
