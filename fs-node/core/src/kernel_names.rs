@@ -3,7 +3,8 @@
 //! This is a pure state machine, and its *driver* is the FUSE daemon. No other node waits for it. When the node gives
 //! up a directory's *glock* (its cluster lock), the driver drops the directory's attributes. The kernel needs them for
 //! a permission check before it uses any name there, so it sends a request, the *search*. That waits while a *check*
-//! finds the stale names, and a *sweep* drops them. A name's *lifetime* is its entry timeout.
+//! finds the stale names, and a *sweep* drops them. A name's *lifetime* is its entry timeout. A thread *applies* an
+//! answer when it wakes up and updates the dentry.
 //!
 //! ```text
 //! other node    program          machine                    driver
@@ -47,13 +48,13 @@ use glock_core::Tick;
 
 use crate::gfs2::disk::Inum;
 
-/// The most names of a directory that are cached at once. A check looks each of them up.
+/// The maximum number of cached names in a directory. A check looks each of them up.
 pub const NAMES_MAX: usize = 16_384;
 
 /// If a directory has more finds, a sweep clears them.
 const FINDS_MAX: usize = 4096;
 
-/// The most threads that may not have applied their last answer yet.
+/// The maximum number of threads that may not have applied their last answer yet.
 const UNAPPLIED_MAX: usize = 4096;
 
 pub type Name = Vec<u8>;
@@ -68,6 +69,7 @@ pub struct Asker {
     pub request: u64,
 }
 
+/// What a waiting request is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Need {
     /// Answers with the directory's attributes, after which the kernel uses its cached names.
@@ -160,9 +162,9 @@ struct Waiter {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Sweep {
     stale: Vec<(Name, u64)>,
-    /// The inodes whose doubts it ends.
+    /// The inodes whose doubts this sweep ends.
     doubted: BTreeSet<u64>,
-    /// The finds that it ends, unless the node gives up the glock meanwhile.
+    /// The finds that this sweep ends, unless the node gives up the glock meanwhile.
     finds: BTreeMap<u64, Find>,
     ends_change: bool,
     is_stuck: bool,
@@ -205,6 +207,7 @@ struct Lifetime {
     unapplied: u32,
 }
 
+/// What applying an answer does: it starts the lifetime of an inode's name, or changes these directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Effect {
     BeginsLifetime(u64),
@@ -226,7 +229,7 @@ pub struct KernelNames {
     directories: BTreeMap<u64, Directory>,
     /// By inode. Without an entry, all its names have expired.
     lifetimes: BTreeMap<u64, Lifetime>,
-    /// By inode and directory: the finds from before another node had that directory.
+    /// By inode and directory: the finds from before this node gave up that directory's glock.
     doubts: BTreeMap<(u64, u64), Find>,
     /// By inode, its [`Inum::formal`] when the kernel found it, which tells apart the inodes that a block has held.
     formals: BTreeMap<u64, u64>,

@@ -37,7 +37,7 @@ pub struct Place {
     pub name_hash: u64,
 }
 
-/// Whether a lookup's fetch has got the parent's lock.
+/// Whether a lookup's fetch has got the parent's lock (`Free`), or another thread keeps holding it (`Taken`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Probe {
     #[default]
@@ -51,7 +51,7 @@ pub enum Probe {
 pub enum Answer {
     Itself,
     StandIn,
-    /// Nothing yet: it waits for a [`Probe`].
+    /// No answer yet: the lookup waits for a [`Probe`].
     Later,
 }
 
@@ -118,7 +118,8 @@ struct Fetch<C> {
     outcome: Option<Outcome>,
     /// Whether a program has got the directory itself, which usually moves it. Used only if the driver cannot fetch.
     is_shown: bool,
-    /// Whether an earlier fetch was still running at its start. That fetch outlasts all earlier lookups of its name.
+    /// Whether an earlier fetch was still running when this one started. The earlier fetch outlasts all earlier lookups
+    /// of the name that it fetches.
     has_rival: bool,
 }
 
@@ -180,7 +181,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         Some(&self.directories.get(&number)?.fetch.as_ref()?.call)
     }
 
-    /// Returns a fetch that a search of `parent` has to wait for. Without a `thread`, that of any thread counts.
+    /// Returns a fetch that a search of `parent` has to wait for. If `thread` is `None`, any thread's fetch counts.
     #[must_use]
     pub fn awaited(&self, parent: u64, thread: Option<u32>) -> Option<&C> {
         let mut all = self.arrivals.iter().filter(|it| it.parent == parent);
@@ -249,7 +250,10 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
             .get(&number)
             .is_some_and(|it| it.place == place);
         self.put(number, place);
-        let whereabouts = self.directories.get_mut(&number).expect("it was just put");
+        let whereabouts = self
+            .directories
+            .get_mut(&number)
+            .expect("the directory was just inserted");
         whereabouts.has_stand_in |= answer == Answer::StandIn;
         let last = whereabouts.fetch.take();
         if !is_elsewhere {

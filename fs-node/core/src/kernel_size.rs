@@ -1,6 +1,7 @@
 //! Keeps the kernel's size (`i_size`) and permissions of one inode correct, under a FUSE mount that other nodes share.
 //!
-//! This is a pure state machine, and its *driver* is the FUSE daemon. [`crate::kernel_cache`] defines glock and loan.
+//! This is a pure state machine, and its *driver* is the FUSE daemon. The *glock* is the inode's cluster lock, and the
+//! *loan* ([`crate::kernel_cache`]) keeps it on this node while the kernel may cache pages.
 //!
 //! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. An answer to a program cannot
 //! correct it reliably, because the kernel discards the answer if anything has touched the inode since the request. If
@@ -30,7 +31,7 @@
 //! lowers the size, and blocks on that page too. So a *probe* reads the kernel's size without a request, and once that
 //! is right, the read goes on. If the cut may then have zeroed the writer's bytes, the write gets [`Verdict::Retry`].
 //!
-//! The machine cannot tell two other cases from those:
+//! Two other cases look the same to the state machine:
 //!
 //! - The kernel discards all answers while a program extends the file. If that program waits for a read's page, the
 //!   read goes on after [`Timing::extension`], and sees the zeros that the extension is about to add.
@@ -45,7 +46,7 @@ use core::mem::take;
 
 use glock_core::Tick;
 
-/// Delays in microseconds. They select the means, and a wrong choice only costs time or a retry.
+/// Delays in microseconds. They select how the size is corrected, and a wrong choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
     /// The shortest interval between two probes or calls.
@@ -78,7 +79,7 @@ pub struct Attributes {
     pub rights: [u32; 3],
 }
 
-/// The id of a program's thread, if its request has one. It only saves work.
+/// The id of a program's thread, if its request has one. The machine uses it only to save work.
 pub type Thread = Option<u32>;
 
 /// What a request is about to do.
@@ -92,7 +93,8 @@ pub enum Need {
     Pages,
     /// Truncates, allocates, or writes without the cache. Its thread holds the inode lock.
     Change,
-    /// Writes bytes that the kernel has copied into its pages. `has_zeros` refers to those within [`KernelSize::cuts`].
+    /// Writes bytes that the kernel has copied into its pages. `has_zeros` tells whether any are zero within
+    /// [`KernelSize::cuts`].
     Write { end: u64, has_zeros: bool },
 }
 
@@ -219,7 +221,7 @@ struct Cut {
     witnesses: BTreeSet<u32>,
 }
 
-/// A change that the driver is making.
+/// A write, truncation or allocation that the driver is making.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Change {
     was_too_large: bool,
@@ -261,11 +263,11 @@ pub struct KernelSize {
     least: u64,
     most: u64,
     rights: [u32; 3],
-    /// Its bounds over the whole time since the last change ended.
+    /// The bounds of the kernel's size over the whole time since the last change ended.
     recent: (u64, u64),
     /// The thread that will raise the kernel's size once it runs, and the new size.
     coming: Option<(Thread, u64)>,
-    /// The same for a thread that will set it.
+    /// The thread that will overwrite the kernel's size once it runs, and the new size.
     imposed: Option<(Thread, u64)>,
     /// Whether a thread may still set an outdated size.
     is_contested: bool,

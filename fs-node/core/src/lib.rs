@@ -1,7 +1,7 @@
 //! The pure state machines and the on-disk format of a cluster-filesystem node.
 //!
 //! A *glock* is a cluster lock that a node keeps after use, in the state UN (unlocked), SH (shared), DF (shared, for
-//! direct I/O) or EX (exclusive). A machine's *driver* does its I/O, and feeds it the results.
+//! direct I/O) or EX (exclusive). A state machine's *driver* is the code that does its I/O, and feeds it the results.
 //!
 //! [`direct_io`] is the protocol for a task that holds one file's cluster lock and needs a page of another file. It
 //! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's

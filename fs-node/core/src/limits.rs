@@ -1,4 +1,8 @@
-//! This crate's limits, each with its reason.
+//! Limits for direct I/O whose buffer is a mapping of another file, each with its reason.
+//!
+//! A page fault on that buffer needs a second cluster lock, which can deadlock. `try-cycle` and `nofault` are two
+//! policies against that. `try-cycle` only tries the second lock, and on failure unlocks and relocks in order (a *lock
+//! cycle*). `nofault` disables faults during the I/O, and faults in a *window* of the buffer between attempts.
 
 /// Bytes in a page of the cache.
 pub const PAGE_BYTES: usize = 4096;

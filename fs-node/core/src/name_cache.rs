@@ -1,5 +1,6 @@
 //! Keeps a directory's cluster lock (its glock) on this node until the kernel's cached names have expired. That is a
 //! *loan*, and a *recall* ends it. This is part of the released API, but no mount uses it: see [`crate::kernel_names`].
+//! It is a pure state machine, and its *driver* is a FUSE daemon.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -7,7 +8,7 @@ use core::mem::take;
 
 use glock_core::Tick;
 
-/// The most names of a directory that are cached at once. A recall takes a system call for each.
+/// The maximum number of cached names in a directory. A recall takes a system call for each.
 pub const NAMES_MAX: usize = 16_384;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

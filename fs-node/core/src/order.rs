@@ -1,8 +1,9 @@
-//! The lock order, which is the same on every node.
+//! The order in which every node takes the filesystem's cluster locks (glocks), so that they cannot deadlock.
 //!
 //! The order is: rename glock, directories, regular inodes by [`Key`], quotas and resource groups, transaction, page. A
-//! direct I/O locks only regular inodes, so the fault protocol needs only the order of the keys. The page lock (the
-//! mutex of the inode's cache) is innermost: its holder waits for nothing but the page's own read from the volume.
+//! direct I/O locks only regular inodes, so the protocol for page faults during direct I/O needs only the order of the
+//! keys. The page lock (the mutex of the inode's cache) is innermost: its holder waits for nothing but the page's own
+//! read from the volume.
 
 use core::fmt;
 

@@ -99,7 +99,7 @@ impl Pages {
         self.pins
     }
 
-    /// Counts how often pages were dropped. A page that was looked up in an earlier generation may be gone.
+    /// Counts how many times pages were dropped. A page that was looked up in an earlier generation may be gone.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(pages.first_absent(4..5), None);
         assert_eq!(pages.first_absent(4..9), Some(5));
         let end = 7;
-        assert_eq!(pages.first_absent(9..end), None, "the file was cut");
+        assert_eq!(pages.first_absent(9..end), None, "the file was truncated");
     }
 
     #[test]
@@ -382,11 +382,11 @@ mod tests {
         pages.mark_bypassed(0, pages.write_backs());
         assert!(!pages.unclean(0..2));
         pages.mark_bypassed(0, before);
-        assert!(pages.is_dirty(0), "they were written back meanwhile");
+        assert!(pages.is_dirty(0), "a write-back finished meanwhile");
     }
 
     #[test]
-    fn a_run_ends_at_its_limit_and_at_the_range() {
+    fn a_write_back_stops_at_the_page_limit_and_at_the_end_of_the_range() {
         let mut pages = resident(8);
         (0..8).for_each(|index| pages.mark_dirty(index));
         assert_eq!(pages.begin_write_back(1..7, 4), Some(1..5));

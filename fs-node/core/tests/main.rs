@@ -1,4 +1,4 @@
-//! The gfs2 format and the journal, on volumes in memory that `fsck.gfs2` checks.
+//! Tests of the gfs2 format and the journal, on volumes in memory that `fsck.gfs2` checks.
 
 mod attributes;
 mod directories;

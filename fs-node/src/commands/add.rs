@@ -1,4 +1,4 @@
-//! `fs-node add` and `fs-node remove`: a volume that is mounted at every boot, by the unit `glockwork-mount@`.
+//! `fs-node add` has the systemd unit `glockwork-mount@` mount a volume at every boot. `fs-node remove` undoes that.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -26,11 +26,14 @@ use crate::commands::cli::{self, AddArgs, Cli, ClusterArgs, FenceChoice, RemoveA
 use crate::commands::host::directory;
 use crate::commands::{EXIT_INTERRUPTED, config, mount_arguments, offline};
 
+/// The lockspace of the lock that lets only one host run `add` at a time.
 const LOCKSPACE: &str = "glockwork.setup";
 
+/// The first line of a mount's settings file, by which `remove` recognizes the file.
 const HEADER: &str =
     "# fs-node add has written this file. You may change OPTIONS; fs-node mount --help lists them.";
 
+/// A systemd drop-in that orders the mount at boot and shutdown.
 const ORDER: &str = "\
 # fs-node add has written this file. Services that follow remote-fs.target start after the mount, and stop before it.
 [Unit]
@@ -42,14 +45,15 @@ Wants=remote-fs.target
 ExecStartPre=/bin/sh -c 'until [ -e \"$$VOLUME\" ]; do sleep 1; done'
 ";
 
-/// Protects the mount point if its filesystem has no immutable directories. It is only a fallback, because it looks
-/// like a mount.
+/// An addition to the drop-in that protects the mount point if its filesystem has no immutable directories. It is only
+/// a fallback, because it looks like a mount.
 const COVER: &str = "\
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
 ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs -o ro,mode=755 cover \"$$DIRECTORY\"'
 ";
 
-/// Longer than a switch's failover, and leaves time for a replay before guests time out on their disks after 30 s.
+/// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
+/// machines time out on their disks after 30 s.
 const LEASE_SECONDS: u32 = 10;
 /// No write begins in the last eighth of a lease. Without a fence, only that margin protects the volume.
 const UNFENCED_LEASE_SECONDS: u32 = 20;
@@ -131,7 +135,7 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
     added
 }
 
-/// Waits for other hosts. Otherwise two could make the volume at once, or choose different fences.
+/// Takes the cluster's lock for `add`, or two hosts could make the volume at once, or choose different fences.
 async fn take_turn(client: &Client) -> Result<dlm_locks::Guard> {
     let lockspace = client.lockspace(LOCKSPACE).await?;
     let mut turn = pin!(lockspace.lock("add", Mode::Ex).into_future());
@@ -177,7 +181,7 @@ fn add_in_turn(
         .and_then(|()| fs::create_dir_all(order.with_file_name("")));
     made.with_context(|| format!("cannot make {}", unit.directory.display()))?;
     put(&settings, &text, Readers::All)?;
-    // Only a directory without a mount can be sealed, and a repeated `add` finds the volume mounted.
+    // Only a directory without a mount can be made immutable, and a repeated `add` finds the volume mounted.
     if !order.exists() {
         let mut text = ORDER.to_owned();
         if is_mounted || seal(&unit.directory, true).is_err() {
@@ -496,7 +500,7 @@ pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lists the mount points of `add`.
+/// Lists the mount points that `add` has set up.
 fn added() -> Vec<Unit> {
     let files = fs::read_dir(machine::DIRECTORY)
         .into_iter()
@@ -517,7 +521,7 @@ fn take_down(unit: &Unit) -> Result<()> {
         // The covering tmpfs is missing if the unit has not started in this boot.
         let _ = rustix::mount::unmount(&unit.directory, UnmountFlags::DETACH);
     }
-    // Ignore errors: there may be no seal and no failed state, and a leftover one is harmless.
+    // Ignore errors: there may be no immutable flag and no failed state, and a leftover one is harmless.
     let _ = seal(&unit.directory, false);
     let _ = systemctl(&["reset-failed", &unit.name()]);
     machine::delete(&unit.order())?;

@@ -1,4 +1,4 @@
-//! The command line.
+//! Declares the command line of `fs-node` for clap: its commands, flags and help texts, and parsers for flag values.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;

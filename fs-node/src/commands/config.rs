@@ -1,4 +1,4 @@
-//! Checks flags against each other and turns them into settings.
+//! Checks the command-line flags of `fs-node` against each other, and turns them into settings for a node or the demo.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,7 +15,8 @@ use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 
 /// 8 GiB, so that the demo runs on a laptop.
 const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;
-/// With fewer files, a buffer list could not span three files of other nodes.
+/// The demo's minimum default number of files. With fewer, the buffers of one vectored I/O could not span three files
+/// of other nodes.
 const FILES_DEFAULT_MIN: usize = 6;
 /// Flags that do not fit together.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -158,7 +159,7 @@ fn any_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -> N
     }
 }
 
-/// Checks and builds the settings of a node that takes orders over gRPC.
+/// Checks and builds the settings of a node that takes commands over gRPC.
 pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceConfig, ConfigError> {
     let listen = args.listen;
     let tls = tls(&args.tls)?;
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_make_a_ring_of_three() {
+    fn the_demo_defaults_to_three_nodes_and_at_least_six_files() {
         let config = demo(&[]).unwrap();
         assert_eq!(config.layout.nodes, 3);
         assert_eq!(config.layout.files, 6);

@@ -1,4 +1,4 @@
-//! The program's commands. Each module imports only those below it.
+//! The commands of `fs-node`. Each module imports only the modules below it in this table.
 //!
 //! | module | job |
 //! |---|---|
@@ -13,7 +13,7 @@
 //! | `cli.rs` | the command line |
 //! | `service/` | the running node behind `run` and `mount` |
 //! | `host/` | this machine's mounts and their daemons |
-//! | `spans.rs` | exports spans |
+//! | `spans.rs` | exports tracing spans |
 
 pub(crate) mod add;
 pub(crate) mod cli;

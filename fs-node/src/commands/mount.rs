@@ -1,4 +1,5 @@
-//! `fs-node mount` and `fs-node umount`.
+//! `fs-node mount` and `fs-node umount`. The first checks that the volume may be mounted and starts its FUSE daemon, or
+//! changes the flags of an existing mount. The second unmounts, and waits until the daemon has closed its journal.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! Rewrites the command lines of mount(8)'s and umount(8)'s helpers, and the lists after `-o`, into plain flags.
+//! Rewrites the command line of `fs-node` into plain flags for clap. This handles the option lists after `-o`, and
+//! calls by mount(8) and umount(8), which run the program as their helper.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_gfs2_are_taken_if_they_mean_the_same() {
+    fn gfs2_options_are_accepted_only_if_they_mean_the_same_here() {
         for (options, flags) in [
             ("lockproto=lock_dlm,data=ordered,barrier", "--in-cluster"),
             ("locktable=site:data,quota", "--lockspace=data --quota=on"),

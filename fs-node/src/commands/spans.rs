@@ -1,5 +1,5 @@
-//! Exports spans by OTLP on request: those of page faults and of the work that they cause. OpenTelemetry's own
-//! variables (`OTEL_TRACES_SAMPLER`) control the sampling.
+//! Exports a node's tracing spans to the collector given with `--otlp-endpoint`. The spans cover page faults and the
+//! work that they cause. OpenTelemetry's own variables (`OTEL_TRACES_SAMPLER`) control the sampling.
 
 use std::time::Duration;
 

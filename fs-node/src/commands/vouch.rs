@@ -1,6 +1,6 @@
 //! `fs-node vouch`: tells the cluster that this machine's former sessions have stopped writing, so that they need no
-//! fence ([`vouching`]). A mount does that too, but starts only once its disk is there, and by then a fence may have
-//! begun.
+//! fence ([`vouching`]). A mount does that too, but starts only once its disk has appeared, and by then a fence may
+//! have begun.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;

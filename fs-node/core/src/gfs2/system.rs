@@ -1,4 +1,4 @@
-//! The system files, which hold a volume's resource group index, statfs counts, quotas and journals.
+//! Finds gfs2's hidden system files, which hold a volume's resource group index, statfs counts, quotas and journals.
 
 use alloc::string::String;
 use alloc::vec::Vec;

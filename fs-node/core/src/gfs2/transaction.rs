@@ -1,4 +1,4 @@
-//! A transaction collects one operation's changes, and keeps them private until the operation completes.
+//! A transaction collects one gfs2 operation's changes to blocks, and keeps them private until the operation completes.
 //!
 //! An operation reads through its transaction, so only it sees its changes. If it fails, the caller drops the
 //! transaction, and nothing has changed. If it succeeds, the transaction becomes [`Changes`], which the journal commits
@@ -14,8 +14,8 @@ use super::disk::{BlockHeader, BlockKind, Dinode, Geometry, StatfsChange, Time};
 use super::space::Space;
 use super::{Block, Blocks, Error};
 
-/// An operation in progress. The caller holds the glocks of everything that it touches. The caller locks inodes
-/// beforehand, and resource groups when the operation asks for them ([`Error::Needs`]).
+/// An operation in progress. The caller holds the glocks (cluster locks) of everything that it touches. The caller
+/// locks inodes beforehand, and resource groups when the operation asks for them ([`Error::Needs`]).
 pub struct Transaction<'a> {
     source: &'a dyn Blocks,
     geometry: Geometry,
@@ -168,7 +168,7 @@ impl<'a> Transaction<'a> {
         };
         self.changes.blocks.insert(number, changed);
         let changed = self.changes.blocks.get_mut(&number);
-        Arc::make_mut(&mut changed.expect("it was just put in").block)
+        Arc::make_mut(&mut changed.expect("the block was just inserted").block)
     }
 
     /// Queues ordered data, which bypasses the journal. Use it for a newly allocated block, or for any data block if no

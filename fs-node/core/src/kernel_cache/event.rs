@@ -1,4 +1,9 @@
-//! The inputs and outputs of [`super::KernelCache`], whose module defines loan, pass, repair, suspect and bypass.
+//! The inputs and outputs of [`super::KernelCache`], the state machine that keeps the kernel's page cache of one file
+//! coherent with other nodes. Its *driver* is the FUSE daemon.
+//!
+//! While pages may be cached, the node keeps the file's *glock* (cluster lock): that is the *loan*. A *recall* ends the
+//! loan for another node, after rounds of invalidation called *passes*. A write is *suspect* if a cached page may lack
+//! its bytes, and a *repair* invalidates such pages. A *bypass* is direct I/O that needs no loan.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -27,7 +32,7 @@ impl Request {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Opens the file for writing. Once it is served, the handle counts until [`Input::Closed`].
+    /// Opens the file for writing. Once it is served, the handle counts as a writer until [`Input::Closed`].
     Open,
     /// Truncates, allocates or punches a hole. The kernel may suspend write-back until the answer.
     Resize,
@@ -76,7 +81,7 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     Pass,
-    /// The repair of the write with this id. The ids from 2^63 on are the sweeps of `pause.rs`.
+    /// The repair of the write with this id. Ids from 2^63 on name invalidations while the node has no lease.
     Repair(u64),
 }
 
@@ -98,7 +103,7 @@ pub enum Output {
     Answer(u64),
     /// Fail an unserved request with EIO. If it is a write-back, its stores are lost.
     Fail(u64),
-    /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` is open.
+    /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` has no upper bound.
     Invalidate(Purpose, Vec<Range<u64>>),
     /// Send [`Input::Timer`] at this time.
     ArmTimer(Tick),

@@ -6,7 +6,8 @@
 //! the cache and ends the loan. A recall invalidates in rounds, the *passes*, and *parks* (delays) new requests.
 //!
 //! A write is *suspect* if a cached page may lack its bytes. A *repair* invalidates such pages, and until it ends, a
-//! [`Patch`] corrects their write-backs. A *bypass* is direct I/O that needs no loan.
+//! [`Patch`] corrects their write-backs. A *bypass* is direct I/O that needs no loan. A *store* is a program's write to
+//! a mapped page.
 //!
 //! | rule | without it |
 //! |---|---|
@@ -40,7 +41,7 @@
 //! ```
 //!
 //! `pause.rs` has the rules for a *pause*, in which the node has no lease. It and this file import each other, because
-//! a pause holds requests back and adds invalidations. `tests/model/src/mount/` model-checks the rules.
+//! a pause holds requests back and adds invalidations, the *sweeps*. `tests/model/src/mount/` model-checks the rules.
 
 mod event;
 mod pages;
@@ -140,6 +141,7 @@ struct Bypass {
 }
 
 const NEVER: Tick = Tick(u64::MAX);
+/// The maximum that [`KernelCache::back_off`] adds to a delay, in microseconds.
 const BACK_OFF_MAX: u64 = 2_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -518,7 +520,7 @@ impl KernelCache {
 
     fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
         let may_drop = self.had_bypass || !self.invalidations.is_empty();
-        // After an abandoned write, the kernel has already copied the next one.
+        // After a write that the driver failed early, the kernel has already copied the next one.
         if !self.note_answer(id) {
             self.refilled = may_drop.then(PageSet::default);
         }

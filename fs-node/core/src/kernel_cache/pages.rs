@@ -1,4 +1,4 @@
-//! Sets of a file's page numbers, kept as ranges.
+//! Sets of a file's page numbers, kept as ranges. They track which pages the kernel may have cached.
 
 use alloc::vec::Vec;
 use core::ops::Range;

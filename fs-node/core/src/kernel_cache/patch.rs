@@ -1,4 +1,7 @@
 //! Patches, which keep the write-back of a stale cached page from undoing a write.
+//!
+//! The kernel may have cached a page without the bytes of a recent FUSE write. If a program dirties that page through a
+//! mapping, the write-back carries the old bytes, so the FUSE daemon patches it before it reaches the disk.
 
 use alloc::vec::Vec;
 use core::ops::Range;

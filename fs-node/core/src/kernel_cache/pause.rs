@@ -1,8 +1,10 @@
 //! Empties a file's page cache during a *pause*: the node's lease has run out, and it may have been declared dead.
 //!
-//! The node can serve no request, so a recall would never end. Instead the loan stays, and invalidations called
-//! *sweeps* drop all pages that no request has locked. A request is *abandoned* if the driver fails it early. `mod.rs`
-//! defines driver, loan, recall and repair; it and this file import each other.
+//! While the kernel may cache pages, the node keeps the file's cluster lock: the *loan*. A *recall* normally empties
+//! the cache and ends the loan, but it would never end in a pause, when the node can serve no FUSE request. Instead the
+//! loan stays, and invalidations called *sweeps* drop all pages that no request has locked. A request is *abandoned* if
+//! the *driver* (the FUSE daemon) fails it early. A *repair* invalidates pages that may lack a write's bytes, and its
+//! *patches* correct their write-backs. This file and `mod.rs`, the rest of the state machine, import each other.
 //!
 //! | rule | without it |
 //! |---|---|
@@ -29,8 +31,8 @@ use super::event::{Kind, Output, Purpose, Request};
 use super::pages::{ALL, PageSet, touched};
 use super::{Invalidation, KernelCache, NEVER, Stage, locked};
 
-/// The most write-backs that leave the backlog at once. A large mapping causes one for each page, and a step's time is
-/// quadratic in the number of requests.
+/// The maximum number of write-backs that leave the backlog at once. A large mapping causes one for each page, and a
+/// step's time is quadratic in the number of requests.
 pub(super) const WRITE_BACKS_MAX: usize = 16;
 
 /// The lowest id of a sweep. The ids of requests are lower.

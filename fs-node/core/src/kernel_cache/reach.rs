@@ -1,4 +1,4 @@
-//! The pages that a FUSE request fills, locks or changes in the kernel's cache.
+//! Computes which pages of a file a FUSE request fills, locks or changes in the kernel's page cache.
 
 use core::ops::Range;
 
@@ -17,7 +17,7 @@ pub(super) fn may_continue(write: &Request) -> bool {
         && covered(&write.bytes).is_empty()
 }
 
-/// Returns whether `request` is a [`Request::keep`].
+/// Returns whether `request` is a [`Request::keep`]: an empty read that only keeps the file's cluster lock.
 pub(super) fn keeps(request: &Request) -> bool {
     request.kind == Kind::Read && request.bytes.is_empty()
 }
@@ -52,6 +52,7 @@ pub(super) fn reach(request: &Request) -> Range<u64> {
     }
 }
 
+/// Returns whether two requests must be served in order: they overlap, and are not both reads.
 pub(super) fn conflict(one: &Request, other: &Request) -> bool {
     (one.kind, other.kind) != (Kind::Read, Kind::Read) && overlap(&reach(one), &reach(other))
 }

@@ -1,4 +1,11 @@
-//! Tests of page sets, patches and delays, which the model checker does not measure.
+//! Unit tests of `KernelCache`, the state machine that keeps a FUSE file's page cache coherent with other nodes. They
+//! cover what its model checker does not measure: page sets, patches, delays and running time.
+//!
+//! While pages may be cached, the node keeps the file's cluster lock (the *loan*), at least for the *hold time*. A
+//! *recall* gives the lock up after rounds of invalidation (*passes*), and *parks* (delays) reads meanwhile. A write is
+//! *suspect* if a cached page may lack it. A *repair* invalidates such pages, and a *patch* corrects their write-backs.
+//! A *bypass* is direct I/O. In a *pause* the node has no lease: requests wait in a *backlog*, invalidations called
+//! *sweeps* drop the pages, and the *driver* (the FUSE daemon) may *abandon* a request, which means failing it early.
 
 use alloc::vec;
 
@@ -84,7 +91,7 @@ fn arrived(id: u64, kind: Kind, bytes: Range<u64>) -> Input {
     Input::Arrived(Request { id, kind, bytes })
 }
 
-/// Returns the outputs of the last input. No time passes.
+/// Feeds `inputs` to the state machine, and returns the outputs of the last one. No time passes.
 fn play(cache: &mut KernelCache, inputs: impl IntoIterator<Item = Input>) -> Vec<Output> {
     let mut out = Vec::new();
     for input in inputs {
@@ -290,7 +297,7 @@ fn a_recall_ends_although_each_pass_takes_a_second() {
 }
 
 #[test]
-fn only_the_newest_sweep_counts() {
+fn a_pause_waits_only_for_its_newest_sweep() {
     let cache = &mut paused();
     let out = play(cache, [arrived(3, Kind::Read, PAGE..2 * PAGE)]);
     let around = vec![0..1, 2..u64::MAX];
@@ -302,7 +309,7 @@ fn only_the_newest_sweep_counts() {
 }
 
 #[test]
-fn a_page_that_was_saved_during_a_sweep_is_swept_again() {
+fn a_page_that_was_written_back_during_a_sweep_is_swept_again() {
     let cache = &mut paused();
     assert_eq!(play(cache, [arrived(3, Kind::WriteBack, 0..PAGE)]), []);
     let out = play(cache, [Input::Invalidated(sweep(0))]);
@@ -431,7 +438,7 @@ fn a_write_does_not_wait_for_the_repair_of_an_abandoned_one() {
 }
 
 #[test]
-fn a_pause_waits_for_no_sweep_of_an_earlier_one() {
+fn a_new_pause_starts_its_own_sweep_while_an_old_sweep_runs() {
     let cache = &mut paused();
     cache.set_paused(false);
     cache.set_paused(true);

@@ -1,4 +1,7 @@
-//! The meaning of a lock on a block: how its owner holds the whole block, and how it holds parts of it.
+//! Maps fcntl(2) byte-range locks to the lock manager's modes.
+//!
+//! A file's offsets form a tree of nested ranges, the *blocks*, and each block has one cluster lock. Its mode says how
+//! the owner holds the whole block, and how it holds parts of it (an intention lock).
 
 /// The type of an advisory lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,7 +47,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// All of them, the weakest first.
+    /// All variants, the weakest first.
     pub const ALL: [Self; 5] = [
         Self::SharedWithin,
         Self::ExclusiveWithin,

@@ -1,4 +1,4 @@
-//! Blocks: the parts of a file's byte space that have locks of their own.
+//! Divides a file's offsets into *blocks*: ranges that each have a cluster lock, from which fcntl(2) locks are built.
 //!
 //! The blocks form a tree, whose root is the whole file. The root's children group the offsets by their number of
 //! hexadecimal digits. Each further level fixes one more leading digit, down to a single byte. So a byte's depth

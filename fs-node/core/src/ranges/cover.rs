@@ -1,4 +1,5 @@
-//! Computes the *cover* of an owner's ranges: the blocks that it must lock, and the access to each.
+//! Computes the *cover* of an owner's fcntl(2) byte-range locks: the blocks that it must lock, and the access (lock
+//! mode) to each. A *block* is a node in a fixed tree of nested byte ranges, and has a cluster lock of its own.
 //!
 //! **Two owners' ranges conflict if and only if their covers conflict**, which means that both lock some block with
 //! conflicting accesses.
@@ -21,10 +22,10 @@ use core::ops::Range;
 
 use super::{Access, Block, LockKind, Ranges};
 
-/// The most blocks that one owner may lock in one file. A lock on the whole file takes one block. A lock on a byte
-/// takes one per digit of its offset, plus two. An arbitrary range takes at most 15 per digit of its first offset, and
-/// as many for its last. So the limit allows eight worst-case ranges, or hundreds of neighbouring records. It also
-/// keeps the requests for one change far below a session's limit on requests in flight.
+/// The maximum number of blocks that one owner may lock in one file. A lock on the whole file takes one block. A lock
+/// on a byte takes one per digit of its offset, plus two. An arbitrary range takes at most 15 per digit of its first
+/// offset, and as many for its last. So the limit allows eight worst-case ranges, or hundreds of neighbouring records.
+/// It also keeps the requests for one change far below a session's limit on requests in flight.
 pub const BLOCKS_MAX: usize = 4096;
 
 /// The ranges need too many blocks, because they are too numerous or badly aligned.
@@ -199,7 +200,7 @@ mod tests {
         assert_eq!(blocks(0x4000_0002..0x4000_0200), Ok(39));
         assert_eq!(blocks(1 << 20..END), Ok(11 + 1));
         let worst = 0x1111_1111_1111_1111..0x7fff_ffff_ffff_fffe;
-        assert!(blocks(worst).expect("it may") <= 15 * 16 * 2);
+        assert!(blocks(worst).expect("one range fits the limit") <= 15 * 16 * 2);
         let mut records = Ranges::default();
         for record in 0..2 * BLOCKS_MAX as u64 {
             records.set(record * 2..record * 2 + 1, Some(LockKind::Exclusive));

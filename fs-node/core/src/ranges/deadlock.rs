@@ -1,8 +1,8 @@
-//! Deadlock detection for range locks, and the choice of a victim.
+//! Deadlock detection for fcntl(2) byte-range locks across nodes, and the choice of a victim.
 //!
 //! As in the kernel, a range request overtakes waiters. So an owner waits only for *holders*, never for another
-//! waiter's place in a queue. It also waits for only one block at a time. Both facts make this search simpler and
-//! stricter than the lock manager's own, which can assume neither.
+//! waiter's place in a queue. It also waits for only one cluster lock at a time. Both facts make this search simpler
+//! and stricter than the lock manager's own, which can assume neither.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -23,9 +23,9 @@ pub struct Owner {
 pub struct Claim {
     pub name: Vec<u8>,
     pub owner: Owner,
-    /// Its number in the session.
+    /// The lock's number in the session.
     pub lock: u64,
-    /// The token of its last grant.
+    /// The fencing token of the lock's last grant.
     pub token: u64,
     pub held: Option<Access>,
     /// The access that it waits for.
@@ -134,6 +134,7 @@ mod tests {
         Some((Access::Exclusive, waited_us))
     }
 
+    /// Returns the owners that give up as a deadlock's victim.
     fn givers(before: &[Claim], now: &[Claim]) -> Vec<u64> {
         let gives = |&task: &u64| gives_up(before, now, owner(task));
         (1..9).filter(gives).collect()

@@ -1,4 +1,4 @@
-//! The ranges that one owner has locked in one file.
+//! The byte ranges that one owner has locked in one file with fcntl(2).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -5,13 +5,13 @@
 //!
 //! | actor | action |
 //! |---|---|
-//! | the first node of a [tenure](crate::tenure), or a command for an unmounted volume | [`take`]s the disk from all others |
+//! | the first node of a [tenure](crate::tenure) (one cluster's use of the volume), or a command for an unmounted volume | [`take`]s the disk from all others |
 //! | a later node | [`register`]s, in place of its machine's former keys |
-//! | a survivor | [`remove`]s the dead node's key before it replays |
+//! | a survivor | [`remove`]s the dead node's key before it replays that node's journal |
 //! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
 //! | a node whose write is refused | [`mend`]s its paths, or learns that it is fenced |
 //!
-//! **A node that leaves keeps its key.** The reservation would end with the last one, and a machine that was fenced
+//! **A node that leaves keeps its key.** The reservation would end with the last key, and a machine that was fenced
 //! while it was paused could then write again.
 
 mod setting;
@@ -23,7 +23,7 @@ use core::fmt;
 
 pub use self::setting::{COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON};
 
-/// How often [`remove`] tries. A victim that looks for new paths can bring its key back for a moment.
+/// How many times [`remove`] tries. A victim that looks for new paths can bring its key back for a moment.
 const ROUNDS: usize = 3;
 
 /// A registered key.
@@ -34,7 +34,7 @@ impl Key {
     /// Stands for "no key" in a [`Call`]. As a victim it would mean all keys.
     pub const NONE: Self = Self(0);
 
-    /// Returns a session's key. The tenure is random, so other clusters' sessions of that number have other keys.
+    /// Returns a session's key. The tenure's id is random, so other clusters' sessions of that number have other keys.
     #[must_use]
     pub const fn of(tenure: u64, session: u64) -> Self {
         Self((tenure ^ session) | 1 << 63)
@@ -55,7 +55,7 @@ pub enum Reservation {
     None,
     /// "Write exclusive, all registrants". Unlike the others, it does not end with the key that made it.
     AllRegistrants,
-    /// Another program's.
+    /// A type that another program has made.
     Other,
 }
 

@@ -1,13 +1,13 @@
-//! The on-disk setting that turns reservations on for a volume.
+//! The on-disk setting that turns fencing by SCSI or NVMe persistent reservations on for a gfs2 volume.
 //!
-//! The setting is a sector before the superblock. Earlier versions know only that sector. But `fsck.gfs2` and
-//! `gfs2_edit restoremeta` zero that area and rewrite the superblock. So there is a *copy* in the unused bytes of the
-//! inode `inum`, which those tools keep, and which no node changes or journals. A *seal* before the superblock
+//! The setting is a sector before the superblock. Earlier versions of Glockwork know only that sector. But `fsck.gfs2`
+//! and `gfs2_edit restoremeta` zero that area and rewrite the superblock. So there is a *copy* in the unused bytes of
+//! the inode `inum`, which those tools keep, and which no node changes or journals. A *seal* before the superblock
 //! distinguishes their erasure from an earlier version's `--off`, which zeroes only the setting's sector.
 
 use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
 
-/// The byte offset of the sector that turns reservations on for a volume. It lies before those of the tenure.
+/// The byte offset of the sector that turns reservations on for a volume. It lies before the record of the owner.
 pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
 /// The start of that sector, and the content of the copy, if reservations are on.
 pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";

@@ -1,4 +1,7 @@
-//! Tests the fencing logic against a model disk that behaves like Linux's SCSI and NVMe targets.
+//! Tests fencing by persistent reservations against a model disk that behaves like Linux's SCSI and NVMe targets.
+//!
+//! Only a path with a registered key may write, and a fence removes a node's key. To *mend* is to register a node's key
+//! on its paths that lack it. A *tenure* is one cluster's use of the volume, and has a random id.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -155,8 +158,9 @@ fn a_key_is_never_zero_and_belongs_to_one_session_of_one_tenure() {
     assert!(keys.len() == pairs.len() && !keys.contains(&Key::NONE));
 }
 
+/// The setting that turns reservations on has a copy that `fsck.gfs2` keeps, and a seal that fsck erases.
 #[test]
-fn the_setting_outlasts_an_erasure_but_not_an_earlier_versions_off() {
+fn reservations_stay_on_after_fsck_but_not_after_an_older_version_turns_them_off() {
     let marks = |setting, copy, seal| Marks {
         setting,
         copy,
@@ -279,7 +283,7 @@ fn the_first_node_after_a_crash_fences_all_others() {
 }
 
 #[test]
-fn a_successor_replaces_only_the_keys_that_it_was_given() {
+fn a_restarted_node_replaces_only_the_former_keys_that_it_names() {
     let target = Target::shared();
     let machine = target.machine(&[3, 4]);
     assert_eq!(keys_here(&machine), Ok(vec![B]));
@@ -288,7 +292,7 @@ fn a_successor_replaces_only_the_keys_that_it_was_given() {
 }
 
 #[test]
-fn the_fence_of_its_predecessor_never_hits_a_successor() {
+fn fencing_a_dead_node_never_hits_a_new_node_on_the_same_machine() {
     let check = |target: &Target, result| {
         assert_eq!((result, target.writers()), (Ok(()), vec![1, 2, 3, 4]));
         assert_eq!(keys_here(&target.machine(&[3, 4])), Ok(vec![C]));

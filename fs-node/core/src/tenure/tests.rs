@@ -1,4 +1,8 @@
-//! Explores every order of two nodes' reads and writes of the tenure's sectors, with pauses of any length between them.
+//! Checks that two clusters never hold a *tenure* (the exclusive use of a volume) at once.
+//!
+//! The *owner* sector names the tenure, and its nodes keep rewriting the *beat* sector as a heartbeat. A node *bids* to
+//! begin a new tenure. The test explores every order of two nodes' reads and writes of these sectors, with pauses of
+//! any length between them.
 
 use alloc::vec;
 
@@ -11,7 +15,7 @@ const PAUSE_US: u64 = 5;
 #[derive(Clone, Copy)]
 enum Node {
     Bidding(Bid, Output),
-    /// About to write a beat.
+    /// About to write a beat, one of `left` that remain.
     Beating {
         left: u64,
     },
@@ -23,6 +27,7 @@ enum Node {
     Done,
 }
 
+/// One state of the search: the clock, the two sectors and both nodes.
 #[derive(Clone, Copy)]
 struct World {
     now_us: u64,

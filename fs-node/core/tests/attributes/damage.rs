@@ -1,4 +1,4 @@
-//! Checks that operations on damaged attribute blocks never panic. They may fail or return anything.
+//! Checks that operations on damaged gfs2 extended-attribute blocks never panic. They may fail or return anything.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, BlockHeader, BlockKind, DinodeFlags};

@@ -1,4 +1,4 @@
-//! Tests freeing the attribute blocks of an unlinked inode.
+//! Tests freeing the extended-attribute blocks of an unlinked gfs2 inode.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;

@@ -1,4 +1,4 @@
-//! Tests the size limits of attributes, and the preconditions for changing them.
+//! Tests the size limits of gfs2's extended attributes, and the preconditions for changing them.
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, DinodeFlags};
@@ -49,6 +49,7 @@ fn attribute_blocks_are_limited_to_one_indirect_block() {
     volume.check();
 }
 
+/// The attributes of an immutable or append-only file cannot be set or removed.
 #[test]
 fn flags_forbid_changes() {
     let mut volume = Volume::make(4096);

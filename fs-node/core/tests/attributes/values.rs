@@ -1,4 +1,4 @@
-//! Sets, replaces and removes random attributes, and compares the result with a map.
+//! Sets, replaces and removes random extended attributes on a gfs2 volume, and compares the result with a map.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests freeing the blocks of a removed directory.
+//! Tests freeing the blocks of a removed gfs2 directory, which takes several transactions.
 
 use fs_core::gfs2::namespace::{self, Dentry};
 use fs_core::gfs2::{Progress, directory, limits};

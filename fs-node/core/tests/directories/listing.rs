@@ -1,4 +1,4 @@
-//! Tests listing in batches: the kernel's order and cookies, and changes between batches.
+//! Tests listing a gfs2 directory in batches: the kernel's order and readdir cookies, and changes between batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Generates names for tests, including names with chosen hashes.
+//! Generates file names for the tests of gfs2's hashed directories, including names whose hashes collide.
 
 use fs_core::gfs2::disk::name_hash;
 
@@ -83,7 +83,7 @@ fn end_for(start: &[u8], hash: u32) -> u32 {
 }
 
 #[test]
-fn names_are_of_their_kinds() {
+fn generated_names_have_the_property_of_their_kind() {
     let hash = |kind, nth| name_hash(&name(kind, nth));
     for nth in 0..300 {
         assert_eq!(hash(Kind::SameHash, nth), hash(Kind::SameHash, 0));

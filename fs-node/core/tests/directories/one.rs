@@ -1,4 +1,4 @@
-//! Adds, removes and replaces names of all kinds in one directory, and compares it with a map.
+//! Adds, removes and replaces names of all kinds in one gfs2 directory, and compares it with a map.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::names::{KINDS, Kind, name};
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
 use crate::volume::Volume;
 
-/// An operation on a series of names.
+/// An operation on `count` generated names of one kind (short, long, colliding), from number `first` on.
 #[derive(Clone, Debug)]
 struct Step {
     what: What,

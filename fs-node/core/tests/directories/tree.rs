@@ -1,4 +1,5 @@
-//! Compares the namespace operations with an in-memory tree that has Linux's semantics.
+//! Runs random creates, links, unlinks and renames on a gfs2 volume, and compares them with a model of Linux's
+//! semantics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Renames that leave a whiteout under the old name.
+//! Tests `RENAME_WHITEOUT` on a gfs2 volume: the rename leaves a whiteout (character device 0:0) under the old name.
 
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Dentry, RenameMode};
@@ -8,7 +8,7 @@ use super::names::{Kind, name};
 use super::{DIRECTORY, FILE};
 use crate::volume::Volume;
 
-/// A user and a group that own nothing else, so that the check of the quotas tells them apart.
+/// A user and a group that own nothing else, so that the quota check shows who was charged for the whiteout.
 const CALLER: (u32, u32) = (7, 8);
 
 /// A directory and a name in it.

@@ -1,5 +1,5 @@
-//! A node changes files through its journal, and loses power at a random point. After the replay, the volume must match
-//! the state after one of the node's operations, and pass `fsck.gfs2`.
+//! Crash test of gfs2 file data. A node changes files through its journal, and loses power at a random point. After the
+//! replay, the volume must match the state after one of the node's operations, and pass `fsck.gfs2`.
 //!
 //! `GLOCKWORK_SEED=7` repeats the run with that seed.
 
@@ -26,8 +26,9 @@ struct Node {
     disk: FragileDisk,
     log: Log,
     random: SmallRng,
-    /// A file that stores the number of operations so far. `files` are one with ordered and one with journaled data.
+    /// A file that stores the number of operations so far.
     count: u64,
+    /// A file with ordered data, and one with journaled data.
     files: [u64; 2],
     /// For each operation, the number of its flush and the files' expected contents after it.
     states: Vec<(u64, [Model; 2])>,

@@ -1,4 +1,4 @@
-//! Tests truncations that take several transactions, and the state that a crash between two of them would leave.
+//! Tests gfs2 truncations that take several transactions, and the state that a crash between two of them would leave.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn large(is_journaled: bool) -> (Volume, u64) {
 }
 
 #[test]
-fn every_step_leaves_a_sound_volume() {
+fn every_transaction_of_a_truncation_leaves_a_consistent_volume() {
     for is_journaled in [false, true] {
         let (mut volume, number) = large(is_journaled);
         let mut steps = 0;

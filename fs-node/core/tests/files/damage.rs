@@ -1,4 +1,4 @@
-//! Checks that every operation on a damaged file terminates, at worst with an error.
+//! Checks that every operation on a damaged gfs2 file terminates, at worst with an error.
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind};
 use fs_core::gfs2::{Block, Progress, file, inode};
@@ -89,7 +89,7 @@ proptest! {
         let mut steps = 0;
         while let Ok(Progress::More) = volume.run(|tx| file::release(tx, &mut dinode)) {
             steps += 1;
-            prop_assert!(steps < 1000, "it does not end");
+            prop_assert!(steps < 1000, "freeing the file does not end");
         }
     }
 }

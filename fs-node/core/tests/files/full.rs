@@ -1,4 +1,4 @@
-//! Tests running out of space.
+//! Tests writes and allocations that run out of space on a gfs2 volume.
 
 use fs_core::gfs2::{Error, file};
 

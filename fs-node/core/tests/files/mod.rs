@@ -1,4 +1,4 @@
-//! Tests file data on real volumes: against a simple model, on full volumes, and with damaged blocks.
+//! Tests file data on real gfs2 volumes: against a simple model, on full volumes, and with damaged blocks.
 //!
 //! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
@@ -58,17 +58,17 @@ impl Volume {
                 }
                 Err(Error::Needs(Need::Space { .. })) => {
                     if held.len() == self.image.index.groups().len() {
-                        assert_eq!(inode, before, "a failed operation changed it");
+                        assert_eq!(inode, before, "a failed operation changed the inode");
                         return Err(Error::NoSpace);
                     }
                     held.push(held.len());
                 }
                 Err(error) => {
-                    assert_eq!(inode, before, "a failed operation changed it");
+                    assert_eq!(inode, before, "a failed operation changed the inode");
                     return Err(error);
                 }
                 Ok(done) => {
-                    assert_eq!(inode, self.inode(number), "it was not written back");
+                    assert_eq!(inode, self.inode(number), "the inode was not written");
                     return Ok(done);
                 }
             }

@@ -1,4 +1,4 @@
-//! A model of a file's expected data, as a map of its blocks.
+//! A model of a gfs2 file's expected data, as a map of its blocks. Tests compare it with the file on the volume.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use glock_core::GlockName;
 pub(crate) struct Model {
     geometry: Geometry,
     pub(crate) size: u64,
-    /// The data blocks by index, without holes. A stuffed file's data is block 0.
+    /// The data blocks by index, without holes. The data of a stuffed file (one stored in its inode) is block 0.
     blocks: BTreeMap<u64, Vec<u8>>,
     is_stuffed: bool,
 }
@@ -115,7 +115,7 @@ impl Model {
             }
         }
         let mapped = found.iter().map(|(at, _)| at);
-        assert!(mapped.eq(self.blocks.keys()), "other blocks");
+        assert!(mapped.eq(self.blocks.keys()), "wrong blocks are mapped");
         let glock = GlockName::inode(inode.inum.address);
         for (at, number) in found {
             let data = image.read(number, glock).expect("a block");
@@ -124,7 +124,7 @@ impl Model {
                     let block = model.blocks.get(&at);
                     block.is_some_and(|block| block[sector * 512..][..512] == *data)
                 };
-                assert!(all.iter().any(is_its), "other data in block {at}");
+                assert!(all.iter().any(is_its), "wrong data in block {at}");
             }
         }
     }

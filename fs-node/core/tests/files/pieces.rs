@@ -1,4 +1,4 @@
-//! Tests where files are allocated, and how fragmented they become.
+//! Tests where the gfs2 allocator puts files, and how fragmented they become.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Compares random operations on several files with the model, and then checks the volume with `fsck.gfs2`.
+//! Runs random writes, allocations, truncations and hole punches on several gfs2 files, compares each file with an
+//! in-memory model, and then checks the volume with `fsck.gfs2`.
 
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::file;
@@ -60,6 +61,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
     proptest::collection::vec((0..3_usize, step), 1..60)
 }
 
+/// A volume, and the inode number and model of each of its files.
 struct Both {
     volume: Volume,
     files: Vec<(u64, Model)>,

@@ -1,4 +1,4 @@
-//! Compares new volumes with those of `mkfs.gfs2`, block for block.
+//! Compares the volumes that our mkfs makes with those of `mkfs.gfs2`, block for block.
 
 use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::{BlockHeader, Dinode, IndexEntry, LogHeader};
@@ -8,7 +8,8 @@ use glockwork_testing::needs::has_gfs2_utils;
 
 use super::theirs::Theirs;
 
-/// Each volume's size in MiB, and the arguments for `mkfs.gfs2`. All directories on these volumes are stuffed.
+/// Each volume's size in MiB, and the arguments for `mkfs.gfs2`. All directories on these volumes fit into their
+/// inodes.
 const VOLUMES: [(u64, &str); 10] = [
     (16, "-p lock_nolock"),
     (64, "-p lock_nolock -j 2 -J 8"),

@@ -1,5 +1,6 @@
-//! Compares new volumes that have hashed directories with those of `mkfs.gfs2`, file by file. `mkfs.gfs2` adds names
-//! one at a time, while we write each directory at once. So block addresses differ, but nothing else may.
+//! Compares the volumes that our mkfs makes with those of `mkfs.gfs2`, file by file, if they have hashed directories.
+//! `mkfs.gfs2` adds names one at a time, while we write each directory at once. So block addresses differ, but nothing
+//! else may.
 
 use std::collections::BTreeMap;
 

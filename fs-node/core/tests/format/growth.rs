@@ -1,4 +1,4 @@
-//! Tests adding resource groups and journals to a volume.
+//! Tests adding resource groups and journals to a gfs2 volume, as `gfs2_grow` and `gfs2_jadd` do.
 
 use fs_core::gfs2::disk::Time;
 use fs_core::gfs2::format::{FormatError, NewGroups};
@@ -37,7 +37,7 @@ fn grow(volume: &mut Volume, mib: u64) {
 }
 
 #[test]
-fn a_full_volume_grows_until_its_index_needs_blocks() {
+fn a_full_volume_can_grow_even_if_its_group_index_needs_new_blocks() {
     for (size, mut volume) in Volume::of_each_size() {
         let mut all = volume.create(volume.root(), b"all", &FILE);
         let mut end = 0;
@@ -67,7 +67,7 @@ fn a_large_growth_takes_several_steps_and_has_a_limit() {
     assert!(volume.groups().len() > 1200);
 }
 
-/// Builds a journal without a name.
+/// Builds a journal that no directory lists yet.
 fn build_journal(volume: &mut Volume) -> u64 {
     let master = volume.superblock.master.address;
     let journal = volume.run(|tx| add::begin(tx, master)).unwrap().address;
@@ -84,8 +84,8 @@ fn build_journal(volume: &mut Volume) -> u64 {
     journal
 }
 
-/// Cuts the power while the blocks that publish `journal` are written in place, and returns the counts of journals
-/// that a replay would find.
+/// Cuts the power while the blocks that add `journal` to the system directories are written in place, and returns the
+/// counts of journals that a replay would find.
 fn counts_after_cuts(volume: &Volume, journal: u64) -> Vec<usize> {
     let space = Space {
         index: &volume.image.index,
@@ -117,7 +117,7 @@ fn counts_after_cuts(volume: &Volume, journal: u64) -> Vec<usize> {
 }
 
 #[test]
-fn the_journals_can_be_found_whenever_the_power_fails() {
+fn a_power_cut_while_adding_a_journal_leaves_all_journals_findable() {
     // With the smallest blocks, both directories outgrow their inodes.
     for (size, journals) in [(512, 5), (1024, 2), (4096, 3)] {
         let mut volume = Volume::make(size);

@@ -1,4 +1,4 @@
-//! Compares new volumes with those of `mkfs.gfs2`: byte for byte, or file by file if it places blocks differently.
+//! Compares our mkfs with `mkfs.gfs2`: byte for byte, or file by file if they place blocks differently.
 //!
 //! `GLOCKWORK_LONG=1` also tests large volumes.
 

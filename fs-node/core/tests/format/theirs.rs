@@ -1,4 +1,5 @@
-//! Makes a reference volume with `mkfs.gfs2`, and translates its arguments into our options.
+//! Makes a reference volume with `mkfs.gfs2`, and translates its arguments into the options of our own mkfs, for
+//! comparison.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

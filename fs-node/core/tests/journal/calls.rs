@@ -1,4 +1,4 @@
-//! A node creates, writes, renames and removes files on a volume from `mkfs.gfs2`, and loses power.
+//! Crash test of the journal. A node creates, writes, renames and removes files on a gfs2 volume, and loses power.
 //!
 //! After the replay, the volume must pass `fsck.gfs2`, and every name that was durable and not changed since must have
 //! the same inode and data. If `fsck.gfs2` replays the journal instead, the result must be the same.

@@ -1,4 +1,4 @@
-//! Checks that a damaged journal is either refused or replayed, without a panic or a write to the superblock.
+//! Checks that a damaged gfs2 journal is either refused or replayed, without a panic or a write to the superblock.
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind, LogFlags, StatfsChange};
 use fs_core::gfs2::journal::{self, FragileDisk, Head, Journal, Log};

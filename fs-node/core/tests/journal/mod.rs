@@ -1,4 +1,4 @@
-//! Crash tests of the journal, in which a node repeatedly loses power at random points.
+//! Crash tests of the gfs2 journal, in which a node repeatedly loses power at random points.
 //!
 //! `GLOCKWORK_LONG=1` runs a hundred times as many seeds, and `GLOCKWORK_SEED=7` runs only that seed.
 

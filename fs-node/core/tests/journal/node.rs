@@ -1,5 +1,6 @@
-//! A simulated node that interleaves operations, flushes, write-backs and glock releases at random, and checks the
-//! volume after a crash.
+//! Crash test of the gfs2 journal. A simulated node interleaves operations, journal flushes, write-backs and releases
+//! of glocks (cluster locks) at random, and loses power. After the replay, the volume must match the state after the
+//! last durable operation or a later one.
 
 use std::collections::VecDeque;
 
@@ -21,10 +22,11 @@ pub(crate) const NOW: Time = Time {
     nanoseconds: 2,
 };
 
-/// How often the node loses power and restarts in each run.
+/// How many times the node loses power and restarts in each run.
 const CRASHES: u32 = 3;
 
 pub(crate) struct Node {
+    /// The layout of the test volume.
     places: Places,
     random: SmallRng,
     disk: FragileDisk,

@@ -1,4 +1,5 @@
-//! A test operation: its changes, and the volume's state after it.
+//! A synthetic filesystem operation for the journal's crash tests. It collects the block changes to give to the
+//! journal, and the state that the volume must have after them.
 
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::{Changed, Changes};
@@ -37,6 +38,7 @@ impl Operation {
         of.map(|(&number, used)| (number, used.way)).collect()
     }
 
+    /// Writes block `number` under the glock `under`. `way` selects metadata, journaled data or ordered data.
     pub(crate) fn write(&mut self, number: u64, under: GlockName, way: Way) {
         let block = self.places.block(number, self.number, way);
         let used = Used { block, under, way };
@@ -54,6 +56,7 @@ impl Operation {
         self.changes.blocks.insert(number, changed);
     }
 
+    /// Frees block `number`, and revokes it if it was journaled.
     pub(crate) fn give_back(&mut self, number: u64, way: Way) {
         self.state.remove(&number);
         self.changes.blocks.remove(&number);

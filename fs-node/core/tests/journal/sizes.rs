@@ -1,4 +1,5 @@
-//! Tests flushes whose blocks and revokes overflow one descriptor, and the handling of pending ordered data.
+//! Tests the gfs2 journal with flushes whose blocks and revokes overflow one log descriptor, and its handling of
+//! ordered data (unjournaled file data) that is not yet written.
 
 use std::collections::BTreeSet;
 

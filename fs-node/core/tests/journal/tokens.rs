@@ -1,4 +1,5 @@
-//! A test volume with a journal. Each block's contents identify the operation that wrote it.
+//! A minimal volume for the journal's crash tests. Each block is filled with a *token* that names the operation that
+//! wrote it, so that a test can tell which version survived a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +35,9 @@ pub(crate) struct Places {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Metadata,
+    /// As journaled file data.
     Data,
+    /// As file data that bypasses the journal.
     Ordered,
     /// By another node.
     Other,
@@ -62,7 +65,7 @@ impl Used {
         if *found != self.block {
             let (found, wanted) = (writers(found), writers(&self.block));
             panic!(
-                "{:?} block {number} is of {found:?}, not {wanted:?}",
+                "{:?} block {number} is from {found:?}, not {wanted:?}",
                 self.way
             );
         }

@@ -1,4 +1,5 @@
-//! A node dies between the write of a header and its flush, and the power fails during the replay.
+//! Crash test of the gfs2 journal: a node dies after it has written a log header, but before the disk has flushed it.
+//! The power then fails during the replay. After a second replay, the operation must be visible entirely or not at all.
 
 use fs_core::gfs2::Blocks;
 use fs_core::gfs2::disk::{LogFlags, StatfsChange};

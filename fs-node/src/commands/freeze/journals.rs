@@ -1,4 +1,7 @@
 //! Reads from the journals whether a volume is frozen, and whether it has stayed frozen throughout.
+//!
+//! `fs-node freeze` uses each journal's newest header, its *mark*. A frozen node leaves a clean header, and any later
+//! commit adds a new one.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +36,7 @@ impl Marks {
     }
 
     /// Reads only the headers written since these marks, which keeps the freeze short. The runtime's only thread stays
-    /// free to renew the freezer's lease.
+    /// free to renew this command's lease.
     pub(super) async fn again(&self) -> anyhow::Result<Self> {
         let known = self.clone();
         spawn_blocking(move || known.follow()).await?
@@ -61,7 +64,7 @@ impl Marks {
     }
 }
 
-/// Follows a journal's headers from a position on, for as long as their numbers grow.
+/// Follows a journal's headers from a position on, for as long as their sequence numbers grow.
 fn newest(blocks: &dyn Blocks, journal: &Journal, from: u32) -> Result<Option<Mark>, Error> {
     let mut newest: Option<Mark> = None;
     for nth in 0..journal.length() {

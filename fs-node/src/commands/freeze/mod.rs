@@ -1,4 +1,7 @@
-//! `fs-node freeze` and `fs-node thaw`. `filesystem/node/freeze.rs` has the protocol, and the nodes' side of it.
+//! `fs-node freeze` and `fs-node thaw`: stop and resume all nodes' writes to a volume, so that it can be copied.
+//!
+//! The freeze has several *steps*, each with a lock that the nodes hold in PR. The command requests each lock in EX,
+//! and a node gives it up once it has done that step. `filesystem/node/freeze.rs` has the nodes' side.
 
 mod journals;
 
@@ -27,11 +30,13 @@ use crate::commands::{EXIT_INTERRUPTED, config};
 /// The *freezer*, the session of `fs-node freeze`, holds this lock in EX. `thaw` asks for it, and reads from its value
 /// whether the freeze has held.
 const FREEZER: &str = "freezer";
+/// The value of that lock if the volume has stayed frozen until the thaw.
 const HELD: [u8; 1] = [1];
 
 /// How long the freezer waits for the servers once the freeze is over, or has failed.
 const ASKING_MAX: Duration = Duration::from_secs(5);
 
+/// The advice that ends the message of a broken freeze.
 const DISTRUST: &str = "do not trust a copy that was taken meanwhile";
 
 /// A session with the lock servers of a volume.
@@ -59,7 +64,7 @@ struct Bounds {
     signals: [unix::Signal; 3],
 }
 
-/// Freezes the volume, and runs the user's command, or lets the `caller` exit and waits for `thaw`.
+/// Freezes the volume, and runs the user's command, or lets the foreground process exit and waits for `thaw`.
 pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode> {
     let lockspace = lockspace_of(&args.frozen)?;
     // The background process leaves the caller's directory.
@@ -224,7 +229,7 @@ impl Session {
         }
         let client = Client::connect(ConnectOptions {
             servers: servers.clone(),
-            // Use the same name as `dlm lock`, which a fence command may leave running.
+            // Name the session as `dlm lock` does, so that a fence command can tell that it is not a node.
             name: process_name(),
         });
         let client = client.await?;

@@ -1,4 +1,4 @@
-//! Detaches from the calling process once the mount is usable or the volume is frozen.
+//! Turns `fs-node mount` or `fs-node freeze` into a daemon, once the mount is usable or the volume is frozen.
 //!
 //! Until then the daemon shares the caller's terminal and process group, so its errors and Ctrl-C need no forwarding.
 
@@ -23,8 +23,8 @@ const SYSLOG_WAIT_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Caller(PipeWriter);
 
 impl Caller {
-    /// Continues in a child process, while this one waits for its release or its end, and then exits. Call it before
-    /// the program starts a thread or opens a file.
+    /// Continues in a child process, while this one waits until the child calls `release` or ends, and then exits. Call
+    /// it before the program starts a thread or opens a file.
     pub(crate) fn fork() -> anyhow::Result<Self> {
         kernel::close_inherited();
         let (mut reader, writer) = io::pipe()?;

@@ -1,8 +1,9 @@
 //! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
 //!
-//! A daemon keeps a *record* in a memory file ([`here`]), and keeps that locked until it exits. It appends four fields,
-//! each followed by a zero byte: the volume, the directory, the mount's identity, and its error or nothing. Readers
-//! count the zero bytes, so the state, which changes, has a file of its own.
+//! A daemon keeps a *record* in a memfd that other processes find through /proc ([`here`]), and keeps that locked until
+//! it exits. It appends four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and
+//! its error or nothing. Readers count the zero bytes, so the *state*, a changing line about the mount's current
+//! problem, has a file of its own.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -24,11 +25,13 @@ use super::{directory, sentinel};
 const RECORD_NAME: &str = "glockwork-mount";
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
-/// A daemon never ends while a lazy unmount or another mount namespace keeps its mount in use.
+/// How long to wait for a daemon's end. It never ends while a lazy unmount or a mount namespace keeps the mount.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long to wait before telling the user about the wait.
 const QUIET_MAX: Duration = Duration::from_secs(2);
-/// A daemon that was just killed looks alive until it gets a processor.
+/// How long a daemon that was just killed may look alive, because it has not got a processor yet.
 const DYING_MAX: Duration = Duration::from_secs(2);
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// This process's record.
@@ -169,7 +172,8 @@ pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
             is_dead(at, &identity),
             "{shown}: a volume is already mounted there; unmount it first with fs-node umount"
         );
-        // The sentinel may have been killed, too. Only root can abort by force, but the mount's owner has this file.
+        // The sentinel, a process that aborts a dead daemon's FUSE connection, may have been killed too. Only root can
+        // unmount by force, but the mount's owner may write the abort file.
         let _ = sentinel::abort_file(&identity).and_then(|mut file| file.write(b"1"));
         directory::unmount(at, UnmountFlags::DETACH | UnmountFlags::FORCE)?;
         Stderr::line(format_args!(

@@ -1,4 +1,4 @@
-//! Finds the mount on a directory in the mount table, and unmounts it.
+//! Finds the Glockwork mount on a directory in the kernel's mount table, and unmounts it.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{self, Path, PathBuf};

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-/// As in `glockwork-mount@.service`. The OOM killer then takes the daemon only if that has over half of the memory.
+/// As in `glockwork-mount@.service`. The OOM killer then kills the daemon only if it uses over half of the memory.
 const OOM_SCORE_ADJUST: i32 = -500;
 const OOM_FILE: &str = "/proc/self/oom_score_adj";
 

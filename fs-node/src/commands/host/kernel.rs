@@ -1,4 +1,4 @@
-//! The system calls for daemons that std lacks.
+//! Wraps system calls that std lacks. `fs-node` needs them to become a daemon, and to start a child that outlives it.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::process::CommandExt;

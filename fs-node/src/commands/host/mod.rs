@@ -1,4 +1,4 @@
-//! This machine's mounts and their daemons. `service/mounted.rs` has the mount's life inside the daemon.
+//! Manages this machine's mounts and their FUSE daemon processes. `service/mounted.rs` runs a mount inside its daemon.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! A process that aborts a mount's connection when its daemon ends.
+//! The *sentinel*: a helper process that aborts a mount's FUSE connection when the mount's daemon ends.
 //!
 //! The kernel does that itself when the daemon's last thread is gone. But a thread that invalidates a page waits for
 //! that page's request, and no signal ends the wait. If the daemon is killed then, nobody answers the request, and both
@@ -14,7 +14,7 @@ use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, 
 
 use super::kernel;
 
-/// Not the program's name, so that `killall -9 fs-node` spares the sentinel.
+/// The sentinel's process name. It differs from the program's, so that `killall -9 fs-node` spares the sentinel.
 const NAME: &std::ffi::CStr = c"glockwork-abort";
 
 /// Starts the sentinel of a mount. It acts when the calling thread ends, so call this on the main thread.

@@ -1,4 +1,7 @@
-//! Asks the lock servers whether other machines use a volume. `store/exclusion.rs` is the nodes' side of this.
+//! Asks the lock servers whether other machines use a volume, before a command such as `mkfs` or `replay` touches it.
+//!
+//! A command that writes also *reserves* the volume: it opens a session with a special *writer* name, and no node
+//! mounts while that session lives. `store/exclusion.rs` is the nodes' side of this.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -44,7 +47,7 @@ pub(super) struct Inquiry {
     runtime: Runtime,
 }
 
-/// The session that keeps nodes from mounting. The process ends if the session is lost, even if it is stopped.
+/// The session that keeps nodes from mounting. If the session is lost, the process ends, even if it is stopped.
 pub(crate) struct Reservation {
     permit: Option<Permit>,
     client: Client,
@@ -215,8 +218,8 @@ impl Inquiry {
     }
 }
 
-/// Refuses a volume on which the nodes of any cluster write beats ([`fs_core::tenure`]), or may write again. Not even
-/// --no-cluster-check skips this if a journal shows a node, because the operator may have been wrong.
+/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. Not
+/// even --no-cluster-check skips this if a journal shows a node, because the operator may have been wrong.
 pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
     let Some(device) = find_volume(path) else {
         return Ok(());
@@ -275,7 +278,7 @@ fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
 
 impl Reservation {
     /// Lets the command finish after one signal, and ends it at the second. The session must not end before the writes
-    /// do, and one that is abandoned gets fenced.
+    /// do, and an abandoned session gets fenced.
     pub(super) fn defer_first_signal(&self) -> io::Result<()> {
         let _entered = self.runtime.enter();
         for kind in [

@@ -1,4 +1,8 @@
-//! Commands for an unmounted volume. If it is mounted, commands that write refuse, and those that read warn.
+//! The commands for an unmounted volume: `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations`.
+//!
+//! If the volume is mounted, commands that write refuse, and those that read warn. A `Reservation` is a session with
+//! the lock servers that keeps nodes from mounting meanwhile. It is unrelated to the module `reservations`, which
+//! handles the disk's SCSI or NVMe persistent reservations.
 
 mod cluster;
 mod reservations;
@@ -116,7 +120,7 @@ pub(crate) fn keep_for_growth(
     Ok(reserved)
 }
 
-/// Refuses a node that is not the demo's own.
+/// Fails if `fs-node demo` is using the volume, so that no other node mounts it.
 pub(crate) fn refuse_during_demo(path: &Path) -> anyhow::Result<()> {
     match Usage::find(path) {
         Ok(Some(Use::Demo)) => Err(about(path, Use::Demo.refusal())),
@@ -136,7 +140,7 @@ fn reserve_unless(
     reserve(path, cluster)
 }
 
-/// Works like [`keep_nodes_out`], and also fences former nodes if the volume uses reservations.
+/// Works like [`keep_nodes_out`], and also fences former nodes if the volume uses persistent reservations.
 fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     let reserved = keep_nodes_out(path, cluster)?;
     reservations::take_if_on(path).map_err(|error| about(path, error))?;

@@ -1,4 +1,7 @@
-//! `fs-node reservations`, and the key of a command that writes an unmounted volume.
+//! `fs-node reservations`, which shows or changes the fencing of a volume by SCSI or NVMe persistent reservations.
+//!
+//! A reserved disk takes writes only from machines with a registered *key*, so this file also gets a key for other
+//! commands that write an unmounted volume. The *setting* is a flag on the volume that makes nodes use reservations.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -13,7 +16,7 @@ use glockwork_volume::{Access, Device, Usage, Use};
 
 use super::cluster::{about, warn};
 
-/// Writes the setting, the reservation and the keys.
+/// Prints the setting, the reservation and the keys.
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     let setting = if is_set(path)? { "on" } else { "off" };
     writeln!(out, "setting      {setting}")?;
@@ -94,7 +97,7 @@ pub(super) fn clear(path: &Path) -> io::Result<()> {
     drop_keys(path).map_err(refusal)
 }
 
-/// Fences all other machines if the volume uses reservations. It must have no live node.
+/// Fences all other machines if the volume uses reservations. The volume must have no live node.
 pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
     // The command itself reports a device that cannot be read.
     if !is_set(path).unwrap_or(false) {
@@ -106,7 +109,7 @@ pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
     repair(path, &DeviceFile::open(path).map_err(io::Error::other)?)
 }
 
-/// Runs `mkfs`, which erases the setting, and sets it again: the reservation outlasts it.
+/// Runs `mkfs`, which erases the setting, and restores the setting, because the disk's reservation survives `mkfs`.
 pub(super) fn keep_setting(
     path: &Path,
     mkfs: impl FnOnce() -> anyhow::Result<()>,
@@ -125,7 +128,7 @@ fn check_lasting(paths: &Paths) -> io::Result<()> {
     lasts.ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, why))
 }
 
-/// Asks the volume itself, even with `--no-cluster-check`: the keys of nodes that beat on this very disk must stay.
+/// Asks the volume itself, even with `--no-cluster-check`: the keys of nodes with heartbeats on this disk must stay.
 fn refuse_if_mounted(path: &Path) -> io::Result<()> {
     live_owner(path)?.map_or(Ok(()), |owner| {
         let why = format!("{owner} has it mounted; unmount it there first");

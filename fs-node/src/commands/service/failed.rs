@@ -1,5 +1,7 @@
-//! A mount of `fs-node mount` after its node has ended. It stays mounted, so that programs get errors and do not write
-//! into the directory beneath. If the cluster has only let the session expire, it may join again.
+//! Handles a mount of `fs-node mount` after its *node* (its cluster session, locks and journal) has failed.
+//!
+//! The mount stays in place, so that programs get errors and do not write into the directory beneath. If the session
+//! has only expired, and was not evicted, the mount may join the cluster again with a new node.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -27,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often a failed mount checks whether programs have released their lost locks.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
-/// Practically forever.
+/// How long a rejoin waits for the lock servers or a journal: practically forever.
 const PATIENCE: Duration = Duration::from_secs(u32::MAX as u64);
 
 struct Failed<'a> {
@@ -193,8 +195,8 @@ impl Failed<'_> {
         pending().await
     }
 
-    /// Returns only if it fails. It does not join again if it loses this session, too, because the cluster fences each
-    /// one.
+    /// Opens a session that reports the failure, and returns only on an error. If that session is lost too, no other is
+    /// opened, because the cluster fences each lost session.
     async fn announce(&self, reporter: &mut Option<Client>) -> anyhow::Result<()> {
         let (servers, name) = (
             self.config.node.servers.clone(),

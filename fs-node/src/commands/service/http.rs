@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use super::metrics::scraper;
 use super::watch::{disk_hang, failure, stall};
 
-/// The most concurrent connections, of all users and hosts. Prometheus uses one.
+/// The maximum number of concurrent connections, from all users and hosts. Prometheus uses one.
 const CONNECTIONS_MAX: u64 = 128;
 /// How long a connection may last.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -120,7 +120,7 @@ fn health(node: &Node, mount: Option<&Mount>) -> Result<String, String> {
     }
     match (stall(node), disk_hang(node)) {
         (None, None) => Ok("well".into()),
-        // A probe that restarts the node would lose its changes over a path's failover.
+        // Report success, or a liveness probe could restart the node during a multipath failover, and lose its changes.
         (None, Some(hang)) => Ok(format!("slow: {hang}")),
         (Some(_), Some(hang)) => Err(format!("stalled: {hang}; check its paths")),
         (Some(stall), None) => Err(stall),

@@ -1,4 +1,4 @@
-//! Makes a node join and leave its cluster.
+//! Makes a node join and leave its cluster. A join retries temporary failures, and reports what it waits for.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -23,7 +23,7 @@ use super::mounted::{MountConfig, show_state};
 /// How often a node that has yet to join checks why it is waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
-/// How long a node waits for its name before it logs the wait.
+/// How long a node waits for an older session to give up its name, before it logs the wait.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
 /// How long a cancelled start may take to leave the cluster. It may be finishing a replay or waiting for the volume.
@@ -32,7 +32,7 @@ const LEAVING_MAX: Duration = Duration::from_secs(10);
 /// The pause between two attempts to reach the lock servers.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The settings of a node that takes orders.
+/// The settings of a node that accepts commands over gRPC.
 pub(crate) struct ServiceConfig {
     pub(crate) node: NodeConfig,
     /// The gRPC address.

@@ -1,4 +1,4 @@
-//! Starts, fails and unmounts the daemon's mount.
+//! Runs the FUSE mount of a node's daemon: starts it, reports its state, makes it fail with the node, and unmounts it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -28,16 +28,17 @@ pub(crate) struct MountConfig {
     pub(crate) directory: PathBuf,
     pub(crate) options: MountOptions,
     pub(crate) sharing: Sharing,
-    /// Applies only if `is_dedicated`.
+    /// The lease, and how long programs wait without one. Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
     /// Whether the node exists only for the mount. It then runs no workloads, and stays after a failure.
     pub(crate) is_dedicated: bool,
     /// How long the node waits for the lock servers, a journal, or its predecessor's fence.
     pub(crate) patience: Duration,
-    /// `None` in the foreground.
+    /// The process that waits until the mount is ready. `None` in the foreground.
     pub(crate) caller: Option<Caller>,
-    /// Keeps the cluster's nodes from mounting until a lone node has claimed its journal, which then keeps them out.
+    /// Keeps the cluster's nodes from mounting until an `--alone` node has claimed its journal, which then does so.
     pub(crate) reservation: Option<Box<dyn Send>>,
+    /// Publishes the mount's state to other commands on this machine, such as `fs-node umount`.
     pub(crate) record: Record,
 }
 
@@ -68,7 +69,7 @@ impl MountConfig {
         let (volume, at) = (&self.options.source, self.directory.display());
         let identity = directory::mounted_on(&self.directory).unwrap_or_default();
         self.record.mounted(&identity);
-        // The sentinel inherits the protection.
+        // Do this first, so that the sentinel (which aborts a dead daemon's mount) inherits the OOM protection.
         for warning in hazards::guard(self.caller.is_some()) {
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }

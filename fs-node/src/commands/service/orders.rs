@@ -19,7 +19,7 @@ use super::runs::Runs;
 use super::space::LastSpace;
 use super::watch::{announce_disk_hangs, disk_hang, disk_hangs};
 
-/// The time allowed for sending the reply before the process exits.
+/// The time allowed for replying to an order to withdraw, before the process exits.
 const FAREWELL: Duration = Duration::from_millis(200);
 
 pub(super) struct OrderHandler {

@@ -1,4 +1,8 @@
-//! A node's single current workload: prepared, running, or ended.
+//! Runs the direct-I/O test workload that `dlm workload` orders from a node. A node has one at a time: prepared,
+//! running or ended.
+//!
+//! A *run* is one execution of a workload, and has a number. The *crew* is this node's tasks in it. A task's *ledger*
+//! records what its part of the files must contain, so that another node can verify it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -78,7 +82,8 @@ impl Runs {
         Self { node, mount, state }
     }
 
-    /// Shows the tasks' changes in the mount. They share its glocks, so no demotion drops the kernel's caches.
+    /// Makes the tasks' changes visible in the mount. The tasks and the mount share the node's glocks (cluster locks),
+    /// so no demotion drops the kernel's caches.
     fn refresh(&self) {
         if let Some(mount) = &self.mount {
             mount.refresh();

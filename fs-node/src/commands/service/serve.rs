@@ -1,4 +1,5 @@
-//! Runs the service from startup to shutdown.
+//! Runs the daemon behind `fs-node run` and `fs-node mount` from startup to shutdown. It joins the cluster, mounts the
+//! volume if asked to, and serves *orders*: gRPC requests for its status, workloads and quotas.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -24,7 +25,7 @@ use super::orders::{OrderHandler, withdraw};
 use super::runs::Runs;
 use super::{failed, watch};
 
-/// How long shutdown waits for running tasks.
+/// How long shutdown waits for a workload's tasks.
 const TASKS_END_MAX: Duration = Duration::from_secs(5);
 
 /// How long a failed node may take to stop. Its threads may hang in the volume.
@@ -40,7 +41,7 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     if let Some(record) = record {
         record.belongs_to(&config.node.servers);
     }
-    // A mount has to take the kernel's pages back before the process ends.
+    // Without a mount, a node that withdraws exits at once. A mount must first invalidate the kernel's cached pages.
     if config.mount.is_none() {
         config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
     }
@@ -183,6 +184,7 @@ impl Service<'_> {
         }
     }
 
+    /// Returns whether the node exists only for its mount, as with `fs-node mount`.
     fn is_dedicated(&self) -> bool {
         self.config.mount.iter().any(|mount| mount.is_dedicated)
     }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use fs_node::{Node, Space};
 
-/// How long a status waits for new numbers if it has older ones.
+/// How long a status request waits for new block counts if older ones are cached.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// How long a status waits for the first numbers. Its caller times out after 5 s.
+/// How long a status request waits if no counts are cached yet. Its caller times out after 5 s.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The numbers that were read last. At most one thread reads new ones.
+/// The volume's total and free space, as last read. At most one thread reads them at a time.
 #[derive(Default)]
 pub(super) struct LastSpace {
     state: Mutex<State>,
@@ -25,7 +25,7 @@ struct State {
 }
 
 impl LastSpace {
-    /// Reads the numbers anew, and returns the last ones, or zeros, if that fails or takes long.
+    /// Reads the counts again. If that fails or takes long, returns the cached counts, or zeros.
     pub(super) fn refreshed(self: &Arc<Self>, node: &Node) -> Space {
         let mut state = self.state();
         if state.reading_since.is_none() {

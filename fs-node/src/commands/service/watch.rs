@@ -1,4 +1,5 @@
-//! Detects and reports node threads that die or hang, a disk that hangs, and a mount that pauses.
+//! Detects and reports node threads that die or hang, a disk that hangs, and a mount that *pauses*: its programs wait
+//! because no lock server renews the node's lease.
 
 use std::time::Duration;
 use std::{mem, panic, process, thread};
@@ -15,7 +16,7 @@ use super::mounted::{MountConfig, show_state};
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// A disk counts as hung if a request is this old. This is below the timeout of `dlm node`, so that it can name the
+/// A disk counts as hung if a request is this old. The command `dlm node` has a longer timeout, so that it can name the
 /// disk.
 const DISK_HANGS_AFTER: Duration = Duration::from_secs(4);
 const DISK_CHECK_EVERY: Duration = Duration::from_millis(500);

@@ -1,10 +1,13 @@
-//! The block locks of one owner in one file. A *block* is a node in the tree of byte ranges, and a *cover* the set of
-//! blocks that an owner's ranges need ([`fs_core::ranges`]).
+//! Takes and releases the cluster locks behind one owner's fcntl(2) range locks in one file. A *block* is a node in the
+//! tree of byte ranges, with a lock of its own, and a *cover* is the set of blocks that an owner's ranges need
+//! ([`fs_core::ranges`]). A file's *serialization lock* keeps owners from seeing each other's unfinished attempts.
+//! Under a *delegation*, the node holds the whole file shared, and grants shared ranges without their block locks.
 //!
 //! A change acquires before it releases, so the owner never loses a range that it keeps. It tries all missing locks at
-//! once, and releases them if any is refused. **An owner never waits while it holds provisional locks**, since these
-//! would block others needlessly and cause false deadlocks. Instead it waits for one refused lock, releases it, and
-//! tries them all again. If it kept that lock, two owners could refuse each other forever.
+//! once, and releases them if any is refused. **An owner never waits while it holds provisional locks** (those of an
+//! unfinished change), since these would block others needlessly and cause false deadlocks. Instead it waits for one
+//! refused lock, releases it, and tries them all again. If it kept that lock, two owners could refuse each other
+//! forever.
 //!
 //! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
 

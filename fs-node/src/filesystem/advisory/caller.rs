@@ -1,4 +1,4 @@
-//! The owner behind a request, and the events that end its waits.
+//! The owner behind a request for an advisory file lock, and the events that cut its waits for the lock servers short.
 
 use std::time::Duration;
 

@@ -1,12 +1,13 @@
 //! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
 //!
-//! A *delegation* is two ordinary locks in PR: the file's serialization lock ([`Asker::serialize`]), and the block of
-//! the whole file ([`fs_core::ranges`]). The second keeps every exclusive lock out. The first makes even a try wait,
-//! because a try fails only while it holds the serialization lock. On a blocking callback the node *publishes*: it
-//! takes the block locks that its owners would have had. Only then does it release the two. So a try still fails only
-//! for a real holder, and other nodes need not know of delegations.
+//! A *delegation* is two ordinary locks in PR: the file's serialization lock ([`Asker::serialize`]), and the root of
+//! its tree of byte ranges, the *blocks* ([`fs_core::ranges`]). The root keeps every exclusive lock out. The
+//! serialization lock makes even a *try* (a non-blocking request) wait, because a try may fail only while it holds that
+//! lock. On a blocking callback the node *publishes*: it takes the block locks that its owners would have had. Only
+//! then does it release the two locks. So a try still fails only for a real holder, and other nodes need not know of
+//! this.
 //!
-//! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has the table.
+//! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has all delegations.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
@@ -26,13 +27,13 @@ use crate::filesystem::locked;
 /// The owner of a delegation's own locks. No task or program has this number.
 pub(super) const DELEGATE: Owner = Owner(0);
 
-/// How many shared locks in a row earn a delegation. Ending one costs a writer three round trips.
+/// How many shared locks in a row earn a delegation. Ending a delegation costs a writer three round trips.
 const STREAK_MIN: u32 = 16;
 
 /// The lifetime of a delegation. It is limited so that the lock graph shows long-term holders and idle nodes hold none.
 const DELEGATION_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The most files that have a delegation or are earning one.
+/// The maximum number of files that have a delegation or are earning one.
 const DELEGATIONS_MAX: usize = 1024;
 
 /// The pause before a retry if publishing has hit a limit of the lock manager.
@@ -50,7 +51,8 @@ enum Delegation {
 /// An owner whose locks a delegation covers. Dropping it unlocks them.
 pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
 
-/// No task waits for the serialization lock while it holds this mutex, so it cannot keep a delegation from ending.
+/// A member's locks. No task waits for the serialization lock while it holds their mutex, so it cannot keep a
+/// delegation from ending.
 struct Delegated {
     owner: Owner,
     blocks: Blocks,
@@ -222,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_ends_a_streak_and_only_one_owner_asks() {
+    fn a_writer_resets_the_count_of_shared_locks_and_a_delegation_is_requested_once() {
         let delegations = Delegations::default();
         assert!((1..STREAK_MIN).all(|_| !delegations.earn(7)));
         delegations.note_writer(7);
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_follows_a_limited_number_of_files() {
+    fn the_number_of_files_that_earn_a_delegation_is_limited() {
         let delegations = Delegations::default();
         let earns = |inode: &u64| (0..=STREAK_MIN).any(|_| delegations.earn(*inode));
         let files = 2 * DELEGATIONS_MAX as u64;

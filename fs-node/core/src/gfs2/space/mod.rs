@@ -1,4 +1,4 @@
-//! Free space: resource groups, their bitmaps, and allocating and freeing blocks in a transaction.
+//! Free space of a gfs2 volume: resource groups, their bitmaps, and allocating and freeing blocks in a transaction.
 
 mod allocate;
 mod bitmap;

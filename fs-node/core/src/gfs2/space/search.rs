@@ -1,4 +1,4 @@
-//! Searches a resource group for free blocks.
+//! Searches a gfs2 resource group (a part of the volume with its own allocation bitmap) for free blocks.
 //!
 //! The caller names a *goal* block. The search prefers free blocks at or directly after the goal, however few, because
 //! they lengthen the extent that ends there. Otherwise it takes the first long enough run after the goal, wrapping

@@ -1,4 +1,4 @@
-//! Tests allocating and freeing against a model that lists the allocated blocks.
+//! Tests gfs2's block allocator against a model that lists the allocated blocks.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -61,6 +61,7 @@ fn state(image: &mut Image, number: u64) -> BlockState {
 
 #[derive(Clone, Debug)]
 enum Step {
+    /// Allocates up to `count` blocks near block `goal`, while only the resource group `held` is locked.
     Take {
         goal: u64,
         count: u32,
@@ -95,6 +96,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..150)
 }
 
+/// The volume under test, and the model of it.
 struct Both {
     image: Image,
     /// The allocated runs, other than inodes.
