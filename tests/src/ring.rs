@@ -1,4 +1,5 @@
-//! Rings of direct I/O: task i does I/O on file i with a buffer mapped from file i + 1.
+//! A test load that provokes deadlocks between filesystem nodes. In a *ring* of tasks, task i does direct I/O on file i
+//! with a buffer mapped from file i + 1, so each task needs the cluster locks of two files, in a circular order.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
@@ -19,7 +20,7 @@ pub struct Tally {
     pub ops: usize,
     /// All outcomes added up.
     pub sum: Outcome,
-    /// The most lock cycles in one I/O.
+    /// The maximum number of times that one I/O released its locks to take them again in order.
     pub lock_cycles_max: u32,
     /// Interrupted I/Os.
     pub interrupted: usize,

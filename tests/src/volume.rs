@@ -1,5 +1,5 @@
-//! Creates volumes for nodes. A volume with files is built without a node, so that their inode numbers are known in
-//! advance. An empty one comes from `mkfs.gfs2`. `fsck.gfs2` checks both kinds.
+//! Creates gfs2 images for tests of filesystem nodes. A volume with files is built without a node, so that the files'
+//! inode numbers are known in advance. An empty volume comes from `mkfs.gfs2`. `fsck.gfs2` checks both kinds.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,5 +1,5 @@
-//! Tests the commands with bad input. Each prints one line with the cause and the remedy, exits with 2 for wrong usage
-//! or 1 for a failure, and destroys no data.
+//! Tests the commands of `fs-node` with bad input. Each prints one line with the cause and the remedy, exits with 2 for
+//! wrong usage or 1 for a failure, and destroys no data.
 
 use std::fs;
 use std::path::Path;

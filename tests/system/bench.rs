@@ -1,4 +1,4 @@
-//! Tests `dlm bench` with servers that it starts itself.
+//! Tests `dlm bench`, the lock benchmark, with lock servers that it starts itself.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

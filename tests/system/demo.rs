@@ -1,4 +1,7 @@
-//! Runs the demo as a user would, and checks its processes, its JSON output and Ctrl-C.
+//! Runs `fs-node demo` as a user would, and checks its processes, its JSON output and Ctrl-C.
+//!
+//! The demo has nodes do direct I/O with buffers that are mapped from each other's files, under several locking
+//! policies. The policy `block` waits for locks in any order and must deadlock; `ordered` must not.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -75,7 +78,7 @@ fn number(policy: &Value, key: &str) -> u64 {
 }
 
 #[test]
-fn ordered_completes_and_block_deadlocks() {
+fn the_ordered_policy_completes_and_the_block_policy_deadlocks() {
     if !has_userfaultfd() {
         return;
     }

@@ -1,4 +1,7 @@
-//! Tests direct I/O on every kind of user memory: the data that it transfers, and its errors.
+//! Tests a filesystem node's direct I/O on every kind of user memory: the data that it transfers, and its errors.
+//!
+//! A `Policy` decides how the node handles page faults in the buffer, which need further locks. An I/O is *bounced* if
+//! it is copied through a temporary buffer. A *fallback* is the slow path after too many retries without progress.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -14,7 +17,7 @@ const FILE_BYTES: usize = 64 << 10;
 const PAGES: usize = FILE_BYTES / PAGE_BYTES;
 const LIMIT: Duration = Duration::from_secs(60);
 /// The policies that never deadlock.
-const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
+const DEADLOCK_FREE: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
 
 fn map(node: &Node, inode: u64, share: Share) -> Mapping {
     cluster::map(node, inode, FILE_BYTES, share)
@@ -85,7 +88,7 @@ fn a_write_of_a_mapping_onto_itself() {
 }
 
 #[test]
-fn other_ranges_of_the_same_file() {
+fn direct_io_copies_between_ranges_of_one_file_through_its_mapping() {
     under(&Policy::ALL, |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let mut expected = number_pages(node, &mapping);
@@ -107,7 +110,7 @@ fn other_ranges_of_the_same_file() {
 
 #[test]
 fn sequential_access_to_a_mapping_triggers_read_ahead() {
-    under(&ENDING, |node, task| {
+    under(&DEADLOCK_FREE, |node, task| {
         let mapping = map(node, file(2), Share::Shared);
         let expected = number_pages(node, &mapping);
         node.forget(file(2));
@@ -131,7 +134,7 @@ fn sequential_access_to_a_mapping_triggers_read_ahead() {
 }
 
 #[test]
-fn ordered_bounces_the_same_mapping_and_nothing_else() {
+fn the_ordered_policy_bounces_only_buffers_that_map_the_target_file() {
     under(&[Policy::Ordered], |node, task| {
         let (own, other) = (
             map(node, file(1), Share::Shared),
@@ -153,7 +156,7 @@ fn ordered_bounces_the_same_mapping_and_nothing_else() {
 }
 
 #[test]
-fn gfs2s_endless_read_ends_in_a_fallback_under_nofault() {
+fn a_read_into_its_own_mapping_ends_in_a_fallback_under_nofault() {
     under(&[Policy::Nofault], |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let outcome = whole(
@@ -165,8 +168,8 @@ fn gfs2s_endless_read_ends_in_a_fallback_under_nofault() {
 }
 
 #[test]
-fn a_list_over_shared_private_and_plain_memory() {
-    under(&ENDING, |node, task| {
+fn one_buffer_list_may_mix_shared_private_and_plain_memory() {
+    under(&DEADLOCK_FREE, |node, task| {
         let (shared, private) = (
             map(node, file(2), Share::Shared),
             map(node, file(3), Share::Private),
@@ -202,7 +205,7 @@ fn a_list_over_shared_private_and_plain_memory() {
 }
 
 #[test]
-fn an_io_longer_than_a_chunk_and_a_record() {
+fn a_direct_io_of_24_mib_transfers_every_page() {
     if !has_userfaultfd() {
         return;
     }
@@ -233,7 +236,7 @@ fn an_io_longer_than_a_chunk_and_a_record() {
 
 #[test]
 fn an_address_that_is_not_mapped_is_efault_or_a_short_count() {
-    under(&ENDING, |node, task| {
+    under(&DEADLOCK_FREE, |node, task| {
         let mut plain = AlignedBuf::new(2 * PAGE_BYTES);
         let nowhere = UserBuf {
             addr: 0x1000,
@@ -316,7 +319,7 @@ fn the_ends_of_a_file_and_bad_arguments() {
 
 #[test]
 fn buffered_io_on_its_own_mapping() {
-    under(&ENDING, |node, task| {
+    under(&DEADLOCK_FREE, |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let before = number_pages(node, &mapping);
         whole(

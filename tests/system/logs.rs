@@ -10,12 +10,13 @@ use tokio::time::sleep;
 
 /// A name with characters that need escaping.
 const NAME: &str = "nightly \"x\"\n";
+/// `NAME` as the log shows it.
 const RESOURCE: &str = "nightly \"x\"\\x0a";
 
 /// Parses each log line so far as JSON.
 fn lines(servers: &mut Servers) -> Vec<Value> {
     let said = servers.process(1).said();
-    // The last one may be half written.
+    // The last line may be half written.
     let whole = said.rsplit_once('\n').map_or("", |(whole, _)| whole);
     let parsed = whole
         .lines()

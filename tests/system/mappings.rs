@@ -1,5 +1,5 @@
-//! Tests mappings with real loads and stores: they are coherent across nodes, and their pages are dropped with the
-//! glock.
+//! Tests a filesystem node's memory mappings of files, with real loads and stores: they are coherent across nodes, and
+//! their pages are dropped when the node gives up the file's glock (its cached cluster lock).
 
 use std::panic::Location;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Runs the namespace workloads on real nodes: logs, mailboxes, trees and unlinked files. `fsck.gfs2` checks the volume
-//! after all nodes have left.
+//! Runs the groups of `dlm workload` that create, rename and unlink files (shared logs, mailboxes, directory trees,
+//! open unlinked files) on real filesystem nodes. `fsck.gfs2` checks the volume after all nodes have left.
 
 use std::process::Output;
 use std::time::Duration;

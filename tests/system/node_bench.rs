@@ -1,4 +1,5 @@
-//! Tests `fs-node bench`, which starts its own lock server, volume and nodes.
+//! Tests `fs-node bench`, the I/O benchmark, which starts its own lock server, volume and nodes. In its output, a
+//! *turn* is one timed run, and the *floor* is the baseline that a scenario is compared with.
 
 use std::process::{Output, Stdio};
 

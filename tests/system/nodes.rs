@@ -1,4 +1,5 @@
-//! Tests filesystem nodes as services: discovery, joint workloads, and shutdown.
+//! Tests `fs-node run` processes through their gRPC control service: discovery, test workloads that run on several
+//! nodes at once, quotas, injected faults, and shutdown.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-/// Files of a volume: four for the tasks, and the one for taking turns.
+/// The number of files that a workload's tasks use, without the extra file that the nodes write in turn.
 const FILES: usize = 4;
 
 pub(crate) const fn workload(run: u64, group: Group, policy: Policy, nodes: usize) -> Workload {
@@ -124,7 +125,7 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
 }
 
 #[tokio::test]
-async fn interrupt_order_ends_a_deadlock() {
+async fn stopping_a_workload_with_an_interrupt_ends_its_deadlock() {
     on_nodes(2, &[], async |servers, nodes| {
         let handles = nodes.handles(2).await;
         let long = Workload {
@@ -179,7 +180,7 @@ async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
 }
 
 #[tokio::test]
-async fn quotas_are_set_and_listed_from_outside() {
+async fn quotas_are_set_and_listed_through_the_control_service() {
     on_nodes(2, &["--quota=on"], async |_, nodes| {
         let handles = nodes.handles(2).await;
         let (user, group) = (QuotaOwner::User(0), QuotaOwner::Group(5));
@@ -276,7 +277,7 @@ async fn injected_storage_faults_take_effect() {
 }
 
 #[tokio::test]
-async fn invalid_orders_fail_with_an_explanation() {
+async fn invalid_control_requests_fail_with_an_explanation() {
     on_nodes(1, &[], async |_, nodes| {
         let handle = nodes.handles(1).await.remove(0);
         let one = workload(3, Group::Cross, Policy::Ordered, 1);

@@ -1,4 +1,4 @@
-//! Builds the Debian packages and looks into them. Only `tests/guest/manual` installs them.
+//! Builds the Debian packages and checks their contents. Only the tests in `tests/guest/manual` install them.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

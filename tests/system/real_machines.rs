@@ -1,4 +1,5 @@
-//! Lock servers as processes, on machines whose disks fail or hang, whose addresses change, and that keep no data.
+//! Tests lock server processes whose disks fail or hang, whose addresses change, or that keep no data. A `Stage` is a
+//! cluster under load from client processes; `judge` checks that no lock was lost or granted twice.
 
 use std::fs;
 use std::time::Duration;
@@ -57,7 +58,7 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
     }
     alone(LIMIT, "a failed sync", async {
         let mut stage = Stage::start(StageOptions::default()).await;
-        // The first sync is the log's, the second the mark's.
+        // A commit first syncs the Raft log, and then the file that counts the log's durable batches.
         for fault in ["error=EIO:when=1", "error=EIO:when=2"] {
             let leader = stage.leader().await;
             let _strace = inject(&mut stage.servers, leader, fault).await;
@@ -75,7 +76,7 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
 }
 
 #[tokio::test]
-async fn a_server_whose_disk_hangs_gives_way_and_comes_back() {
+async fn a_server_whose_disk_hangs_loses_its_locks_to_other_masters_and_later_rejoins() {
     if !has_strace() {
         return;
     }
@@ -98,7 +99,7 @@ async fn a_server_whose_disk_hangs_gives_way_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_server_that_moves_is_found_and_counts_for_the_majority() {
+async fn a_server_with_a_new_address_is_found_and_counts_for_the_majority() {
     alone(LIMIT, "a server that moves", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.servers.kill(2).await;

@@ -1,5 +1,7 @@
-//! Runs rings of direct I/O ([`tests::ring`]) across several nodes under every policy. Checks which complete, which
-//! deadlock, and that reported cycles are real.
+//! Runs rings of direct I/O ([`tests::ring`]) across filesystem nodes: task i does I/O on file i with a buffer mapped
+//! from file i + 1, which invites a deadlock. Checks which locking policies complete, which deadlock, and that the
+//! cycles in the wait-for graph are real. A *lock cycle* is something else: one I/O releasing its locks to retry in
+//! order.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -46,22 +48,22 @@ fn check_rings_complete(policy: Policy) {
 }
 
 #[test]
-fn ordered_ends_every_ring_without_a_fallback() {
+fn the_ordered_policy_completes_every_ring_without_a_fallback() {
     check_rings_complete(Policy::Ordered);
 }
 
 #[test]
-fn try_cycle_ends_every_ring() {
+fn the_try_cycle_policy_completes_every_ring() {
     check_rings_complete(Policy::TryCycle);
 }
 
 #[test]
-fn nofault_ends_every_ring() {
+fn the_nofault_policy_completes_every_ring() {
     check_rings_complete(Policy::Nofault);
 }
 
 #[test]
-fn block_deadlocks_and_the_graph_shows_a_true_cycle() {
+fn the_block_policy_deadlocks_and_the_graph_shows_a_true_cycle() {
     if !has_userfaultfd() {
         return;
     }

@@ -12,7 +12,7 @@ use glockwork_testing::repository;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::cluster::has_userfaultfd;
 
-/// Each step of the script has its own timeout, and together they are far below this one.
+/// Each step of the script has its own timeout, and together they are far below this timeout for the whole script.
 const LIMIT: Duration = Duration::from_secs(600);
 /// How long the script may take to clean up after SIGTERM.
 const CLEANING_MAX: Duration = Duration::from_secs(120);
@@ -36,7 +36,8 @@ fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
 }
 
 /// Has Compose create two containers without their image, and starts neither. The base images are a stand-in, in which
-/// cargo copies `true` and the other build tools are `true`. The variables only keep the names apart from other clusters.
+/// cargo copies `true` and the other build tools are `true`. The variables only keep the names apart from other
+/// clusters.
 const BUILD: &str = r#"
 compose() { if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi; }
 tools=$0 name=glockwork-compose-$$
@@ -100,7 +101,7 @@ esac
 "#;
 
 #[test]
-fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
+fn heal_restarts_only_a_container_that_awaits_its_restart_and_is_off_the_network() {
     let programs = tempfile::tempdir().expect("a directory");
     let engine = programs.path().join("docker");
     // A child process writes the file: if this process had it open for writing while another test forks, it could not

@@ -1,4 +1,5 @@
-//! Kills and restarts nodes at random moments, while all of them run a workload like a mail spool and a build.
+//! Kills and restarts filesystem nodes at random moments, while all of them run a workload like a mail spool and a
+//! build.
 //!
 //! After each death, a survivor must replay the journal before any node gets the dead node's locks. All durable data
 //! must survive, and no reader may see stale data (`tests::spool`). After all nodes have left, `fsck.gfs2` must find no
@@ -39,7 +40,9 @@ struct Child {
 /// The lock server, the nodes, and the record of what they have reported.
 struct Stage {
     servers: Servers,
+    /// A file that the nodes share, with the data versions that readers must see and which nodes are alive.
     board: Board,
+    /// The state of each file that its node has reported as durable.
     ledger: Ledger,
     children: Vec<Child>,
     random: Random,

@@ -1,5 +1,5 @@
-//! Runs the tutorial's commands in order in one shell, and compares their output with the output that the tutorial
-//! shows.
+//! Runs the commands of docs/tutorial.md in order in one shell, and compares their output with the output that the
+//! tutorial shows.
 //!
 //! Numbers and column widths may differ, and `…` stands for omitted lines. Everything else must match, in order.
 

@@ -1,5 +1,5 @@
-//! Tests the lock server's page in a real browser: its contents, that it updates without a reload, and that it loads
-//! nothing from other origins.
+//! Tests the lock server's web page in a real browser: its contents, that it updates without a reload, and that it
+//! loads nothing from other origins.
 
 use std::io::{Write, read_to_string};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
-/// The colour of a deadlock, as the picture has it.
+/// A script that counts the red lines in the wait-for graph, which mark a deadlock.
 const RED_LINES: &str =
     r##"document.querySelectorAll('#graph svg path[stroke="#b01c1c"]').length"##;
 
@@ -204,7 +204,7 @@ fn page_is_not_live_while_its_server_is_frozen() {
 }
 
 #[test]
-fn no_path_shows_a_token() {
+fn no_http_path_reveals_a_fencing_token() {
     let stage = Stage::new(["node1", "node2"]);
     let held = stage
         .runtime

@@ -1,5 +1,5 @@
-//! Tests `dlm workload` against real servers and nodes: what it prints and saves, and how it handles faults and an
-//! interrupt from the user.
+//! Tests `dlm workload`, which has filesystem nodes run verified I/O while it injects faults. Checks against real
+//! servers and nodes what it prints and saves, and how it handles faults and an interrupt from the user.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,5 @@
-//! The language of the recordings: one operation a line.
+//! Parses the operations in recordings of the kernel's lock manager (fs/dlm), which tests replay against ours. Each
+//! line is one operation:
 //!
 //! ```text
 //! lock CLIENT TAG RESOURCE MODE [FLAG…] [lvb=TEXT] [namelen=N] [modeval=N]

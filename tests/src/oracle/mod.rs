@@ -5,8 +5,8 @@
 //! | `language.rs` | the operations of a recording |
 //! | `recording.rs` | a recording: scenarios of steps, each with what the kernel answered |
 //! | `desk.rs` | the layer between a program and the lock manager: lock ids, tags, buffers, closed clients |
-//! | `table.rs` | the lock table of `dlm-core` behind that desk |
-//! | `grpc.rs` | a lock server behind that desk, reached through the client library |
+//! | `table.rs` | the lock table of `dlm-core` behind that layer |
+//! | `grpc.rs` | a lock server behind that layer, reached through the client library |
 //! | `compare.rs` | the replay, and where the answers differ |
 //! | `random.rs` | random scenarios in the same language |
 //!
@@ -55,7 +55,7 @@ pub type Ret = &'static str;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub client: u64,
-    /// The tag that the client last gave the lock.
+    /// The name that the client last gave the lock.
     pub tag: String,
     pub what: What,
 }

@@ -1,4 +1,5 @@
-//! Random scenarios in the language of the recordings.
+//! Generates random sequences of lock operations, for tests that compare lock managers. A scenario is a list of text
+//! lines in the syntax of `language.rs`, which the recordings of the kernel's fs/dlm also use.
 //!
 //! There are four kinds. *Mixed* scenarios use every operation and flag on two resources. *Conversions* convert a few
 //! locks on one resource. *Stacked* ones combine many flags, valid or not. In *orphans*, locks outlive their clients,
@@ -43,7 +44,8 @@ impl Random {
 
 const MODES: [&str; 6] = ["NL", "CR", "CW", "PR", "PW", "EX"];
 
-const OF_LOCK: &[(&str, u64)] = &[
+/// The flags and options of a new request, each with its chance in percent. The next two tables have the same form.
+const LOCK_FLAGS: &[(&str, u64)] = &[
     ("VALBLK", 30),
     ("NOQUEUE", 15),
     ("NOQUEUEBAST", 8),
@@ -70,7 +72,7 @@ const OF_LOCK: &[(&str, u64)] = &[
     ("namelen=65", 1),
 ];
 
-const OF_CONV: &[(&str, u64)] = &[
+const CONVERT_FLAGS: &[(&str, u64)] = &[
     ("VALBLK", 35),
     ("QUECVT", 12),
     ("CONVDEADLK", 18),
@@ -93,7 +95,7 @@ const OF_CONV: &[(&str, u64)] = &[
     ("modeval=255", 1),
 ];
 
-const OF_UNLOCK: &[(&str, u64)] = &[
+const UNLOCK_FLAGS: &[(&str, u64)] = &[
     ("VALBLK", 40),
     ("IVVALBLK", 10),
     ("FORCEUNLOCK", 12),
@@ -176,7 +178,7 @@ pub fn scenario(random: &mut Random) -> Vec<String> {
 struct Lines {
     kind: &'static Kind,
     lines: Vec<String>,
-    /// The client and tag of each requested lock. Most locks are removed when they are unlocked or their client closes.
+    /// The client of each requested lock, and the client's name for it. Unlock and close usually remove the entry.
     tags: Vec<(u64, String)>,
 }
 
@@ -196,7 +198,7 @@ impl Lines {
             (1, Some((client, tag))) => {
                 self.silence(random);
                 let mode = random.pick(self.kind.converts);
-                let flags = self.flags(random, OF_CONV, self.kind.bias.1);
+                let flags = self.flags(random, CONVERT_FLAGS, self.kind.bias.1);
                 format!("conv {client} {tag} {mode}{flags}{}", value(random, number))
             }
             (2, Some((client, tag))) => {
@@ -204,7 +206,7 @@ impl Lines {
                 if random.percent(80) {
                     self.tags.remove(at);
                 }
-                let flags = random.flags(OF_UNLOCK, self.kind.factor);
+                let flags = random.flags(UNLOCK_FLAGS, self.kind.factor);
                 format!("unlock {client} {tag}{flags}{}", value(random, number))
             }
             (3, Some((client, tag))) => format!("cancel {client} {tag}"),
@@ -232,7 +234,7 @@ impl Lines {
             random.pick(self.kind.resources),
             random.pick(self.kind.modes),
         );
-        let flags = self.flags(random, OF_LOCK, self.kind.bias.0);
+        let flags = self.flags(random, LOCK_FLAGS, self.kind.bias.0);
         let value = value(random, number);
         self.tags.push((client, tag.clone()));
         // Try adoptions mainly in scenarios that create orphans.

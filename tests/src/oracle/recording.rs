@@ -1,4 +1,5 @@
-//! A recording: a list of steps, one JSON object a line, grouped in scenarios.
+//! Reads a recording of how the kernel's lock manager (fs/dlm) answered lock operations, so that tests can replay it
+//! against ours. A recording is a list of steps, one JSON object a line, grouped in scenarios.
 //!
 //! | key | meaning |
 //! |---|---|

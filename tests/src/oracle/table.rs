@@ -1,4 +1,6 @@
-//! The lock table of `dlm-core`, behind the desk.
+//! Makes the lock table of `dlm-core` a backend for replaying recordings of the kernel's fs/dlm. A `Desk` is the
+//! adapter that translates recorded operations into the table's inputs, and its outputs into return values and
+//! callbacks.
 
 use dlm_core::{Input, Limits, LockTable, Output, Tick, invariants};
 

@@ -1,7 +1,9 @@
 //! The contender: a client process that takes locks, records that it holds them, and releases them, until SIGTERM.
 //! `failover contend` runs it.
 //!
-//! It prints a line for each event of its session; see [`Said`](super::Said). If it loses its session, it joins again.
+//! Holders write to a shared *witness* file, which tests check for conflicts. A contender may also have *kept* locks,
+//! which it takes once and holds throughout, to show whether a server failure loses locks. It prints a line for each
+//! event of its session; see [`Said`](super::Said). If it loses its session, it joins again.
 
 use std::path::PathBuf;
 use std::sync::Arc;

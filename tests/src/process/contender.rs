@@ -1,4 +1,7 @@
 //! A test's handle on a contender: its process, its files and its output.
+//!
+//! A contender is a client process that takes and releases locks in a loop while the test injects faults. It logs what
+//! it does under each lock to the witness, a shared file that is later checked for conflicting holders.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Asks a server for its slot map, to find the master of each lock.
+//! Asks a lock server for its slot map, so that a test can find the master of each lock. Lock names hash to slots, and
+//! the map assigns each slot to one server, its master.
 
 use std::time::Duration;
 

@@ -42,8 +42,8 @@ pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T
     done.unwrap_or_else(|_| panic!("{what}: not done within {limit:?}"))
 }
 
-/// Works like [`within`], for one loaded cluster at a time. All at once could overload the machine and make sessions
-/// expire.
+/// Works like [`within`], but runs only one body at a time. Several clusters under load could overload the machine and
+/// make sessions expire.
 pub async fn alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;

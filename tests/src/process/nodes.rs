@@ -1,4 +1,4 @@
-//! Filesystem nodes that run as processes and use a cluster of lock servers.
+//! A test fixture: `fs-node` processes that share one gfs2 image and use a cluster of lock servers.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use super::{Process, Servers};
 /// The lockspace that the nodes use by default.
 const LOCKSPACE: &str = "glockwork";
 
-/// Room for six files for three nodes, plus the file for taking turns.
+/// Room for the files of the test workload: six for three nodes, and one that the nodes write in turn.
 const VOLUME_SIZE: &str = "256m";
 
 /// Some nodes, and the volume that they share.
@@ -58,7 +58,7 @@ impl Nodes {
         let name = format!("node{number}");
         let mut run = Command::new(program("fs-node"));
         run.args(["run", "--name", &name])
-            // Without records, a successor waits for the lease, as it would on another machine.
+            // Keep no session ids on disk, so that a restarted node waits for its old lease, as on another machine.
             .env("GLOCKWORK_SESSIONS", "/dev/null")
             .args(["--endpoints", &self.endpoints])
             .args(&self.arguments)

@@ -1,4 +1,5 @@
-//! Records the times of grants, in one file per client process, and finds the longest gap between grants.
+//! Measures how long a lock was unavailable during a failover test. Each client process appends the times of its grants
+//! to its own *pulse* file, and the test finds the longest gap between grants.
 //!
 //! Times come from the machine's boot clock, which all processes share.
 

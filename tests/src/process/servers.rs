@@ -1,4 +1,5 @@
-//! A cluster of `dlm-server` processes.
+//! A test fixture: a cluster of `dlm-server` processes on loopback addresses, which a test can kill, suspend and
+//! restart.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,8 @@
-//! The fixture for fault tests: servers, contending clients, and their witness file.
+//! [`Stage`], the fixture for fault tests: lock servers, and client processes (*contenders*) that compete for locks.
+//!
+//! Holders log their actions to a shared *witness* file, which is checked for conflicting holders at the end. Each
+//! client also holds *kept* locks throughout, to show whether a fault loses locks. Lock names hash to *slots*, and each
+//! slot has one server as its master.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,9 +31,9 @@ pub struct StageOptions {
     pub servers: ServersOptions,
     /// How many clients there are, each a process with a session.
     pub contenders: usize,
-    /// How many locks of each server are contended for.
+    /// The number of contended locks that each server masters.
     pub locks_per_server: usize,
-    /// How long each is held.
+    /// How long a client holds a contended lock each time.
     pub hold_ms: u64,
     /// How many additional locks each client holds throughout.
     pub keep: usize,

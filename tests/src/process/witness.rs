@@ -1,14 +1,15 @@
-//! A file that records the actions of lock holders in a single order.
+//! The *witness*: a log file in which the client processes of a fault test record what they do under their locks.
+//! Afterwards, the test checks it for conflicting holders and for fencing tokens that do not grow.
 //!
 //! A holder appends each line with one write in append mode, so the lines of all processes appear in the order in which
 //! they were written:
 //!
 //! ```text
-//! grant 17 node1 nightly EX      it was granted the lock, under this token
-//! write 17 node1 nightly         it relies on it
-//! release 17 node1 nightly       it is about to give it back
-//! lost 17 node1 nightly          it was notified that the lock is lost
-//! died - node1 -                 written by the test: its process is gone
+//! grant 17 node1 nightly EX      node1 was granted the lock "nightly", with token 17
+//! write 17 node1 nightly         node1 acts under the lock
+//! release 17 node1 nightly       node1 is about to release the lock
+//! lost 17 node1 nightly          node1 was notified that the lock is lost
+//! died - node1 -                 written by the test: node1's process is gone
 //! ```
 //!
 //! A shell under `dlm lock` can write them: `echo "grant $GLOCKWORK_TOKEN me $GLOCKWORK_LOCK $GLOCKWORK_MODE"`.
@@ -84,7 +85,7 @@ impl Witness {
         self.append(&format!("died - {client} -\n"))
     }
 
-    /// Runs `act` atomically with respect to [`still`](Self::still). Several moments may overlap.
+    /// Runs `act` under a shared `flock`, which excludes [`still`](Self::still). Several calls may overlap.
     pub fn moment<T>(&self, act: impl FnOnce() -> T) -> io::Result<T> {
         self.locked(FlockOperation::LockShared, act)
     }
@@ -139,7 +140,7 @@ struct Hold<'a> {
     token: u64,
     mode: Mode,
     from: usize,
-    /// The last line that relies on it.
+    /// The last line that relies on the grant.
     last: usize,
     /// Whether the holder released it, lost it, or died. Otherwise it is held until the end of the file.
     over: bool,

@@ -1,4 +1,5 @@
-//! Generates the gRPC reference page from the descriptors, and from the list of services below.
+//! Generates `docs/reference/grpc.md` from the compiled descriptors of the `.proto` files and the list of services
+//! below.
 
 use std::fmt::Write as _;
 

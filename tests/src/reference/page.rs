@@ -1,5 +1,5 @@
-//! A reference page, its location, the errors that generating it can cause, and the conversion of comments to
-//! Markdown.
+//! Shared parts of the generator of `docs/reference/`: the type of a page, the errors, and the conversion of `.proto`
+//! comments to Markdown.
 
 use std::io;
 

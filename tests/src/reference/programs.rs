@@ -1,4 +1,4 @@
-//! Generates a page for each program from its commands' help texts, and the index.
+//! Generates a page in `docs/reference/` for each program from its commands' help texts, and the index of the pages.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The definitions and comments of the `.proto` files, read from the descriptors that server reflection serves.
+//! Reads the definitions and comments of the `.proto` files from their compiled descriptors, for the generator of
+//! `docs/reference/grpc.md`. Each `about` field holds the item's comment.
 
 use std::collections::BTreeMap;
 

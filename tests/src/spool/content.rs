@@ -1,5 +1,7 @@
-//! The content of a cell, which is one page of a file. Each word encodes its own location and its *generation*, a
-//! number that grows with every write.
+//! Generates and checks the file contents of the spool workload, which tests whether data survives a node's crash.
+//!
+//! A *cell* is one page of a file, and a `Slot` identifies the file. Each 8-byte word encodes its own location and its
+//! *generation*, a number that grows with every write, so a reader can detect misplaced, stale and torn data.
 
 use super::Slot;
 

@@ -1,5 +1,8 @@
-//! The nodes' promises about their files. The [`Ledger`] holds the state that must survive a crash. The [`Board`] holds
-//! the state that every reader must see, in a file beside the volume that all processes share.
+//! The expected state of the files in the spool workload, a test in which filesystem nodes write files and are killed.
+//!
+//! The [`Ledger`] holds the state that nodes reported as durable, which must survive a crash. The [`Board`] holds the
+//! state that every reader must see, in a file beside the volume that all processes share. A `Slot` identifies a file,
+//! a *cell* is one page of it, and a cell's *generation* grows with every write.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -96,7 +99,7 @@ pub struct Board(fs::File);
 /// The board's entry for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Odd if the file's node is dead or about to be killed.
+    /// Odd if the node that writes the file is dead or about to be killed.
     pub life: u64,
     /// Grows with each operation that removes data or changes the file's name, and is odd during one.
     pub destructions: u64,
@@ -161,7 +164,7 @@ impl Board {
         }
     }
 
-    /// Marks the end of that operation. If its process died, the successor calls this.
+    /// Marks the end of that operation. If the node died during it, the node's next process calls this.
     pub fn end_destructive(&self, slot: Slot) {
         let at = Self::place(slot);
         self.set(at, (self.get(at) + 1) & !1);

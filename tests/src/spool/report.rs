@@ -1,4 +1,7 @@
-//! The lines on a node's standard output, which report the state that must survive any crash.
+//! The lines that a filesystem node prints in the spool workload, a crash test. They tell the parent process which
+//! state of each file must survive if the node is killed.
+//!
+//! A `Slot` identifies a file, and a *cell* is one page of it. A *generation* is a number that grows with every write.
 
 use std::fmt;
 use std::str::FromStr;

@@ -58,7 +58,7 @@ impl Process {
         kill_process(Pid::from_child(&self.child.0), signal).expect("sent");
     }
 
-    /// Waits until it has ended. Returns `None` if a signal ended it.
+    /// Waits until the process has exited. Returns `None` if a signal ended it.
     #[track_caller]
     pub fn exit_code(&mut self) -> Option<i32> {
         let child = &mut self.child.0;

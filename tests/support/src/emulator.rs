@@ -1,5 +1,5 @@
-//! An emulated machine with the oldest supported kernel. `GLOCKWORK_OLD_KERNEL` names its `vmlinuz`, which needs NVMe
-//! and ext4 built in, as in Debian's cloud kernels.
+//! Runs a test script in qemu, under the oldest supported kernel. `GLOCKWORK_OLD_KERNEL` names that kernel's `vmlinuz`,
+//! which needs NVMe and ext4 built in, as in Debian's cloud kernels.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,10 @@ use crate::needs::{has, installed};
 const BOOTED: &str = "the guest has booted";
 const PASSED: &str = "the guest has passed";
 
+/// The maximum wait for the next line on the guest's console.
 const SILENCE_MAX: Duration = Duration::from_secs(180);
-/// With two emulated processors, the kernel sometimes hangs before it starts any program.
+/// The maximum number of attempts to boot. With two emulated processors, the kernel sometimes hangs before it starts
+/// any program.
 const BOOTS_MAX: usize = 3;
 const BOOT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -28,14 +30,14 @@ pub struct Emulator {
     mkfs: PathBuf,
 }
 
-/// Dropping it switches the machine off.
+/// A running virtual machine. Dropping it kills qemu.
 struct Guest {
     qemu: Killed,
     console: Receiver<String>,
 }
 
 impl Emulator {
-    /// Returns `None` if this machine lacks a part.
+    /// Returns `None` if the kernel image or a required program is missing.
     pub fn find() -> Option<Self> {
         let kernel = env::var_os("GLOCKWORK_OLD_KERNEL").map(PathBuf::from);
         let kernel = kernel.filter(|kernel| kernel.is_file());

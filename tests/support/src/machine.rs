@@ -1,10 +1,12 @@
-//! Lets a program believe that it runs on another machine, or after another boot.
+//! A test helper that makes a program believe that it runs on another machine, or after another boot. It fakes the DMI
+//! UUID, the boot id and the machine id in a mount namespace.
 
 use std::process::Command;
 
 use crate::needs::has_program;
 
-/// It first drops its copies of other tests' mounts, which would keep their daemons from ending.
+/// The script that fakes the ids. It first unmounts the namespace's copies of other tests' FUSE mounts, which would
+/// keep their daemons from exiting.
 const DISGUISE: &str = r#"
 awk '$3 == "fuse.glockwork" { print $2 }' /proc/mounts | xargs -r umount -cl || true
 mount -t tmpfs none /sys/class
@@ -28,8 +30,8 @@ pub fn may_disguise() -> bool {
     )
 }
 
-/// Makes a command of `unshare` run its further arguments on the `hardware` and in the `boot` with these digits. All
-/// machines have the same installation, as clones do.
+/// Prepares an `unshare` command, to which the caller appends a program. `hardware` is the last digit of the fake DMI
+/// UUID, and `boot` that of the boot id. The machine id is always the same, as on cloned machines.
 pub fn disguise(unshare: &mut Command, hardware: u8, boot: u8) -> &mut Command {
     unshare.args(["-m", "sh", "-ec", DISGUISE, "sh"]);
     unshare.args([hardware, boot].map(|digit| digit.to_string()))

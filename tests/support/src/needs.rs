@@ -1,5 +1,5 @@
-//! What a test needs of the machine. If something is missing, the test prints a notice and returns. It fails instead if
-//! `GLOCKWORK_REQUIRE` names the feature. CONTRIBUTING.md lists the features.
+//! Checks whether the machine has a feature that a test needs, such as a tool or a privilege. If not, the test prints a
+//! notice and returns. It fails instead if `GLOCKWORK_REQUIRE` names the feature. CONTRIBUTING.md lists the features.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

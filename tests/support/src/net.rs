@@ -1,4 +1,4 @@
-//! Free addresses on the loopback network, and an HTTP client.
+//! Network helpers for tests: free addresses on the loopback network, and a minimal HTTP client.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Builds our programs from the current sources, and finds them.
+//! Builds the workspace's programs from the current sources, and finds them for the tests that start them.
 
 use std::env;
 use std::path::{Path, PathBuf};

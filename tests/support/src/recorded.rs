@@ -1,4 +1,4 @@
-//! Unpacks the recorded volumes, which a kernel wrote.
+//! Unpacks the gfs2 images in `tests/data/kernel-gfs2`, which Linux's gfs2 wrote. Tests compare our code with them.
 
 use std::io::Read;
 use std::os::unix::fs::FileExt;

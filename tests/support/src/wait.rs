@@ -1,4 +1,4 @@
-//! Blocking waits with a timeout.
+//! Lets a test poll for a condition, with a timeout. These waits block the thread.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Compares our libraries with Debian 12's, whose results on a real kernel are recorded in `tests/data/libdlm`.
+//! Compares our replacements for `libdlm` and `libdlm_lt` with Debian 12's libraries. `tests/data/libdlm` has a C
+//! program, and its output with Debian's libraries on a real kernel.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,10 +9,12 @@ use tokio::process::Command;
 
 use super::stage::{LONG_LEASE_MS, Stage, run};
 
+/// The symbols that both libraries export.
 const SYMBOLS: &str = "dlm_close_lockspace dlm_create_lockspace dlm_dispatch dlm_get_fd dlm_kernel_version \
     dlm_library_version dlm_lock dlm_lock_wait dlm_ls_deadlock_cancel dlm_ls_get_fd dlm_ls_lock dlm_ls_lock_wait \
     dlm_ls_lockx dlm_ls_purge dlm_ls_unlock dlm_ls_unlock_wait dlm_new_lockspace dlm_open_lockspace \
     dlm_release_lockspace dlm_unlock dlm_unlock_wait";
+/// The symbols that only the threaded `libdlm` exports.
 const WITH_THREADS: &str =
     "dlm_ls_pthread_init dlm_pthread_cleanup dlm_pthread_init lock_resource unlock_resource";
 

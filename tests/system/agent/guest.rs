@@ -1,4 +1,5 @@
-//! Tests that need a kernel's watchdog or device mapper. They run as shell scripts in an emulated machine.
+//! Tests that a host stops writing to shared storage once its `dlm agent`, the daemon that holds locks for local
+//! programs, has lost them. The tests need a kernel's watchdog or device mapper, so they run as shell scripts in qemu.
 //!
 //! `GLOCKWORK_OLD_KERNEL` names the machine's `vmlinuz`. The same path plus `.modules` is a folder with `watchdog.ko`,
 //! `softdog.ko` and `dm-mod.ko`.
@@ -119,7 +120,7 @@ fn manual() -> String {
     fs::read_to_string(repository("docs/shared-lvm.md")).unwrap()
 }
 
-/// Returns the manual's first block of code that starts with these words.
+/// Returns the first code block of docs/shared-lvm.md that starts with these words.
 fn block(start: &str) -> String {
     let manual = manual();
     let mut blocks = manual.split("```").filter_map(|it| it.split_once('\n'));
@@ -127,6 +128,7 @@ fn block(start: &str) -> String {
     found.expect(start).1.to_owned()
 }
 
+/// A guest script: agent "one" loses its lock and keeps being restarted, until the watchdog resets the machine.
 const RESET: &str = r#"
 agent() { exec dlm agent --name one --directory /run/one --watchdog /dev/watchdog; }
 refused() { fails sh -c 'exec dlm agent --watchdog "$@" 2>/tmp/said' sh ${2-/dev/watchdog}; grep "$1" /tmp/said; }
@@ -177,6 +179,7 @@ async fn the_reset_comes_before_the_fence_ends_however_often_the_agent_is_restar
     assert!(manual().contains(&format!("three timeouts of {seconds} s")));
 }
 
+/// A guest script: the agent loses its locks, and its stop command must disable the shared LVM volumes only.
 const STOP: &str = r#"
 insmod /modules/dm-mod.ko
 echo 'global { use_lvmlockd = 1 } devices { obtain_device_list_from_udev = 0 use_devicesfile = 0 }

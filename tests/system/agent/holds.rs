@@ -1,4 +1,5 @@
-//! Tests Python and Go programs that hold locks through the agent's `Hold` stream.
+//! Tests Python and Go programs that hold locks through `dlm agent`, the daemon that has one session for all programs
+//! of a host. A program holds its lock as long as its `Hold` stream to the agent is open.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -53,7 +54,7 @@ impl Worker {
         Self(stage.start(name, command.args(&line[1..]).env("STEPS", "100000")))
     }
 
-    /// Returns the times of its checks, with its token.
+    /// Returns the time and the fencing token of each check that the program has printed.
     fn checks(&self) -> Vec<(f64, u64)> {
         let parse = |line: &str| {
             let (time, token) = line
@@ -125,7 +126,7 @@ async fn assert_exclusion_under_faults(mut stage: Stage, line: &[PathBuf]) {
     one.process.kill().await;
 }
 
-/// Restarts the agent under a program that does not take its lock over.
+/// Restarts the agent while a program holds a lock. The program does not reclaim the lock from the new agent.
 async fn assert_exclusion_after_an_agent_restart(stage: Stage, line: &[PathBuf]) {
     let (mut one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
     let first = Worker::start(&stage, &one, line, "first");
@@ -155,7 +156,7 @@ async fn the_go_example_never_reports_a_lock_that_another_holds() {
 }
 
 #[tokio::test]
-async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
+async fn the_python_package_keeps_its_lock_through_an_agent_restart_and_reports_a_loss() {
     let Some(line) = python("tests/system/agent/package.py") else {
         return;
     };
@@ -201,7 +202,7 @@ list(ThreadPoolExecutor(12).map(hold, range(0, 252, 21)))";
 }
 
 #[test]
-fn the_package_passes_its_own_tests() {
+fn the_python_package_passes_its_own_tests() {
     let Some(line) = python("client/python/tests") else {
         return;
     };
@@ -215,7 +216,7 @@ fn the_package_passes_its_own_tests() {
 }
 
 #[tokio::test]
-async fn a_newcomer_follows_the_manual_without_root() {
+async fn the_manuals_python_instructions_work_without_root() {
     let Some(line) = python("") else { return };
     if !has_program("root", "unshare -n true") {
         return;

@@ -1,4 +1,7 @@
-//! Tests an agent that stops, or loses its session.
+//! Tests what happens to a host's locks if its `dlm agent` stops or loses its session. The agent is the daemon that
+//! holds locks for local libdlm programs. `Stage` is the fixture with the lock servers.
+//!
+//! A plain file stands in for the watchdog device: the agent writes `.` to feed it, and `V` to stop it.
 
 use std::fs;
 
@@ -139,7 +142,7 @@ async fn locks_in_nl_outlast_the_session_but_not_their_values() {
 }
 
 #[tokio::test]
-async fn a_confirmation_by_name_means_the_dead_session() {
+async fn fence_confirm_by_name_picks_the_dead_session_of_that_name() {
     let stage = Stage::new(1, SHORT_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
@@ -152,7 +155,7 @@ async fn a_confirmation_by_name_means_the_dead_session() {
 }
 
 #[tokio::test]
-async fn libdlm_joins_no_lockspace_without_fencing_unless_it_may() {
+async fn libdlm_joins_an_unfenced_lockspace_only_if_the_agent_allows_it() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let lax = stage.agent("one", &["--unfenced", "cache*"]).await;
     let strict = stage.agent("two", &[]).await;

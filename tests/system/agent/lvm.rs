@@ -1,4 +1,5 @@
-//! Tests the distribution's lvmlockd on two hosts that share a volume group on a loop device.
+//! Tests the distribution's lvmlockd on two hosts that share a volume group on a loop device. It uses our libdlm, which
+//! takes locks through each host's `dlm agent` daemon. `Stage` is the fixture with the lock servers.
 //!
 //! Each host has its own mount namespace. LVM takes all its locks but activates nothing, so the test needs no device
 //! mapper. A host counts as active from a successful `lvchange -aey` until it deactivates or is fenced.
@@ -186,7 +187,7 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
     let refusal = one.tries(&stage, "vgremove shared").await.unwrap_err();
     assert!(refusal.contains("not stopped on other hosts"), "{refusal}");
     two.does(&stage, "vgchange --lockstop shared").await;
-    // A new agent must not take its own session for another host.
+    // A restarted agent must not mistake its own session for another host's.
     one.agent.crash().await;
     until("the group is removed", async || {
         one.tries(&stage, "vgremove shared").await.is_ok()
@@ -254,7 +255,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
 }
 
 #[tokio::test]
-async fn a_group_starts_by_itself_once_a_lock_server_answers() {
+async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers() {
     let Some((mut stage, [one, two], _device)) = shared(1).await else {
         return;
     };

@@ -1,4 +1,5 @@
-//! Programs on machines with agents: C programs on our libdlm, lvmlockd, Python and Go.
+//! Tests `dlm agent`, the daemon that holds locks for a host's programs, with its users: C programs on our libdlm,
+//! lvmlockd, Python and Go.
 
 mod conformance;
 mod guest;

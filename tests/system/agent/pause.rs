@@ -1,4 +1,6 @@
-//! Tests an agent whose servers are unreachable for longer than a lease, or whose machine reboots.
+//! Tests `dlm agent`, the daemon that holds locks for a host's programs, when its servers are unreachable for longer
+//! than a lease, or its machine reboots. Programs use it through libdlm, or hold one lock with a stream on its `hold`
+//! socket. `Stage` is the fixture with the lock servers.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -58,7 +60,7 @@ async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_th
 }
 
 #[tokio::test]
-async fn only_a_later_boot_of_the_same_machine_vouches_for_an_agent() {
+async fn only_a_later_boot_of_the_same_machine_counts_as_a_fence_for_a_dead_agent() {
     if !may_disguise() {
         return;
     }

@@ -1,4 +1,6 @@
-//! Programs that fork, die, leave orphans, and go on while their agents and servers are killed.
+//! Tests libdlm programs that fork, die, leave orphan locks, and keep running while lock servers and agents are killed.
+//! An agent (`dlm agent`) is the daemon that holds a host's locks. The programs are modes of `program.c`, and `Stage`
+//! is the fixture with the lock servers.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -48,7 +50,7 @@ async fn disturb(stage: &mut Stage, agent: &mut Agent, round: usize) {
 }
 
 #[tokio::test]
-async fn no_count_is_lost_while_agents_and_servers_are_killed() {
+async fn a_counter_under_a_lock_loses_no_increment_while_agents_and_servers_are_killed() {
     let mut stage = Stage::new(3, LONG_LEASE_MS).await;
     let Some(program) = compile(&stage).await else {
         return;
@@ -56,7 +58,7 @@ async fn no_count_is_lost_while_agents_and_servers_are_killed() {
     let mut agents = [stage.agent("one", &[]).await, stage.agent("two", &[]).await];
     let counter = File::create_new(stage.path("counter")).unwrap();
     counter.set_len(24).unwrap();
-    // The value lives as long as its resource has a lock.
+    // The lock value block lives as long as its resource has a lock.
     let keeper = agents[0].open(Kind::Create, "test").unwrap();
     wait_for(&keeper, request("counter", Mode::Nl, RequestFlags::VALBLK)).unwrap();
     let second = agents[1].open(Kind::Create, "test").unwrap();
@@ -208,7 +210,7 @@ async fn a_wait_ends_by_its_timeout_and_shows_in_the_graph() {
 }
 
 #[tokio::test]
-async fn events_that_fit_no_pipe_outlast_a_killed_agent() {
+async fn callbacks_that_overflow_their_pipe_survive_an_agent_crash() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "test").unwrap();
@@ -236,7 +238,7 @@ async fn events_that_fit_no_pipe_outlast_a_killed_agent() {
 }
 
 #[tokio::test]
-async fn other_users_need_a_lockspaces_permissions_or_an_allowance() {
+async fn other_users_need_a_lockspaces_mode_bits_or_the_allow_option() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let Some(program) = compile(&stage).await else {
         return;
@@ -273,6 +275,7 @@ fn memory(agent: &Agent) -> String {
     format!("{}, journal {} KiB", resident.unwrap(), journal.len() >> 10)
 }
 
+/// Prints the time of a lock and unlock through libdlm, and through the Rust client library.
 async fn compare_pairs(stage: &Stage, agent: &Agent, program: &Path) {
     for _ in 0..5 {
         let by_agent = run(stage.program(agent, program).args(["measures", "10000"])).await;

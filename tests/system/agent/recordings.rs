@@ -1,4 +1,5 @@
-//! Replays the scenarios recorded on the kernel's DLM through the agent's socket.
+//! Replays scenarios that were recorded on the kernel's DLM through the socket of `dlm agent`, the daemon that stands
+//! in for the kernel's device under our libdlm. Return values and callbacks must match the recording.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,11 +16,11 @@ use super::stage::{Agent, LONG_LEASE_MS, Stage, try_lock};
 /// A scenario's clients, in a lockspace of their own.
 struct Clients<'a> {
     agent: &'a Agent,
-    /// Holds a lock on "taken" in another lockspace. A failing try on it is a round trip to the server.
+    /// Holds a lock on "taken" in another lockspace. Trying that lock again forces a round trip to the server.
     barrier: &'a Handle,
     lockspace: String,
     handles: BTreeMap<u64, Handle>,
-    /// A tag's index here, plus one, is its callbacks' argument.
+    /// Each lock's name in the recording (its tag), and its lock id. The index, plus one, is the callbacks' argument.
     tags: Vec<(String, u32)>,
     no_blocking_callbacks: bool,
 }
@@ -51,6 +52,7 @@ impl Clients<'_> {
             })
     }
 
+    /// Sends `call` for a client. A `call.lock` of 1 stands for the lock id of `tag`.
     fn call(&mut self, client: u64, tag: &str, options: &Options, call: Call) -> Result<u32, Ret> {
         let tag = self.tag(tag);
         let is_silent =

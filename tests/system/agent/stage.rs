@@ -1,4 +1,5 @@
-//! Lock servers, agents that each represent a machine, and C programs that are linked against our libraries.
+//! [`Stage`], the fixture for tests of `dlm agent`, the daemon that holds locks for a host's programs. It runs lock
+//! servers and agents, each of which represents a machine, and links C programs against our libdlm.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -23,7 +24,7 @@ pub(crate) const LONG_LEASE_MS: u32 = 30_000;
 
 pub(crate) struct Stage {
     pub(crate) servers: Servers,
-    /// The agents' `GLOCKWORK_LINK`.
+    /// The agents' `GLOCKWORK_LINK`: their transport to the servers, "plain" or "grpc".
     pub(crate) link: &'static str,
 }
 

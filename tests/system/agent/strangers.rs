@@ -1,4 +1,6 @@
-//! Tests what containers and unprivileged users can do through an agent's sockets.
+//! Tests what containers and unprivileged users can do through the sockets of `dlm agent`, the daemon that holds locks
+//! for a host's programs. Its `dlm` socket serves libdlm. On a `hold` socket, an open gRPC stream holds one lock;
+//! `containers/hold` is the one that is mounted into containers.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +27,7 @@ async fn client(directory: &Path) -> AgentClient<Channel> {
     AgentClient::new(endpoint.unwrap().connect().await.unwrap())
 }
 
-/// Takes the lock "volume", or takes it over with a ticket. The stream keeps it.
+/// Takes the lock "volume", or reclaims it with the `ticket` of an earlier grant. The returned stream holds the lock.
 async fn hold(
     directory: &Path,
     lockspace: &str,
@@ -93,7 +95,7 @@ async fn a_containers_root_may_only_use_the_hold_stream() {
 }
 
 #[tokio::test]
-async fn a_container_with_the_whole_directory_releases_no_lockspace() {
+async fn an_unprivileged_container_cannot_release_a_lockspace_through_the_agents_directory() {
     let contain = "-pf setpriv --bounding-set=-all --inh-caps=-all";
     if !has_program("root", &format!("unshare {contain} true")) {
         return;
@@ -117,7 +119,7 @@ async fn a_container_with_the_whole_directory_releases_no_lockspace() {
 }
 
 #[tokio::test]
-async fn a_container_leaves_lockspaces_and_streams_for_the_machine() {
+async fn a_container_cannot_use_up_the_agents_lockspaces_or_streams() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let agent = stage.agent("one", &[]).await;
     let directory = agent.directory.join("containers");
@@ -198,7 +200,7 @@ async fn idle_connections_block_neither_the_agent_nor_root() {
         agent.open(Kind::Create, "other").unwrap();
         drop(silent);
         let open = format!("/proc/{}/fd", agent.process.pid().unwrap().as_raw_pid());
-        until("the agent has closed them", async || {
+        until("the agent has closed the idle connections", async || {
             fs::read_dir(&open).unwrap().count() < 48
         })
         .await;

@@ -1,4 +1,5 @@
-//! Tests the agent's use of a watchdog, with a file in place of the device. `guest.rs` uses a real one.
+//! Tests how `dlm agent`, the daemon that holds a host's locks, uses a watchdog to reset the host if they are lost. A
+//! file stands in for the device, and each `.` in it is one feeding. `guest.rs` uses a real watchdog.
 
 use std::fs;
 
@@ -41,7 +42,7 @@ async fn a_watchdog_that_cannot_reset_the_machine_is_refused() {
 }
 
 #[tokio::test]
-async fn no_later_agent_feeds_or_stops_the_watchdog_of_lost_locks() {
+async fn after_locks_are_lost_no_restarted_agent_feeds_or_stops_the_watchdog() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let file = stage.path("watchdog");
     fs::write(&file, "").unwrap();

@@ -1,4 +1,6 @@
-//! Tests the renewal of certificates under running programs, and SIGHUP.
+//! Tests that running programs load renewed TLS certificates, by themselves or on SIGHUP. The programs are lock
+//! servers, filesystem nodes, clients and the *agent* (`dlm fence agent`), which fences containers. A `Site` is a
+//! temporary directory with certificates, in which the programs run.
 
 use dlm_client::{Servers, health};
 use rustix::process::Signal;
@@ -31,7 +33,7 @@ async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
     site.issue(&authority(), &["server", "agent", "client"]);
     says(&mut server, "reloaded the certificates").await;
     says(&mut agent, "reloaded the certificates").await;
-    // On a busy machine the first connection may not wait for the files.
+    // On a busy machine, the first connection may still use the old files.
     let _ = health::check(&client, "", PATIENCE).await;
     health::check(&client, "", PATIENCE).await.unwrap();
     site.fails(
@@ -109,7 +111,7 @@ async fn a_node_takes_renewed_files_and_keeps_its_session() {
 }
 
 #[tokio::test]
-async fn a_hangup_ends_no_service_without_tls_either() {
+async fn sighup_does_not_end_a_service_that_has_no_tls() {
     let site = Site::new();
     let (mut server, mut agent) = (site.start(SERVER), site.start(AGENT));
     let at = says(&mut server, "serving on ").await;
@@ -146,7 +148,7 @@ async fn files_with_a_byte_order_mark_are_read() {
 }
 
 #[tokio::test]
-async fn the_machines_file_finds_the_servers_and_a_node_that_listens_on_loopback() {
+async fn client_conf_is_enough_to_reach_the_servers_and_a_node_on_loopback() {
     let site = Site::new();
     site.issue(&authority(), &["server", "node"]);
     let (at, _server) = site.tls_server().await;

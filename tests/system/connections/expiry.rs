@@ -1,4 +1,5 @@
-//! The warnings before a certificate expires, and the metrics behind the alert.
+//! Tests that lock servers, filesystem nodes and clients warn before their TLS certificate expires, and that the
+//! metrics have its expiry time. A `Site` is a temporary directory with certificates, in which the programs run.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,7 +21,7 @@ async fn status(site: &Site, at: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Checks that a port has the expiry, and that promtool accepts all its metrics.
+/// Checks that the metrics at `at` give `until` as the certificate's expiry, and that promtool accepts them all.
 async fn check_metrics(site: &Site, at: &str, until: SystemTime) {
     let text = get(at, "/metrics").unwrap();
     let sample = text.lines().find_map(|line| {

@@ -1,4 +1,4 @@
-//! A server that is short of open files.
+//! Tests a lock server that reaches its limit of open files. A `Site` is the temporary directory in which programs run.
 
 use std::fs;
 
@@ -27,7 +27,7 @@ async fn a_server_raises_its_limit_and_says_if_it_still_runs_out() {
 }
 
 #[tokio::test]
-async fn a_full_server_tells_clients_and_keeps_files_for_its_disk_and_peers() {
+async fn a_server_at_its_file_limit_refuses_clients_and_reserves_descriptors_for_disk_and_peers() {
     let (site, all) = (Site::new(), free::<2>("127.0.71.2"));
     let mut full = site.start(&format!(
         "prlimit --nofile=96 {} --http-listen 127.0.0.1:0",

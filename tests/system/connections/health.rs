@@ -1,4 +1,5 @@
-//! A server that does not serve yet, and one that has stalled.
+//! Tests `dlm health` against lock servers that are not ready, and that a server exits if its own thread stalls. A
+//! `Site` is the temporary directory in which the programs run.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::thread;
@@ -37,7 +38,7 @@ async fn without_an_address_all_endpoints_are_checked() {
 }
 
 #[tokio::test]
-async fn a_stalled_server_ends_and_one_that_was_stopped_as_long_does_not() {
+async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigstop() {
     let (site, [at]) = (Site::new(), free("127.0.71.4"));
     let mut stopped = site.start(SERVER);
     let stopped_at = says(&mut stopped, "serving on ").await;

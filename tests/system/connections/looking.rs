@@ -1,4 +1,5 @@
-//! Tests that data from other servers is filtered to what the caller's certificate may see.
+//! Tests that lock listings show only the lockspaces that the caller's certificate may see, even if the lock server
+//! collects the data from other servers. A `Site` is a temporary directory with certificates and access rules.
 
 use super::site::{Site, authority, free, member, says, tls};
 

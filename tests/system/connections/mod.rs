@@ -1,5 +1,5 @@
-//! The programs' connections, with real processes: certificates, rights, wrong ports, open files, addresses, health,
-//! restarts, and what the systemd units allow.
+//! Tests the programs' network connections, with real processes: certificates, access rights, wrong ports, limits on
+//! open files, addresses, health checks, restarts, and what the systemd units allow.
 
 mod certificates;
 mod expiry;

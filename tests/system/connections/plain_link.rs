@@ -1,4 +1,5 @@
-//! The plain link as PROTOCOL.md describes it, byte by byte, with TLS and without.
+//! Tests the *plain link* byte by byte against PROTOCOL.md, with TLS and without. It is the lighter alternative to a
+//! gRPC stream between a client and a lock server: records with a one-byte kind and a four-byte length.
 
 use dlm_client::Servers;
 use dlm_client::internal::transport;

@@ -1,4 +1,5 @@
-//! Servers with host names, and a resolver that stops answering.
+//! Tests that a client keeps its lock through a leader's failure if the lock servers have host names and name
+//! resolution hangs. The programs run in their own network and mount namespaces.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ async fn a_failover_needs_no_resolver() {
         "work",
         "echo holds it; while [ ! -e done ]; do sleep 0.1; done; echo kept it",
     );
-    // The holder learns the other two names from the cluster, and calls neither.
+    // The holder learns the other two names from the cluster, and has not connected to either yet.
     let mut holder = site.start(&format!("{} lock held -- sh work", dlm(leader)));
     says(&mut holder, "holds ").await;
     // Opening a pipe without a writer blocks forever, so the resolver hangs on this /etc/hosts.

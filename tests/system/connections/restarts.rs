@@ -1,4 +1,5 @@
-//! Tests which lockspaces a server without `--data` keeps closed after a restart.
+//! Tests which lockspaces a lock server without `--data` keeps closed after a restart. Such a server forgets its locks,
+//! so it must grant none that a former holder may still use to write to shared storage.
 
 use std::fs;
 
@@ -9,7 +10,9 @@ use tests::process::Process;
 
 use super::site::{Site, free, says};
 
+/// Lockspace options, as `(fenced, replayed)`. A dead holder's locks stay until its machine is fenced.
 const FENCED: (bool, bool) = (true, false);
+/// The options of a filesystem's lockspace. A dead holder's locks stay until another node has replayed its journal.
 const VOLUME: (bool, bool) = (false, true);
 
 async fn start(site: &Site, at: &str, more: &str) -> Process {
@@ -109,7 +112,7 @@ async fn a_server_does_not_start_if_its_list_of_sessions_is_damaged() {
 }
 
 #[tokio::test]
-async fn a_server_that_would_forget_refuses_fenced_lockspaces() {
+async fn a_server_without_a_persistent_state_directory_refuses_fenced_lockspaces() {
     if !has_program("mount", "unshare -m mount -t tmpfs none /var/tmp") {
         return;
     }

@@ -1,5 +1,6 @@
-//! Tests the manual's example of access rules with real programs: names and fences, limits, and how a client sees a
-//! denial.
+//! Tests the example of access rules in docs/access.md with real programs: which session names a certificate may use
+//! and have fenced, limits, and how a client sees a denial. A `Site` is a temporary directory with certificates and
+//! rules. The *agent* is `dlm fence agent`, which fences containers through Docker.
 
 use dlm_client::{
     Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, inspect,
@@ -12,7 +13,7 @@ use super::site::{AGENT, Site, authority, free, member, says, shows, tls};
 
 pub(crate) const MANUAL: &str = include_str!("../../../docs/access.md");
 
-/// Sets up the example's rules and certificates, after these settings.
+/// Creates the example's certificates, and a configuration file with `settings` followed by the example's rules.
 fn example(settings: &str) -> Site {
     let site = Site::new();
     let rules = &MANUAL[MANUAL.find("\n[[access]]").unwrap()..];
@@ -69,7 +70,7 @@ async fn the_fence_command_runs_only_for_a_certificates_own_names() {
 }
 
 #[tokio::test]
-async fn nodes_run_under_their_own_names_and_take_orders() {
+async fn nodes_need_the_right_to_their_name_and_callers_the_right_to_control_them() {
     if !has_userfaultfd() {
         return;
     }
@@ -141,7 +142,7 @@ async fn only_admins_read_why_a_fence_failed() {
 }
 
 #[tokio::test]
-async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
+async fn the_fence_agent_obeys_a_standalone_server_and_refuses_calls_if_it_cannot_check_rights() {
     let site = example("");
     let (at, _server) = site.tls_server().await;
     let call = async |endpoint: &str, cause| {
@@ -154,7 +155,7 @@ async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
         .await;
         (at, agent)
     };
-    // The order gets as far as the engine.
+    // The call is allowed, and fails only at the missing Docker socket.
     let (no_server, _agent) = call(&at, "none.sock").await;
     call(&no_server, "no lock server answered the access check").await;
     let [nobody] = free("127.0.71.1");
@@ -163,7 +164,7 @@ async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
 }
 
 #[tokio::test]
-async fn the_limit_of_sessions_holds_in_a_rush_and_under_a_new_leader() {
+async fn the_session_limit_holds_for_concurrent_joins_and_under_a_new_leader() {
     let site = example("servers = ['server']\nsession-lease-ms = 30000");
     let all = free::<3>("127.0.71.1");
     let mut processes =

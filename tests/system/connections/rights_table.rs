@@ -1,5 +1,7 @@
-//! The table of docs/access.md against real programs: every method that reflection finds and every command that the
-//! help lists, with each kind of certificate.
+//! Checks the table of required rights in docs/access.md against real programs. Each kind of certificate tries every
+//! gRPC method that reflection finds, and every `dlm` command that the help lists.
+//!
+//! The right `lock` allows locking in a lockspace, `look` inspecting it, and `orders` controlling its filesystem nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -32,6 +34,7 @@ access = [
     { name = "admin", admin = true },
 ]"#;
 
+/// The names of the certificates. `RULES` gives each its rights, and "stranger" none.
 const KINDS: [&str; 7] = [
     "stranger",
     "neighbour",
@@ -77,7 +80,8 @@ fn table(column: usize) -> BTreeMap<String, &'static str> {
     rights
 }
 
-/// Starts a server, an agent and, if the machine can have one, a node. Returns each with its address.
+/// Starts a lock server, a fence agent and, if userfaultfd is available, a filesystem node. Returns each with its
+/// address.
 async fn programs(site: &Site) -> Vec<(String, Process)> {
     site.write("rules.toml", RULES);
     site.issue(&authority(), &KINDS);
@@ -108,7 +112,7 @@ fn connect(site: &Site, at: &str, kind: &str) -> Channel {
     endpoint.tls_config(tls).unwrap().connect_lazy()
 }
 
-/// Returns the path and the request of every method at a port, by its name in the table.
+/// Returns the path and the request type of every method at a port, by its name in the table.
 async fn methods(channel: Channel) -> BTreeMap<String, (String, DescriptorProto)> {
     let mut client = ServerReflectionClient::new(channel);
     let mut ask = async |asked| {

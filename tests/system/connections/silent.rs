@@ -1,4 +1,5 @@
-//! Tests that idle connections from one user or host block no port of any program.
+//! Tests that a flood of idle connections from one user or host blocks no port of a lock server, a filesystem node or a
+//! fence agent. Each program must refuse the excess, and go on serving others.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -16,11 +17,15 @@ use super::site::{AGENT, SERVER, Site, says};
 
 /// Each program's limit on open files is below the number of silent connections.
 const LIMITED: &str = "prlimit --nofile=256";
+/// The number of idle connections in one flood.
 const CROWD: usize = 300;
 
+/// The HTTP/2 preface, and empty settings.
 const GRPC: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The same preface, with the setting by which a caller claims to be another lock server.
 const AS_SERVER: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\xf7\x17\0\0\0\x01";
+/// The preface of the plain link, the clients' alternative to gRPC.
 const LINK: &[u8] = b"PRI * GLOCKWORK-LINK/1\r\n";
 
 /// A request, and a part of its answer. For gRPC that is the acknowledgement of our settings.

@@ -1,4 +1,5 @@
-//! A directory with certificates, and programs that run in it.
+//! [`Site`], the fixture for tests of TLS and connections: a temporary directory in which a test issues certificates
+//! and runs our programs.
 
 use std::cell::Cell;
 use std::fs;
@@ -26,7 +27,7 @@ pub(crate) fn authority() -> Authority {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// Returns the options for the files that [`Site::issue`] wrote.
+/// Returns the command-line options for the certificate files that [`Site::issue`] wrote.
 pub(crate) fn tls(name: &str) -> String {
     let rules = if name.starts_with("server") {
         "--config rules.toml"
@@ -36,7 +37,7 @@ pub(crate) fn tls(name: &str) -> String {
     format!("{} {rules}", shows(name))
 }
 
-/// Returns the same options without a server's rules.
+/// Works like [`tls`], but omits a server's file of access rules.
 pub(crate) fn shows(name: &str) -> String {
     format!("--tls-ca {name}.ca --tls-cert {name}.pem --tls-key {name}.key")
 }

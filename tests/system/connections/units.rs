@@ -1,4 +1,5 @@
-//! Checks the filters of the systemd units against the system calls that their programs make.
+//! Runs our programs under strace, and checks that their systemd units allow every system call and address family that
+//! they use.
 
 use std::collections::BTreeSet;
 use std::fs;

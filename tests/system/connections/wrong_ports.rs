@@ -1,4 +1,5 @@
-//! Wrong ports and wrong certificates: both sides name the cause.
+//! Tests that both `dlm` and the lock server name the cause if a connection fails because of a wrong port or
+//! certificate.
 
 use std::time::Instant;
 

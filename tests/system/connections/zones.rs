@@ -1,4 +1,5 @@
-//! Link-local addresses, between two network namespaces whose interfaces differ in name and number.
+//! Tests a cluster on IPv6 link-local addresses. It spans two network namespaces whose interfaces differ in name and
+//! number, so an address's zone (`%left`) is valid on one side only.
 
 use glockwork_testing::needs::has_netns;
 use tests::cluster::has_userfaultfd;

@@ -51,7 +51,7 @@ fn each_alert_fires_after_its_event() {
 }
 
 #[test]
-fn node_loses_data_fires_when_the_volume_fails_under_a_node() {
+fn the_data_loss_alert_fires_when_the_volume_fails_under_a_node() {
     if !has_installed("prometheus", "prometheus") {
         return;
     }

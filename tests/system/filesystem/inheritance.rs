@@ -1,5 +1,8 @@
-//! A dead node's counts of blocks and files reach the other nodes, even if its journal's glock is not free right after
-//! the replay. A lock master may purge the dead session late, and a mounting node holds each free journal for a while.
+//! Tests that a dead node's `statfs` counts of blocks and files reach the other nodes. Each node keeps its changes to
+//! them beside its journal, and after its death another node publishes them, under that journal's glock.
+//!
+//! The glock may not be free right after the replay: a lock master may purge the dead session late, and a mounting node
+//! holds each free journal for a while. Here an extra session, the *stranger*, holds it.
 
 use std::sync::Arc;
 use std::thread;

@@ -1,4 +1,4 @@
-//! More files than a node keeps in its caches.
+//! Tests filesystem nodes with many files, including more than a node keeps in its caches.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tests::cluster::{read_at, write_at};
 
 use super::{cluster_of, finish, on_nodes};
 
-/// How many inodes a node keeps that no task uses.
+/// The maximum number of unused inodes in a node's cache.
 const INODES_CACHED: usize = 8192;
 
 fn processor_time() -> Duration {
@@ -17,7 +17,7 @@ fn processor_time() -> Duration {
     time.try_into().expect("a duration")
 }
 
-/// Prints what `work` costs this process, which has the nodes and the lock server.
+/// Prints what `work` costs this process, which runs the nodes and the lock server.
 fn measured<T>(what: &str, work: impl FnOnce() -> T) -> T {
     let (began, used) = (Instant::now(), processor_time());
     let result = work();
@@ -71,7 +71,7 @@ fn a_large_directory_is_made_read_and_emptied() {
 }
 
 #[test]
-fn closed_files_are_forgotten_but_their_times_are_not() {
+fn evicting_a_closed_file_from_the_cache_keeps_its_modification_time() {
     on_nodes(1, |nodes| {
         let task = nodes[0].task("task");
         let root = task.root();

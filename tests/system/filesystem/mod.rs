@@ -1,4 +1,5 @@
-//! Tests of nodes on a real volume: each node sees the others' changes, and `fsck.gfs2` passes after they stop.
+//! Tests filesystem nodes that share a gfs2 volume, through their library API: each node sees the others' changes, and
+//! `fsck.gfs2` passes after they stop. A `Task` is one thread's handle for operations on a node.
 
 mod alerts;
 mod inheritance;
@@ -24,7 +25,7 @@ use glockwork_testing::needs::has_gfs2_utils;
 use glockwork_volume::quotacheck::Quotacheck;
 use tests::cluster::{Cluster, has_userfaultfd, map, read_at, stop, write_at};
 
-/// Starts a lock server, and has mkfs.gfs2 make a volume. Returns `None` if this machine lacks something.
+/// Starts a lock server, and has mkfs.gfs2 make a volume. Returns `None` without userfaultfd or gfs2-utils.
 fn new_cluster(journals: usize) -> Option<Cluster> {
     cluster_of(200, &format!("-j {journals}"))
 }

@@ -1,4 +1,5 @@
-//! No commit gives a file a block without its data, because a crash would then show the block's old contents.
+//! Tests ordered data mode: a journal commit must not give a file a block before the block's data is written, because a
+//! crash would then expose the block's old contents.
 
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -54,11 +55,11 @@ fn crash_before_it_commits(take_away: fn(&Task, u64)) {
 }
 
 #[test]
-fn a_truncation_takes_no_data_from_a_running_commit() {
+fn a_truncation_during_a_commit_exposes_no_stale_blocks() {
     crash_before_it_commits(|task, file| task.truncate(file, 0).expect("truncated"));
 }
 
 #[test]
-fn a_punched_hole_takes_no_data_from_a_running_commit() {
+fn a_hole_punched_during_a_commit_exposes_no_stale_blocks() {
     crash_before_it_commits(|task, file| task.punch_hole(file, 0..BYTES as u64).expect("punched"));
 }

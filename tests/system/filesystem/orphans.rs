@@ -1,4 +1,5 @@
-//! Files that are unlinked while another node has them open.
+//! Tests files that are unlinked while another filesystem node has them open. As in gfs2, a node holds a file's *iopen*
+//! glock (type 5) shared while it uses the file, and needs that glock in EX to free the file.
 
 use std::sync::{Arc, Barrier};
 use std::thread;
@@ -15,7 +16,8 @@ use tests::cluster::{Cluster, connect, read_at, write_at};
 
 use super::{finish, new_cluster, on_nodes};
 
-/// Counts the files that were created and not freed. Valid only if no node has published its count, or all have.
+/// Counts the files that were created and not freed. Valid only if no node has yet merged its local `statfs` changes
+/// into the shared totals, or all have.
 fn files(nodes: &[Node], at_first: u64) -> i64 {
     let counts = nodes
         .iter()
@@ -96,6 +98,7 @@ fn open_file_keeps_its_data_after_an_unlink_on_another_node() {
     });
 }
 
+/// The callbacks of glocks that protect no cached data.
 pub(crate) struct Nothing;
 
 impl Objects for Nothing {

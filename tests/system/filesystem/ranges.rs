@@ -1,4 +1,4 @@
-//! Tests advisory locks between the tasks of two nodes, on whole files and on byte ranges.
+//! Tests advisory file locks between the tasks (threads) of two filesystem nodes: `flock` and POSIX byte ranges.
 
 use std::ops::Range;
 use std::sync::Barrier;
@@ -207,7 +207,7 @@ fn random_range_locks_of_four_tasks_match_the_model() {
             let from = random.random_range(0..PLACES.len() - 1);
             let places = from..random.random_range(from + 1..PLACES.len());
             let range = PLACES[places.start]..PLACES[places.end];
-            // Without writers, the nodes soon grant shared locks by themselves.
+            // Without writers, the nodes soon grant shared locks without asking the lock server.
             let kinds = if round % 300 < 200 { 3 } else { 4 };
             let kind =
                 [None, Some(Shared), Some(Shared), Some(Exclusive)][random.random_range(0..kinds)];
@@ -311,7 +311,7 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
     let whole = one.flock(file, Exclusive, Fail).expect("free");
     refused(other.lock_range(file, 0..END, Shared, Fail));
     refused(other.flock(file, Shared, Fail));
-    // The node grants the last of these by itself.
+    // After repeated shared locks, the node grants them locally, without asking the lock server.
     let read = a_file(&nodes[0], "read");
     for _ in 0..20 {
         one.unlock_range(read, 0..END).expect("the unlock succeeds");

@@ -1,4 +1,4 @@
-//! Holes in files, and the free space that each node reports.
+//! Tests holes in files, and the free space that each filesystem node reports.
 
 use glockwork_testing::wait::until;
 use tests::cluster::{read_at, write_at};

@@ -17,7 +17,7 @@ fn sessions(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn a_node_that_is_ended_while_it_waits_for_a_journal_or_its_turn_leaves_at_once() {
+fn a_signal_ends_a_node_at_once_while_it_waits_for_a_journal_or_the_mount_lock() {
     let Some(cluster) = new_cluster(1) else {
         return;
     };
@@ -43,7 +43,7 @@ fn a_node_that_is_ended_while_it_waits_for_a_journal_or_its_turn_leaves_at_once(
 }
 
 #[test]
-fn a_node_that_is_ended_while_it_waits_for_its_name_leaves_a_clean_journal() {
+fn a_node_terminated_while_another_has_its_name_leaves_a_clean_journal() {
     let Some(cluster) = new_cluster(2) else {
         return;
     };

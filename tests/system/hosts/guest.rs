@@ -1,4 +1,5 @@
-//! Nodes in an emulated machine with the oldest supported kernel.
+//! Runs filesystem nodes in qemu under the oldest supported kernel, and checks that suspending the virtual machine for
+//! longer than a lease makes a client consider its locks lost. The test runs its own executable inside the guest.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -11,9 +12,10 @@ use glockwork_testing::programs::program;
 
 use super::{INSIDE, new_cluster};
 
+/// The console line at which the host suspends the guest.
 const PAUSE_NOW: &str = "the guest holds a lock";
 
-/// Longer than a lease.
+/// How long the guest stays suspended: longer than a lease.
 const PAUSE: Duration = Duration::from_secs(7);
 
 #[test]

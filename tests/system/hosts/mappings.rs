@@ -1,4 +1,5 @@
-//! Tests of mapping code that takes another path on old kernels. They run on the host, and again in the guest.
+//! Tests the parts of a filesystem node's memory mappings that work differently on old kernels. The tests run on the
+//! host, and `guest.rs` runs them again in qemu under Linux 6.1, selected by the first two words of their names.
 
 use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
@@ -30,7 +31,7 @@ fn is_mapped(pagemap: &std::fs::File, addr: usize) -> bool {
 }
 
 #[test]
-fn store_right_after_a_load_maps_the_page_is_not_lost() {
+fn a_store_is_not_lost_if_a_load_has_just_mapped_its_page() {
     const PAGES: usize = 64;
     let Some(cluster) = new_cluster() else { return };
     let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
@@ -74,7 +75,7 @@ fn store_right_after_a_load_maps_the_page_is_not_lost() {
 }
 
 #[test]
-fn only_the_page_past_the_end_fails_and_only_until_the_file_grows() {
+fn a_page_past_the_end_is_the_only_one_to_fail_and_only_until_the_file_grows() {
     let Some(cluster) = new_cluster() else { return };
     let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
     let file = file(&nodes[0], 1);

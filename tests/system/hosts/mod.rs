@@ -1,5 +1,5 @@
-//! Tests nodes under real-world conditions: an old kernel, few open files, a hypervisor that pauses them, and commands
-//! that are run on the wrong volume.
+//! Tests filesystem nodes under real-world conditions: an old kernel, few open files, a hypervisor that pauses them,
+//! and commands that are run on the wrong volume.
 
 mod guest;
 mod mappings;
@@ -11,10 +11,10 @@ use std::process::Command;
 use glockwork_testing::child::Process;
 use tests::cluster::{Cluster, has_userfaultfd};
 
-/// Set if a test has re-executed itself in another environment, such as the guest.
+/// Set if a test has re-executed itself in another environment, such as a qemu guest.
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 
-/// Starts a lock server, and makes a volume with our own mkfs, because the guest has no gfs2-utils.
+/// Starts a lock server, and makes a volume with our own mkfs, because the qemu guest has no gfs2-utils.
 fn new_cluster() -> Option<Cluster> {
     let cluster = has_userfaultfd().then(|| Cluster::on(|_| ()))?;
     let mut mkfs = cluster.command("mkfs -j 2 -J 8", &cluster.volume());

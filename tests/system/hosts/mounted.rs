@@ -1,4 +1,5 @@
-//! Tests offline commands on a volume that is mounted.
+//! Tests that the offline commands of `fs-node`, such as `mkfs` and `replay`, detect a mounted volume. Commands that
+//! write must refuse it, and commands that only read must warn.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -24,6 +25,7 @@ const WRITERS: [&str; 4] = [
     "demo --nodes 2 --volume",
 ];
 const READERS: [&str; 3] = ["inspect", "replay --dry-run", "quotacheck --dry-run"];
+/// The reason that a command gives if the volume is mounted on the same machine.
 const HERE: &str = "a node has it mounted";
 
 fn assert_refused(command: &mut Command, why: &str) {
@@ -192,7 +194,7 @@ fn mount_is_detected_through_every_path_to_the_device() {
 }
 
 #[test]
-fn a_node_that_takes_no_orders_does_not_count_as_a_second_volume() {
+fn volume_discovery_ignores_a_node_without_a_control_port() {
     let Some(cluster) = new_cluster() else { return };
     let run = "run --name one --lockspace data --volume";
     let _node = start_node(&mut cluster.command(run, &cluster.volume()));

@@ -1,4 +1,4 @@
-//! Tests the settings that a node's process inherits: the limit on open files, and environment variables.
+//! Tests the settings that a filesystem node's process inherits: the limit on open files, and environment variables.
 
 use std::fs::{self, File};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Compares 192 reads and writes, with buffers in every kind of memory, against the results of Linux's gfs2.
+//! Runs 192 reads and writes on a filesystem node, with buffers in every kind of memory, and compares the results with
+//! those recorded on Linux's gfs2. It also checks that docs/matrix.md shows these results.
 
 mod page;
 mod recording;
@@ -18,8 +19,8 @@ use stage::Stage;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// The policies that never deadlock.
-const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
+/// A node's policies for page faults in an I/O's buffer, except the one that can deadlock.
+const DEADLOCK_FREE: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
 
 /// Runs all cases under one policy. Reports all mismatches together, because there is rarely only one.
 fn answers(policy: Policy) -> Vec<(Recorded, Answer)> {
@@ -52,7 +53,7 @@ fn every_io_ends_as_on_the_kernels_gfs2() {
     if !has_userfaultfd() {
         return;
     }
-    let [first, rest @ ..] = ENDING.map(answers);
+    let [first, rest @ ..] = DEADLOCK_FREE.map(answers);
     for other in rest {
         assert_eq!(first, other, "the policies answer the same");
     }

@@ -1,4 +1,5 @@
-//! Generates the page that compares the kernel's results with the node's.
+//! Generates docs/matrix.md, which compares the results of reads and writes on our filesystem node with those recorded
+//! on Linux's gfs2, for buffers in every kind of memory.
 
 use std::fmt::Write;
 

@@ -1,4 +1,5 @@
-//! The recorded results of Linux's gfs2.
+//! Parses recordings of what `read` and `write` returned on Linux's gfs2, for buffers in every kind of memory. A test
+//! repeats each case on our filesystem node, and compares the results.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,8 @@
-//! Two nodes: one repeats the recorded program's I/O, and the other writes the files before and checks them after. So
-//! the first starts with a cold cache, and the check sees the data as the rest of the cluster does.
+//! [`Stage`], the fixture that repeats a read or write that was recorded on Linux's gfs2, to compare the results.
+//!
+//! It has two filesystem nodes. One does the I/O on file A, with a buffer that may map A or another file, B. The other
+//! node writes the files before and checks them after. So the first starts with a cold cache, and the check sees the
+//! data as the rest of the cluster does.
 
 use fs_core::direct_io::Direction;
 use fs_core::limits::PAGE_BYTES;
@@ -8,7 +11,7 @@ use tests::cluster::{Cluster, file};
 
 use super::recording::{Answer, Case, Memory};
 
-/// The longest I/O, and the file that it is done on: twice as long.
+/// The maximum length of an I/O. The files are twice as long.
 const BYTES_MAX: usize = 1 << 20;
 const FILE_BYTES: usize = 2 * BYTES_MAX;
 const A: u64 = file(1);

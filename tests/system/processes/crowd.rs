@@ -1,4 +1,5 @@
-//! Servers with many locks, distributed in the ways that make inspection expensive.
+//! `Crowd`, a test fixture: lock servers that hold very many locks, distributed in the ways that make listing them
+//! expensive. Lock names hash to 256 *slots*, which the servers divide among themselves.
 
 use dlm_client::asts::Ast;
 use dlm_client::{Client, Mode, Owner, RequestFlags, ResourceName, Status};
@@ -12,6 +13,7 @@ use tokio::net::TcpStream;
 pub(super) struct Crowd {
     pub(super) servers: Servers,
     pub(super) at: dlm_client::Servers,
+    /// The HTTP address of each server.
     pages: Vec<String>,
     /// Keeps the sessions and their locks alive.
     kept: Vec<Box<dyn Send + Sync>>,

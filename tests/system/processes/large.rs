@@ -1,6 +1,7 @@
-//! A session with very many locks ends in every way, and a bystander keeps its session with no failover.
+//! Tests that ending a session with very many locks, in every possible way, causes no failover and does not cost
+//! another session (the *bystander*) its lease. `Stage` is the fixture with the lock servers.
 //!
-//! One server masters all the locks. `GLOCKWORK_LOCKS` says how many there are, and `--nocapture` shows the times.
+//! One server masters all the locks. `GLOCKWORK_LOCKS` sets the number of locks, and `--nocapture` shows the times.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,16 @@ const LOCKS: usize = 400_000;
 /// How many locks are asked for at once.
 const TASKS: usize = 1000;
 
+/// How the large session gives up its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
+    /// It closes while it holds them.
     Goodbye,
+    /// It unlocks each lock, and then closes.
     Unlocks,
+    /// It leaves the lockspace.
     Leave,
+    /// Their owner ends, and an operator purges the orphaned locks.
     Orphans,
     Death,
     Eviction,
@@ -31,6 +37,7 @@ enum Way {
     Failover,
 }
 
+/// The cluster, the server that masters all the locks, and the locks' names.
 struct Scene {
     stage: Stage,
     /// The bystander's handle of the lockspace.
@@ -40,7 +47,7 @@ struct Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_large_session_harms_nobody() {
+async fn ending_a_session_with_many_locks_causes_no_failover() {
     alone(4 * super::LIMIT, "a large session", all_ways()).await;
 }
 
@@ -80,7 +87,7 @@ async fn all_ways() {
         Way::Eviction,
         Way::Failover,
     ] {
-        within(super::LIMIT, &format!("{way:?}"), scene.play(way)).await;
+        within(super::LIMIT, &format!("{way:?}"), scene.run_case(way)).await;
         assert!(bystander.lease().is_ok(), "{way:?}");
         scene.names.truncate(asked.unwrap_or(LOCKS / 10));
     }
@@ -91,7 +98,7 @@ impl Scene {
         dlm_client::Servers::parse(&self.stage.servers.endpoint(self.master)).unwrap()
     }
 
-    async fn play(&mut self, way: Way) {
+    async fn run_case(&mut self, way: Way) {
         let before = self.stage.map().await;
         let client = self.stage.client("large").await;
         let (lockspace, task) = (

@@ -1,4 +1,5 @@
-//! Tests that inspection disturbs no session, however many locks there are: a million with `GLOCKWORK_LONG=1`.
+//! Tests that inspecting lock servers, with `dlm` commands or their web page, causes no failover and ends no session,
+//! however many locks there are: a million with `GLOCKWORK_LONG=1`. `Crowd` is the fixture with the servers and locks.
 
 use std::cell::Cell;
 use std::iter::repeat_n;
@@ -16,6 +17,7 @@ use super::crowd::{Crowd, numbered};
 
 const LIMIT: Duration = Duration::from_secs(900);
 
+/// The `dlm` commands that go through all locks. `VIEWS` has the other commands, and `PATHS` the HTTP paths.
 const LISTINGS: [&str; 4] = [
     "locks",
     "locks --json",
@@ -110,6 +112,7 @@ async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) 
     times
 }
 
+/// Inspects the servers in every way, and asserts that no failover happens and no session or lock is lost.
 async fn harms_nobody(crowd: &Crowd) {
     let before = crowd.failovers().await;
     let rounds = if is_long() { 300 } else { 10 };
@@ -186,6 +189,7 @@ async fn inspecting_many_locks_causes_no_failover() {
     alone(LIMIT, "three servers", spread(3)).await;
 }
 
+/// Inspecting a single server ends no session, and listings whose readers have stalled block no other client.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
     let body = async {
@@ -212,6 +216,7 @@ async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
     alone(LIMIT, "one server", body).await;
 }
 
+/// Inspection causes no failover if the locks are unevenly spread, or if many of them wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_in_one_slot_on_one_resource_or_waiting_harm_nobody() {
     let body = async {
@@ -224,7 +229,7 @@ async fn locks_in_one_slot_on_one_resource_or_waiting_harm_nobody() {
         }
         harms_nobody(&crowd).await;
         crowd = Crowd::start(1, &[]).await;
-        // With its assertions a server walks the whole resource for each request.
+        // In a debug build, a server's assertions walk the whole resource for each request.
         let size = if cfg!(debug_assertions) { 2_500 } else { size };
         crowd.ask(repeat_n("r0".to_owned(), size), Mode::Pr).await;
         harms_nobody(&crowd).await;
@@ -233,7 +238,7 @@ async fn locks_in_one_slot_on_one_resource_or_waiting_harm_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_graph_of_too_many_waits_is_refused_and_every_way_to_ask_for_less_works() {
+async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() {
     let body = async {
         let mut crowd = Crowd::start(3, &[]).await;
         for mode in [Mode::Pr, Mode::Ex] {

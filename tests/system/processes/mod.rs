@@ -1,4 +1,9 @@
-//! Servers and clients as processes: killed, stopped, restarted, cut off.
+//! Fault tests with lock servers and clients as real processes, which are killed, suspended, restarted and cut off.
+//!
+//! A `Stage` is a cluster under load from client processes, the *contenders* c1, c2 and c3. Holders log their actions
+//! to a `Witness` file, which is checked for conflicting holders at the end. Lock names hash to slots, each mastered by
+//! one server: `whole` waits until all slots are served, `even` until they are evenly spread, and `gone` until a server
+//! has none.
 
 mod crowd;
 mod large;
@@ -14,7 +19,7 @@ use tests::process::{
 };
 use tokio::time::{sleep, timeout};
 
-/// Far more than a test needs.
+/// The timeout of a test, far longer than it needs.
 const LIMIT: Duration = Duration::from_secs(240);
 
 /// Starts a process that holds the lock briefly if `ends` is set, and otherwise until it is killed.
@@ -190,7 +195,7 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
 
 /// The server resumes at an arbitrary point in its work, and must serve nothing from its old epochs.
 #[tokio::test]
-async fn a_server_is_stopped_for_longer_than_its_lease_and_does_not_serve_what_others_got() {
+async fn a_server_suspended_beyond_its_lease_does_not_serve_the_slots_that_it_lost() {
     survives(LIMIT, async |stage| {
         for leads in [false, true] {
             let victim = stage.server(leads).await;

@@ -1,4 +1,4 @@
-//! Servers whose settings change while sessions live.
+//! Tests lock servers that are restarted with other settings, such as a shorter lease, while sessions are alive.
 
 use std::fs;
 use std::path::Path;

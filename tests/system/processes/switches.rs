@@ -1,4 +1,5 @@
-//! Hosts that each run a lock server and a node, behind power switches that this test operates.
+//! Tests fencing by power switch if each host runs both a lock server and a filesystem node, so that a fence also kills
+//! a server. The test simulates the switches, and plain client sessions stand in for the nodes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +10,8 @@ use tests::process::{Servers, alone, until};
 
 use super::LIMIT;
 
-/// A fence agent that records which server's process wants a plug off, and waits until the test has switched it.
+/// A fence agent that writes the calling server's process id to the file `wanted<host>`. It waits until the test has
+/// "switched the host off" by killing its server and removing that file.
 const AGENT: &str = r#"#!/bin/sh
 input=$(cat); cd "$(dirname "$0")"
 case $input in action=reboot*) ;; *) exit 0 ;; esac
@@ -57,7 +59,7 @@ impl Hosts {
         Self { servers, switch }
     }
 
-    /// Returns the hosts for which an agent runs.
+    /// Returns the hosts that a fence agent is waiting to switch off.
     fn wanted(&self) -> Vec<usize> {
         let is_wanted = |host: &usize| self.switch.path().join(format!("wanted{host}")).exists();
         self.servers.numbers().filter(is_wanted).collect()
@@ -75,7 +77,7 @@ impl Hosts {
 }
 
 #[tokio::test]
-async fn hosts_with_servers_are_fenced_in_turn_and_none_by_itself() {
+async fn hosts_are_fenced_one_at_a_time_and_never_by_their_own_server() {
     alone(LIMIT, "fences of all hosts", async {
         let mut hosts = Hosts::with_dead_nodes().await;
         let mut left = vec![1, 2, 3];

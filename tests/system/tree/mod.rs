@@ -1,5 +1,5 @@
-//! Writes a tree of files through one node, and reads it on two others, and again on a node that mounts after all have
-//! left.
+//! Writes a tree of files through one filesystem node, and reads it on two others, and again on a node that mounts
+//! after all have left.
 //!
 //! `GLOCKWORK_LONG=1` makes ten thousand files with 2 GiB; `GLOCKWORK_SEED=7` makes the tree of that seed.
 //! `--nocapture` shows the speed.
@@ -19,7 +19,7 @@ use tests::volume;
 
 use plan::{Content, Plan, STEP};
 
-/// The most names in one batch of a listing.
+/// The maximum number of names in one batch of a listing.
 const NAMES: usize = 100;
 
 /// Creates the plan's directories and files.

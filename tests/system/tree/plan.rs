@@ -1,12 +1,12 @@
-//! Generates a random tree: directories, files with names of every kind and sizes of every magnitude, and their
-//! contents.
+//! Plans a random directory tree, which a test writes through one filesystem node and verifies on others: directories,
+//! files with names of every kind and sizes of every magnitude, and their contents.
 
 use std::collections::BTreeSet;
 
 use fs_node::gfs2::limits::NAME_BYTES_MAX;
 use tests::sim::Random;
 
-/// The largest file.
+/// The maximum size of a file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Files for each directory, on average. They are not spread evenly: some have hundreds.
 const FILES_PER_DIRECTORY: u64 = 25;
