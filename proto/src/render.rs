@@ -1,4 +1,4 @@
-//! Encodes domain types as wire messages.
+//! Encodes the lock manager's Rust types as the protobuf messages of its gRPC protocol. `convert.rs` decodes them.
 
 mod call;
 mod cluster;

@@ -1,4 +1,4 @@
-//! A per-thread pool of vectors for the messages of frames.
+//! A per-thread pool of vectors for frames, the batches of messages that a session and a lock server exchange.
 //!
 //! A busy session's frame has hundreds of messages, so its vector is too large for the allocator's thread cache. In a
 //! process that has once held many locks, each new vector then lands in memory that is not in the processor's caches.
@@ -13,10 +13,10 @@ use dlm_core::link::{FromServer, ToServer};
 const KEPT_MAX: usize = 4;
 
 /// Smaller vectors are not pooled, because the allocator caches them.
-const PLACES_MIN: usize = 16;
+const CAPACITY_MIN: usize = 16;
 
-/// The most that a reused vector's capacity may exceed the requested one, as a factor, because the caller may keep it.
-const TIMES_MAX: usize = 4;
+/// The maximum ratio of a reused vector's capacity to the requested one. The caller may keep the vector for long.
+const FACTOR_MAX: usize = 4;
 
 /// The empty vectors of one thread.
 type Spares<T> = RefCell<Vec<Vec<T>>>;
@@ -40,13 +40,13 @@ macro_rules! spared {
 
 spared!(ToServer, FromServer);
 
-/// Returns an empty vector with a capacity of at least `places`.
+/// Returns an empty vector with room for at least `capacity` messages.
 #[must_use]
-pub fn take<T: Spared>(places: usize) -> Vec<T> {
-    if places < PLACES_MIN {
-        return Vec::with_capacity(places);
+pub fn take<T: Spared>(capacity: usize) -> Vec<T> {
+    if capacity < CAPACITY_MIN {
+        return Vec::with_capacity(capacity);
     }
-    let fits = |one: &Vec<T>| (places..=TIMES_MAX * places).contains(&one.capacity());
+    let fits = |one: &Vec<T>| (capacity..=FACTOR_MAX * capacity).contains(&one.capacity());
     let find = |spares: &Spares<T>| {
         let mut spares = spares.borrow_mut();
         let at = spares.iter().rposition(fits)?;
@@ -54,13 +54,13 @@ pub fn take<T: Spared>(places: usize) -> Vec<T> {
     };
     // The pool may already be destroyed if the thread is exiting.
     let found = T::spares().try_with(find).ok().flatten();
-    found.unwrap_or_else(|| Vec::with_capacity(places))
+    found.unwrap_or_else(|| Vec::with_capacity(capacity))
 }
 
 /// Clears a vector and puts it into this thread's pool.
 pub fn give<T: Spared>(mut vector: Vec<T>) {
     vector.clear();
-    if vector.capacity() < PLACES_MIN {
+    if vector.capacity() < CAPACITY_MIN {
         return;
     }
     // The pool may already be destroyed if the thread is exiting.
@@ -78,15 +78,15 @@ pub fn give<T: Spared>(mut vector: Vec<T>) {
 mod tests {
     use super::*;
 
-    fn with_places(places: usize) -> Vec<FromServer> {
-        let mut vector = Vec::with_capacity(places);
+    fn with_room(capacity: usize) -> Vec<FromServer> {
+        let mut vector = Vec::with_capacity(capacity);
         vector.push(FromServer::KeepAliveWanted);
         vector
     }
 
     #[test]
     fn a_vector_is_reused_empty_for_a_similar_capacity() {
-        give(with_places(100));
+        give(with_room(100));
         // A new vector has exactly the requested capacity.
         assert_eq!(take::<FromServer>(101).capacity(), 101, "too short");
         assert_eq!(take::<FromServer>(24).capacity(), 24, "much too long");
@@ -97,15 +97,15 @@ mod tests {
 
     #[test]
     fn the_pool_is_bounded_and_skips_small_vectors() {
-        give(with_places(PLACES_MIN - 1));
+        give(with_room(CAPACITY_MIN - 1));
         let kept = || FromServer::spares().with(|spares| spares.borrow().len());
         assert_eq!(kept(), 0);
-        for places in 0..=KEPT_MAX {
-            give(with_places(PLACES_MIN + places));
+        for capacity in 0..=KEPT_MAX {
+            give(with_room(CAPACITY_MIN + capacity));
         }
         assert_eq!(kept(), KEPT_MAX);
-        let newest = take::<FromServer>(PLACES_MIN + KEPT_MAX);
-        assert_eq!(newest.capacity(), PLACES_MIN + KEPT_MAX);
+        let newest = take::<FromServer>(CAPACITY_MIN + KEPT_MAX);
+        assert_eq!(newest.capacity(), CAPACITY_MIN + KEPT_MAX);
         assert_eq!(kept(), KEPT_MAX - 1);
     }
 }

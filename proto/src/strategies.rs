@@ -1,4 +1,4 @@
-//! Arbitrary messages for the property tests of both directions.
+//! Proptest strategies for the tests that encode and decode the lock protocol's messages: shared fields and reports.
 
 pub(crate) mod link;
 pub(crate) mod peer;

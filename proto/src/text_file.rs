@@ -1,4 +1,4 @@
-//! Reading the small text files that people write: settings and scenarios.
+//! Reads the small text files that people write (settings and test scenarios), and diagnoses encoding mistakes in them.
 
 use std::fs::File;
 use std::io::{self, Read};

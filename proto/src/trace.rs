@@ -1,4 +1,4 @@
-//! The trace context of a traced operation.
+//! The ids that a client sends with a lock operation, so that the server's spans join the client's distributed trace.
 
 /// A span of a trace, as W3C Trace Context identifies it. Only sampled spans are sent, so there are no flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,7 +30,7 @@ const SERVER: [&str; 8] = [
 const NODE: [&str; 1] = ["node.proto"];
 /// The services of the container fencer.
 const FENCE: [&str; 1] = ["fence.proto"];
-/// The services of a machine's agent.
+/// The services of `dlm agent`, which takes locks for the local programs of one host.
 const AGENT: [&str; 1] = ["hold.proto"];
 
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
@@ -50,7 +50,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
 
     tonic_prost_build::configure()
         .out_dir(out)
-        // Names are `Bytes`: a slice of the frame's own buffer, without an allocation for each.
+        // Byte fields, such as resource names, become slices of the received buffer, which saves allocations.
         .bytes(".")
         .client_mod_attribute(".", ONLY_WITH_GRPC)
         .server_mod_attribute(".", ONLY_WITH_GRPC)

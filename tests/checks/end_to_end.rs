@@ -1,4 +1,5 @@
-//! The programs from end to end, as a user starts them. The leases are long enough for a busy machine.
+//! End-to-end tests that start `dlm-server`, `dlm` and `fs-node` as a user does, with leases long enough for a busy
+//! host.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -52,7 +53,8 @@ impl Holder {
     }
 }
 
-/// Checks that a second holder waits for the first, and then gets a larger token.
+/// Checks that a second holder waits for the first, and then gets a larger fencing token. `asked` is the number of the
+/// server whose status is polled.
 async fn hand_over(servers: &Servers, first: Holder, asked: usize) {
     let is_released = Cell::new(false);
     let release = async {
@@ -96,6 +98,7 @@ async fn a_lock_outlives_the_death_of_any_server() {
     .await;
 }
 
+/// The demo runs crosswise direct I/O under each of four locking policies. Only `block` does nothing against deadlocks.
 #[tokio::test]
 async fn the_demo_deadlocks_only_without_a_policy() {
     if !has_userfaultfd() {

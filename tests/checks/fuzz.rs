@@ -1,4 +1,5 @@
-//! Runs the fuzz targets on the stored corpus and on a few thousand generated inputs.
+//! Runs the two fuzz targets on their stored corpus and on a few thousand generated inputs. `frames` decodes the lock
+//! protocol's messages, and `operations` applies lock operations to the lock table.
 //!
 //! `GLOCKWORK_LONG=1` generates a hundred times as many. `GLOCKWORK_SEED=7` repeats the input of that seed.
 

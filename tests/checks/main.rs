@@ -1,4 +1,4 @@
-//! The tests across packages that need nothing but Rust, and pass on a busy machine.
+//! The test binary for checks that span several packages. They need only Rust, and do not depend on timing.
 
 mod end_to_end;
 mod fuzz;

@@ -1,8 +1,9 @@
-//! The recording of a node's death, played on a cluster of two masters and two sessions.
+//! Compares our lock recovery with a recording of Linux's fs/dlm in which one of two nodes dies.
 //!
-//! The node dies with its locks and the slots that it mastered. The survivor must see the same events in our recovery
-//! as in the kernel's, with one difference: the kernel silently lost the value of R5. We keep it, because the survivor
-//! held the lock in PR and knew the value.
+//! The test replays the recorded operations on the resources R1 to R8, with one session for each node. The node dies
+//! with its locks and the slots (shards of the resources) that it mastered. The survivor must see the same events in
+//! our recovery as in the kernel's, with one difference: the kernel silently lost the value block of R5. We keep it,
+//! because the survivor held the lock in PR and knew the value.
 
 #[allow(dead_code, reason = "the property test of the core uses more of it")]
 #[path = "../../dlm-server/core/tests/recovery/client.rs"]
@@ -193,7 +194,8 @@ fn recover(slot: SlotId, epoch: Epoch, members: Vec<Member>) -> (SlotMaster, Vec
     (master, out)
 }
 
-/// Connects a desk to the cluster as one node. Replaces the session ID, because every desk uses the same one.
+/// Connects a `Desk`, which emulates the kernel's dlm device, to the cluster as one node. Replaces the session ID,
+/// because every `Desk` uses the same one.
 struct Node {
     cluster: Rc<RefCell<Cluster>>,
     session: SessionId,

@@ -1,5 +1,7 @@
-//! Replays the recordings of the kernel's lock manager on the lock table, on its model, and on a server through the
-//! client library. Also runs random scenarios in the same language, on which all three must agree.
+//! Checks our lock manager against recordings of Linux's fs/dlm: scenarios of lock operations, with the kernel's
+//! answers. The tests replay them on the lock table, on its model (a slow but simple second implementation), and on a
+//! server through the client library. All three must also agree on random scenarios. A `Desk` emulates the kernel's dlm
+//! device in front of each of them. The last tests cover the replay itself and its program, `oracle`.
 //!
 //! `GLOCKWORK_LONG=1` runs a hundred times as many random scenarios. `GLOCKWORK_SEED=N` replays one.
 
@@ -82,7 +84,8 @@ fn a_server_answers_as_the_kernel_did() {
     assert_pass(pick(20, 1, 1), || server.desk());
 }
 
-/// Returns the seeds to try: `normally` of them in a thorough run, or those to replay.
+/// Returns the seeds to try: the one in `GLOCKWORK_SEED`, or else `normally` of them in a thorough run, a tenth as many
+/// in a quick run, and a hundred times as many in a long one.
 fn seeds(normally: u64) -> std::ops::Range<u64> {
     glockwork_testing::seeds::given()
         .unwrap_or_else(|| 0..pick(normally / 10, normally, normally * 100))

@@ -1,4 +1,4 @@
-//! Checks that the reference pages match the programs and the `.proto` files, and that their links resolve.
+//! Checks that the pages in `docs/reference` match the help texts and `.proto` files, and that their links resolve.
 
 use std::collections::BTreeSet;
 

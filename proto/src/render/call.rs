@@ -1,4 +1,4 @@
-//! Encodes the cluster service's calls and their answers.
+//! Encodes calls to the lock servers' cluster service (sessions, lockspaces, membership), and their answers.
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::Join;
@@ -11,7 +11,8 @@ use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::wire;
 use crate::wire::call_asked::Kind;
 
-/// Encodes a call. A client sends it to the method of the same name, and a server relays it unchanged.
+/// Encodes a call. A client sends it to the method of the same name, and a follower relays it unchanged to the Raft
+/// leader.
 #[must_use]
 pub fn call(call: Call) -> Kind {
     match call {

@@ -1,4 +1,4 @@
-//! Encodes the cluster service's messages and the Raft log's entries.
+//! Encodes the lock servers' messages about sessions, lockspaces and slots (shards), and their Raft log's entries.
 
 use dlm_core::cluster::{
     Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
@@ -56,7 +56,8 @@ fn refusal(why: CommandRefusal) -> wire::ClusterRefusal {
     wire
 }
 
-/// Returns the reply's head if the call failed, or its payload if it succeeded.
+/// Returns the reply's head (a refusal, or a redirect to the leader) if the call failed, or its payload if it
+/// succeeded.
 fn answer<T>(answer: CallOutcome<T>) -> (Option<wire::ReplyHead>, Option<T>) {
     let head = match answer {
         CallOutcome::Done(done) => return (None, Some(done)),
@@ -191,7 +192,7 @@ fn fence_result(session: SessionId, outcome: &FenceOutcome) -> wire::FenceResult
     }
 }
 
-/// Encodes a Raft log entry that has no lease.
+/// Encodes a Raft log entry that carries no session lease.
 #[must_use]
 pub fn command(command: &Command) -> Vec<u8> {
     entry(command, None)

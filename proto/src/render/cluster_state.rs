@@ -1,4 +1,4 @@
-//! Encodes the cluster's state, as a snapshot or a status reply.
+//! Encodes the lock servers' replicated state (servers, sessions, lockspaces, shards) as a snapshot or status reply.
 
 use dlm_core::cluster::{
     ClusterState, Death, Fenced, Life, Lockspace, LockspaceNumbers, Master, Origin, Phase, Replays,
@@ -179,7 +179,8 @@ pub fn snapshot(of: &ClusterState) -> Vec<u8> {
     state(of).encode_to_vec()
 }
 
-/// Encodes the cluster's status. Omits the nonces, because any client that knows a session's nonce can attest for it.
+/// Encodes the cluster's status. Omits the nonces, because any client that knows a session's nonce can attest that the
+/// session has stopped, which counts as fencing it.
 #[must_use]
 pub fn status(
     of: &ClusterState,

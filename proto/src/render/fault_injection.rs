@@ -1,4 +1,4 @@
-//! Encodes the messages of the fault injection service.
+//! Encodes as protobuf the messages of the service that injects network faults between lock servers and sessions.
 
 use crate::fault_injection::{ActiveFault, Fault, Healing, Injection, Member, Missed};
 use crate::wire::{self, FaultKind, fault_member};

@@ -1,4 +1,4 @@
-//! Encodes requests to a container fencer, and its replies.
+//! Encodes as protobuf the requests to the container fencer, which kills a dead session's container, and its replies.
 
 use super::fields::nonce;
 use crate::fence::{FenceAnswer, FenceOrder, FenceOutcome};

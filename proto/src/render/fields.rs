@@ -1,4 +1,4 @@
-//! Encodes the fields that several messages share, such as the slot map and the enumerations.
+//! Encodes the fields that several protobuf messages share, such as enumerations and the map of slots (shards).
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::deadlock::{Queue, Reason, Role};

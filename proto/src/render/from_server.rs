@@ -1,4 +1,5 @@
-//! The fallback encoder for frames that a server sends to a session. `frames/from_server.rs` encodes the common ones.
+//! Encodes any frame (a batch of messages) that a lock server sends to a session, through the generated protobuf types.
+//! This is the fallback: `frames/from_server.rs` has a faster encoder for the common frames.
 
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 

@@ -1,4 +1,5 @@
-//! Encodes the lock graph, with session and lockspace names resolved, and how much of the cluster a view covers.
+//! Encodes the lock graph (holders, waiters, deadlocks) with names resolved, and how much of the cluster a reply
+//! covers.
 
 use std::collections::BTreeMap;
 

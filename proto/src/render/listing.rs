@@ -15,7 +15,7 @@ use crate::limits::LOCKS_PER_PAGE_MAX;
 use crate::listing::LockspaceListing;
 use crate::wire;
 
-/// A resource with its locks, and the epoch of its slot.
+/// A resource with its locks, and the epoch of its slot (shard), which grows whenever the slot gets a new master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedResource {
     pub epoch: Epoch,

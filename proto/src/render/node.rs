@@ -1,4 +1,4 @@
-//! Encodes the messages of a node's service: its status, storage faults, quotas, and workloads with their results.
+//! Encodes the gRPC messages of a filesystem node: its status, injected storage faults, quotas and test workloads.
 
 use crate::node::{
     Errors, Group, NodeStatus, Policy, QuotaLimits, QuotaOwner, QuotaPage, Report, StoreFailure,

@@ -1,4 +1,4 @@
-//! Encodes the messages between servers, and their introductions.
+//! Encodes the messages between lock servers, and the introductions with which they found or join a cluster.
 
 use dlm_core::peer::{PeerMessage, Proposal};
 use dlm_core::{Incarnation, Tick};

@@ -1,4 +1,6 @@
-//! Encodes a chunk of a slot's lock table, with the replies that its sessions may not have received.
+//! Encodes the protobuf messages that move a slot (a shard of the resources) from one lock server to another. The
+//! *image* is a copy of the slot's lock table, sent in chunks. The *ledger* is the slot's reply cache: the replies that
+//! its sessions may not have received yet.
 
 use dlm_core::link::Event;
 use dlm_core::peer::{HandedLedger, HandedSession};

@@ -1,4 +1,4 @@
-//! Encodes what sessions report about themselves (glocks, holders and cache counters), and the replies that pass it on.
+//! Encodes sessions' reports of their glocks (cached locks), holders and counters, and the replies that pass them on.
 
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use prost::bytes::Bytes;

@@ -1,4 +1,5 @@
-//! The fallback encoder for frames that a session sends to a server. `frames/to_server.rs` encodes the common ones.
+//! Encodes any frame (a batch of messages) that a session sends to a lock server, through the generated protobuf types.
+//! This is the fallback: `frames/to_server.rs` has a faster encoder for the common frames.
 
 use dlm_core::OpId;
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
@@ -182,6 +183,7 @@ fn everywhere(op: OpId, kind: EverywhereKind) -> wire::EverywhereOperation {
     }
 }
 
+/// Encodes a claim: a lock that the session reports to a new master after the old one was lost.
 fn claim(claim: Claim) -> wire::Claim {
     wire::Claim {
         lock: claim.lock.0,

@@ -1,4 +1,4 @@
-//! Arbitrary messages between a session and a server.
+//! Proptest strategies for the messages between a session and a lock server, to test their encoding and decoding.
 
 use dlm_core::cluster::{Endpoint, Versions};
 use dlm_core::link::{
@@ -100,6 +100,7 @@ fn everywhere_kind() -> impl Strategy<Value = EverywhereKind> {
     ]
 }
 
+/// Generates the state of a claim: a lock that a session reports to a new master during recovery.
 fn stands() -> impl Strategy<Value = Stands> {
     let serial = || option::of(any::<u64>());
     prop_oneof![

@@ -1,4 +1,4 @@
-//! Arbitrary messages between servers.
+//! Proptest strategies for the messages between lock servers, to test their encoding and decoding.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{
@@ -99,7 +99,7 @@ pub(crate) fn call() -> impl Strategy<Value = Call> {
     ]
 }
 
-/// Generates a map of all slots, with the masters of an arbitrary map.
+/// Generates a map that covers every slot (shard of the resources), by repeating the entries of a partial map.
 fn whole_map() -> impl Strategy<Value = SlotMap> {
     (slot_map(), at()).prop_map(|(map, (_, epoch))| {
         let place = |slot: SlotId| {

@@ -1,4 +1,4 @@
-//! The conditions that block progress in a cluster.
+//! The reasons why a cluster's lock requests cannot proceed, worded for operators. A slot is a shard of the resources.
 
 use std::fmt;
 
@@ -16,16 +16,16 @@ pub enum Blocked {
     NoLease { server: u64, slots: u32 },
     /// No running server is eligible to master the slots.
     NoMaster { slots: u32 },
-    /// Recovering slots are waiting for a session's claims.
+    /// Recovering slots are waiting for a session to report its locks to their new master.
     Reassert { session: Named, slots: u32 },
     /// Slots are moving away from a server.
     Handover { server: u64, slots: u32 },
     /// A dead session is not fenced yet, so its locks remain.
     Fence {
         session: Named,
-        /// True if the fence runs the fence command, false if it waits for the lease to expire.
+        /// True if fencing runs the fence command, false if it only waits for the lease to expire.
         command: bool,
-        /// How often the command has failed.
+        /// How many times the command has failed.
         failures: u32,
         /// Why the command last failed or cannot run. Otherwise empty.
         failure: String,

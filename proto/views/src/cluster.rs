@@ -1,4 +1,5 @@
-//! The cluster's status: servers, sessions, slots, and anything that blocks progress.
+//! The status of a cluster of lock servers, decoded for display: servers, sessions, slots (shards of the resources) and
+//! anything that blocks progress. A slot whose server was lost recovers from *claims*, the clients' reports of locks.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ pub struct ClusterStatus {
     pub slots: Slots,
     /// The conditions that block progress.
     pub blocked: Vec<Blocked>,
-    /// Which slots and servers are missing.
+    /// Which slots and servers this status lacks data from.
     pub coverage: Coverage,
 }
 

@@ -1,4 +1,4 @@
-//! How much of the cluster a view shows.
+//! How much of the cluster a view (a listing, graph or status) shows. A slot is a shard of the lock resources.
 
 use glockwork_proto::{WireError, convert, coverage, wire};
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! Formats lock events as text and as JSON.
+//! Formats a lock server's events (grants, waits, releases, moves of a slot or shard) as text and as JSON.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -252,6 +252,7 @@ mod tests {
     use super::examples::event;
     use super::*;
 
+    /// When the event was received, since 1970: 01:02:03.004 on the second day.
     const READ: Duration = Duration::from_millis(86_400_000 + 3_723_004);
 
     #[test]

@@ -1,13 +1,15 @@
-//! Decodes the list of a volume's mounts. Each mount daemon holds locks whose names encode its mount point, and why it
-//! has failed or stalls.
+//! Lists the mounts of a shared volume from the names of the locks that they hold. Each mount daemon publishes its
+//! mount point, and why it has failed or is stalled, by locking resources whose names spell out that text. A name has
+//! at most 64 bytes, so a longer text is split into pieces.
 //!
-//! The daemon's gRPC service cannot report this to other machines, because it listens on loopback by default.
+//! The daemon's gRPC service cannot report these texts to other machines, because it listens on loopback by default.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The prefixes of the lock names. The piece's number as one digit, a space and a piece of the text follow.
+/// The prefixes of the lock names for the mount point, the failure and the stall. A name is the prefix, the piece's
+/// number as one digit, a space, and the piece of text.
 pub const ON: &[u8] = b"on ";
 pub const FAILED: &[u8] = b"failed ";
 pub const STALL: &[u8] = b"stall ";

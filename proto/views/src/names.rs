@@ -1,4 +1,4 @@
-//! The possible meanings of a resource name that a user typed.
+//! Parses a resource name that a user typed: a plain name, or the short form of a gfs2 glock's type and number.
 
 use dlm_core::ResourceName;
 use glock_core::{GlockName, GlockType};

@@ -1,4 +1,4 @@
-//! Patterns of names: `*` stands for any text, `?` for one character.
+//! Matches resource names against a user's pattern, in which `*` stands for any text and `?` for one character.
 
 use wildmatch::WildMatch;
 
@@ -10,8 +10,8 @@ pub fn fits(pattern: &str, name: &str) -> bool {
     WildMatch::new(pattern).matches(name)
 }
 
-/// Returns whether any spelling of the object's name matches: as it is shown (`inode 0x102ab`, `nightly`), a glock's
-/// also as `2/102ab`, or with every byte that is not printable ASCII as `\xNN`.
+/// Returns whether the pattern matches any spelling of a resource's name: the displayed one (`inode 0x102ab`,
+/// `nightly`), `2/102ab` for a gfs2 glock, or the name with `\xNN` for every byte that is not printable ASCII.
 #[must_use]
 pub fn fits_object(pattern: &str, object: &Object) -> bool {
     let matcher = WildMatch::new(pattern);

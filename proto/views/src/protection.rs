@@ -1,15 +1,18 @@
-//! How each lockspace fences a dead session before its locks go to others, and which risks remain.
+//! How each lockspace fences a dead session before its locks go to others, and which risks remain. Two options mark a
+//! lockspace that guards storage. With `fenced`, the end of a lease never counts as fencing. With `replayed`, a dead
+//! session's locks stay until another session has replayed its journal.
 
 use glockwork_proto::wire;
 use serde::Serialize;
 
 /// The metadata key in a cluster status that shows that the server has fence agents.
 pub const AGENTS_KEY: &str = "glockwork-fence-agents";
-/// That key's value if the server has agents but no fence command.
+/// The value of [`AGENTS_KEY`] if the server has agents but no fence command.
 pub const AGENTS_ALONE: &str = "alone";
 
-/// The length of value blocks in the lockspace of a volume that uses reservations. It differs from the default only so
-/// that the servers refuse the nodes of older releases, which would replay a journal without removing its owner's key.
+/// The length of value blocks in the lockspace of a volume that is fenced by persistent reservations on its disk. It
+/// differs from the default only so that the servers refuse the nodes of older releases, which would replay a journal
+/// without removing its owner's reservation key from the disk.
 pub const RESERVED_VALUE_BYTES: usize = 40;
 
 /// The evidence that a dead session has stopped.
@@ -43,7 +46,7 @@ impl Guard {
 pub struct Protection {
     pub lockspace: String,
     pub by: Guard,
-    /// Whether it was opened with `fenced`, as all its sessions must then do.
+    /// Whether the lockspace was opened with `fenced`. If so, every session must open it that way.
     #[serde(skip)]
     pub is_fenced: bool,
 }
@@ -105,7 +108,7 @@ mod tests {
         });
         for (fence_command, agents, expected) in [
             (false, None, [Lease, Operator, Lease]),
-            // The leader has no fence, whatever the server that answers has.
+            // The answering server's agents do not count, because the leader cannot fence.
             (false, Some(AGENTS_ALONE), [Lease, Operator, Lease]),
             (true, None, [FenceCommand; 3]),
             (true, Some(AGENTS_ALONE), [Lease, FenceAgents, FenceAgents]),

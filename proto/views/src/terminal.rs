@@ -1,10 +1,10 @@
-//! Standard error for lines that may contain untrusted names.
+//! A writer for standard error that escapes invisible characters, so that an untrusted name cannot disguise a message.
 
 use std::io::{self, Write};
 
 pub use dlm_core::visible;
 
-/// Standard error, through [`visible`]. Each write must hold whole characters.
+/// Standard error, with all text escaped by [`visible`]. Each write must hold whole characters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stderr;
 

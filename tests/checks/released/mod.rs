@@ -1,4 +1,4 @@
-//! Programs and scripts that were written against a release keep working.
+//! Checks that programs and scripts that were written against an earlier release keep working.
 //!
 //! These tests use the released names on purpose. If one stops compiling, restore the name in the library.
 

@@ -1,4 +1,4 @@
-//! Imports every public path of the released libraries. Never remove a name from this list.
+//! Imports every public path of the released libraries, so that breaking one fails to compile. Never remove a name.
 
 macro_rules! exist {
     ($($($module:ident)::+ { $($name:ident)* })*) => {$(

@@ -1,4 +1,7 @@
-//! Kernel behaviour that looks accidental. We match it, because programs may depend on it.
+//! Tests that our lock table matches kernel behaviour that looks accidental, because programs may depend on it. Scripts
+//! use fs/dlm's terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a
+//! lock id, and lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0. `a(0 "X")` has read the
+//! value block that `lvb=X` stored.
 
 use super::script::play;
 
@@ -28,7 +31,7 @@ fn forceunlock_on_the_request_makes_a_forced_unlock_fail() {
     );
 }
 
-/// A read that finds no value does not set the flag either.
+/// A request that reads a value block that was never stored does not get `VALNOTVALID` either.
 #[test]
 fn valnotvalid_is_set_on_non_reading_conversions_but_not_without_valblk() {
     play(
@@ -43,7 +46,7 @@ fn valnotvalid_is_set_on_non_reading_conversions_but_not_without_valblk() {
     );
 }
 
-/// The lock stores values after its next conversion, which need not carry the flag.
+/// The lock stores values after its next conversion, which need not carry `VALBLK`.
 #[test]
 fn a_refused_valblk_conversion_lets_the_lock_store_later() {
     play(
@@ -131,7 +134,7 @@ fn a_grantable_headque_request_waits_for_the_next_change() {
     );
 }
 
-/// This holds even if the request for that mode is far back in the queue.
+/// The callback names that mode even if its request is far back in the queue.
 #[test]
 fn a_blocking_callback_names_the_strongest_waiting_mode() {
     play(

@@ -1,4 +1,6 @@
-//! Blocking callbacks: which holders get them, for which mode, and how often.
+//! Tests of the lock table's blocking callbacks: which holders get them, for which mode, and how many times. Scripts
+//! use fs/dlm's terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a
+//! lock id, and lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use super::script::play;
 

@@ -1,4 +1,6 @@
-//! Conversions of held locks, and conversion deadlocks.
+//! Tests of how the lock table converts held locks, and how it handles conversion deadlocks. Scripts use fs/dlm's
+//! terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock id, and
+//! lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use super::script::play;
 

@@ -1,4 +1,6 @@
-//! Unlock and cancel, in every state.
+//! Tests of how the lock table unlocks and cancels a lock that is granted, waiting or converting. Scripts use fs/dlm's
+//! terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock id, and
+//! lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use super::script::play;
 
@@ -19,7 +21,7 @@ fn unlock_ends_a_lock_in_every_state() {
     );
 }
 
-/// So does an unlock without the flag.
+/// An unlock without `FORCEUNLOCK` ends a waiting lock too.
 #[test]
 fn forceunlock_ends_a_lock_that_waits() {
     play(

@@ -1,7 +1,7 @@
-//! One test for each claim that docs/locks.md makes about the lock manager. tests/PROMISES.md names them, and
-//! `document.rs` checks that they exist.
+//! One test for each claim that docs/locks.md makes about the lock manager. tests/PROMISES.md lists the tests, and
+//! `document.rs` checks that list.
 //!
-//! The scenarios are played on the real lock table, in the language of the recordings (`script.rs`).
+//! Most tests run a short script of lock operations on the real lock table. `script.rs` describes the syntax.
 
 mod accidents;
 mod callbacks;

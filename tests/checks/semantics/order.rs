@@ -1,4 +1,6 @@
-//! The order of grants.
+//! Tests of the order in which the lock table grants requests and conversions. Scripts use fs/dlm's terms. In
+//! `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock id, and lock `a`
+//! gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use super::script::play;
 
@@ -89,7 +91,7 @@ fn headque_queues_ahead_of_other_conversions() {
     );
 }
 
-/// This applies both on arrival and while the request is queued.
+/// A `NOORDER` request overtakes others both when it arrives and while it is queued.
 #[test]
 fn noorder_is_granted_out_of_turn() {
     play(

@@ -1,4 +1,7 @@
-//! Locks that outlive their owner.
+//! Tests of orphans: `PERSISTENT` locks that outlive their owner, until a request with `ORPHAN` adopts them. Scripts
+//! use fs/dlm's terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a
+//! lock id, and lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0. `rawlkid 2 x 1` lets
+//! client 2 call the lock with id 1 `x`.
 
 use super::script::play;
 
@@ -70,7 +73,7 @@ fn a_persistent_lock_that_converts_stays_in_its_old_mode() {
     );
 }
 
-/// A later conversion of the orphan does not change that order.
+/// A later conversion of the orphan does not change the order of adoption.
 #[test]
 fn of_several_orphans_the_one_left_first_is_adopted() {
     play(

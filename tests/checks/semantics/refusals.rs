@@ -1,4 +1,6 @@
-//! Bad input: each kind of refusal, and the limits of what a session may do and see.
+//! Tests of how the lock table refuses bad input, and enforces its limits and the isolation of sessions. Scripts use
+//! fs/dlm's terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock
+//! id, and lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{Refusal, RequestFlags as F, ResourceName, SessionId, Status, Tick, ValueBlock};
@@ -47,6 +49,7 @@ impl Locks {
         done.expect("the table answers at once")
     }
 
+    /// Requests a lock. `of` is the session's id and the lock's id.
     fn lock(&mut self, of: (u64, u64), name: &str, mode: Mode, flags: F) -> Status {
         let input = self.request(of, name, mode, flags);
         self.status(input)

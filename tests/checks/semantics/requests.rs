@@ -1,4 +1,6 @@
-//! New locks: what each flag does.
+//! Tests of what each flag does to a request for a new lock in the lock table. Scripts use fs/dlm's terms. In
+//! `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock id, and lock `a`
+//! gets a blocking callback for EX. `a(0)` is a completion with status 0.
 
 use super::script::play;
 
@@ -76,7 +78,7 @@ fn a_queued_lock_takes_the_alternative_when_its_turn_comes() {
     );
 }
 
-/// The exception is a request for PR.
+/// The exception is a request for PR itself, whose alternative is then CW.
 #[test]
 fn altpr_takes_precedence_over_altcw() {
     play(

@@ -1,18 +1,19 @@
-//! Scenarios as text. Each line has an operation in the language of the recordings, and its expected result.
+//! Runs test scripts on the lock table. Each line has a lock operation and its expected result. Operations are written
+//! as in the recordings of Linux's fs/dlm: in the first line below, client 2 requests lock `b` on resource `R` in EX.
 //!
 //! ```text
 //! lock 2 b R EX > lkid a!EX
 //! unlock 1 a    > 0 a(-DLM_EUNLOCK) b(0)
 //! ```
 //!
-//! After the arrow come the call's return value and then the events, in order. `a(0)` is the completion of lock `a`,
-//! with its status, its flags and the value that was read. `a!EX` is a blocking callback for EX.
+//! After the arrow come the call's return value (`lkid` for a lock id) and then the events, in order. `a(0)` is the
+//! completion of lock `a`, with its status, its flags and the value that was read. `a!EX` is a blocking callback.
 
 use std::fmt::Write as _;
 
 use tests::oracle::{Event, Kernel, Operation, Table, What};
 
-/// Plays the scenario on an empty lock table, and compares every line.
+/// Runs the script on an empty lock table, and compares every line.
 pub(crate) fn play(script: &str) {
     let mut table = Table::desk();
     let lines = script

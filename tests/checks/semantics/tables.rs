@@ -1,4 +1,6 @@
-//! The tables of mode compatibility, of valid flags per operation, and of value transfers in conversions.
+//! Checks the lock table against fs/dlm's tables of mode compatibility, of valid flags per operation, and of value
+//! block transfers in conversions. `lock 1 a R EX` means that client 1 requests lock `a` on resource `R`. The result
+//! `lkid a(0)` means that the call returned a lock id, and that `a` completed with status 0.
 
 use dlm_core::Mode;
 use tests::oracle::Table;
@@ -8,7 +10,7 @@ use super::script::answer;
 /// Whether two modes are compatible. Rows and columns are NL, CR, CW, PR, PW, EX.
 const COMPATIBLE: [&str; 6] = ["111111", "111110", "111000", "110100", "110000", "100000"];
 
-/// Whether a conversion may carry `QUECVT`: the row is the mode held.
+/// Whether a conversion may carry `QUECVT`: the row is the mode held, the column the mode wanted.
 const MAY_QUECVT: [&str; 6] = ["011111", "001111", "000111", "001011", "000001", "000000"];
 
 /// Whether a conversion reads the value (`r`), writes it (`w`), or does neither (`-`).

@@ -1,4 +1,7 @@
-//! Value blocks: the operations that read, store and invalidate them.
+//! Tests of the lock table's value blocks: the operations that read, store and invalidate them. Scripts use fs/dlm's
+//! terms. In `lock 2 b R EX > lkid a!EX`, client 2 requests lock `b` on resource `R`, the call returns a lock id, and
+//! lock `a` gets a blocking callback for EX. `a(0)` is a completion with status 0. `a(0 "X")` has read the value that
+//! `lvb=X` stored.
 
 use super::script::play;
 

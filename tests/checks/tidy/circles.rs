@@ -1,4 +1,4 @@
-//! Files do not import each other in a circle, unless the opening comment of one of them says why.
+//! Checks that no source files import each other in a circle, unless a comment in one of them says why.
 //!
 //! An import counts for the file that defines the item: re-exports are followed. Unit tests do not count.
 

@@ -1,4 +1,4 @@
-//! Every page, heading, file and function that a document names exists.
+//! Checks that every page, heading, file and function that the repository's Markdown documents name exists.
 
 use std::path::Path;
 
@@ -99,5 +99,5 @@ fn the_architecture_names_code_that_exists() {
         }
     }
     assert!(missing.is_empty(), "ARCHITECTURE.md names {missing:#?}");
-    assert!(functions > 30, "the walks name {functions} functions");
+    assert!(functions > 30, "only {functions} functions named");
 }

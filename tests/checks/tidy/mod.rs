@@ -41,8 +41,9 @@ const UNSAFE: &[&str] = &[
     "proto/clock/src/processor.rs",
 ];
 
-/// Uninformative file names, and markers of unfinished work.
+/// Uninformative file names.
 const BANNED_NAMES: [&str; 5] = ["utils", "util", "helper", "manager", "common"];
+/// Markers of unfinished work. The escapes keep a search for them from finding this line.
 const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", "dbg\x21("];
 
 const LINES_MAX: usize = 800;
@@ -82,9 +83,9 @@ fn the_node_uses_only_the_servers_embedded_module() {
     {
         for (number, line) in read(path).lines().enumerate() {
             for (at, _) in line.match_indices("dlm_server::") {
-                let door = line[at..].starts_with("dlm_server::embedded");
+                let is_allowed = line[at..].starts_with("dlm_server::embedded");
                 assert!(
-                    door,
+                    is_allowed,
                     "{path}:{}: only dlm_server::embedded is for the node",
                     number + 1
                 );

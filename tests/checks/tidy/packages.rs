@@ -1,4 +1,5 @@
-//! Packages import what ARCHITECTURE.md's table says, and the product does not depend on its laboratory.
+//! Checks the workspace's Cargo packages: that each imports what the table in ARCHITECTURE.md says, and that the
+//! product builds without the *laboratory*, the packages for benchmarks, test workloads and their reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -128,7 +129,7 @@ fn the_product_builds_without_its_laboratory() {
     }
 }
 
-/// With `--no-default-features`, cargo silently skips a program that requires one of them.
+/// With `--no-default-features`, cargo silently skips a program that requires a default feature.
 #[test]
 fn the_images_enable_the_features_that_their_programs_require() {
     for recipe in ["deploy/Dockerfile", "deploy/image"] {
@@ -173,14 +174,14 @@ fn tests_and_programs_share_their_dependencies() {
     let programs = tree("-p fs-node -p dlm-client -e no-dev");
     let name = |line: &String| line.split('|').next().map(String::from);
     let mut changed = Vec::from_iter(built.difference(&tested));
-    // The code generator has a copy of syn, and the test of imports adds to that one.
+    // syn is exempt: `circles.rs` adds features only to the code generator's copy of it.
     changed.retain(|line| {
         !line.starts_with("syn ") && programs.iter().any(|it| name(it) == name(line))
     });
     assert!(changed.is_empty(), "tests add features to {changed:#?}");
 }
 
-/// Reads the sources of a target: its file, or all of its folder if that has its root.
+/// Reads the sources of a Cargo target: its one file, or the whole folder if that file is `main.rs` or `lib.rs`.
 fn text_of(target: &Value) -> String {
     let file = Path::new(target["src_path"].as_str().expect("a path"));
     let file = file.strip_prefix(repository("")).expect("one of ours");
@@ -197,7 +198,7 @@ fn text_of(target: &Value) -> String {
         .collect()
 }
 
-/// Manifests switch off the empty test programs.
+/// Manifests set `test = false` or `doctest = false` on targets without tests. That may hide no tests but `system`'s.
 #[test]
 fn only_the_system_tests_are_left_out() {
     let targets = |package: &Value| package["targets"].as_array().expect("targets").clone();

@@ -1,4 +1,4 @@
-//! Interprets arbitrary bytes as operations on the lock table.
+//! A libFuzzer target that interprets arbitrary bytes as operations on the lock server's lock table.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| tests::fuzz::operations::run(bytes));

@@ -1,8 +1,8 @@
-//! Measures the running time of the pure state machines.
+//! Criterion benchmarks that time this crate's workloads on the lock table, sessions, glocks and other state machines.
 
 #![allow(
     missing_docs,
-    reason = "criterion's macro makes a public function without any"
+    reason = "criterion's macro makes a public function without a doc comment"
 )]
 
 use criterion::{Criterion, criterion_group, criterion_main};

@@ -1,4 +1,5 @@
-//! Exercises the `LockSet` of a direct I/O whose buffer is mapped from another file.
+//! Benchmarks of `LockSet`, the state machine that orders the cluster locks of a direct I/O whose buffer is mapped from
+//! another file. Each `pub(crate)` function returns a closure that runs one iteration.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy};
 use fs_core::order::Key;
@@ -6,9 +7,10 @@ use fs_core::order::Key;
 /// Pages of the buffer.
 const PAGES: usize = 16;
 
-/// Walks the buffer. The first `refusals` trylocks fail.
+/// Runs one write to the inode `target` from a buffer that is mapped from the inode `mapping`. The first `refusals`
+/// trylocks fail.
 fn run(target: u64, mapping: u64, mut refusals: u32, actions: &mut Vec<Action>) {
-    let mut record = LockSet::new(Policy::Ordered, Direction::Write, Key::new(1, target));
+    let mut lock_set = LockSet::new(Policy::Ordered, Direction::Write, Key::new(1, target));
     let mut page = 0;
     let mut next = Some(Event::Begin);
     loop {
@@ -18,7 +20,7 @@ fn run(target: u64, mapping: u64, mut refusals: u32, actions: &mut Vec<Action>) 
             resident: true,
         });
         actions.clear();
-        record.step(event, actions);
+        lock_set.step(event, actions);
         for action in actions.iter() {
             match action {
                 Action::Lock(_) => next = Some(Event::Granted),
@@ -38,7 +40,7 @@ fn run(target: u64, mapping: u64, mut refusals: u32, actions: &mut Vec<Action>) 
     }
     for event in [Event::ChunkDone, Event::End] {
         actions.clear();
-        record.step(event, actions);
+        lock_set.step(event, actions);
     }
 }
 
@@ -47,7 +49,8 @@ pub(crate) fn two_files() -> Box<dyn FnMut()> {
     Box::new(move || run(1, 2, 0, &mut actions))
 }
 
-/// Forces a lock cycle: the mapped file comes first in the lock order, and its trylock fails.
+/// Forces the I/O to release its locks and retake them in order: the mapped file comes first in the lock order, and its
+/// trylock fails.
 pub(crate) fn cycled() -> Box<dyn FnMut()> {
     let mut actions = Vec::new();
     Box::new(move || run(2, 1, 1, &mut actions))

@@ -1,4 +1,4 @@
-//! Workloads for the frames between clients and servers.
+//! Benchmarks of encoding and decoding a frame of 64 lock requests. Each returns a closure that runs one iteration.
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, OpId, Owner, RequestFlags, SlotId};
@@ -45,7 +45,7 @@ pub(crate) fn read() -> Box<dyn FnMut()> {
     let mut bytes = Vec::new();
     frame().write(&mut bytes);
     Box::new(move || {
-        let frame = ToServerFrame::read(&bytes).expect("what was written");
+        let frame = ToServerFrame::read(&bytes).expect("the frame decodes");
         assert_eq!(frame.messages.len(), 64);
     })
 }

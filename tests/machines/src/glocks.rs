@@ -1,4 +1,4 @@
-//! Workloads for the glock state machine.
+//! Benchmarks of a glock, a cluster lock that a node caches between uses. Each returns a closure for one iteration.
 
 use dlm_core::{Mode, Owner, Status, Tick, Token};
 use glock_core::{
@@ -57,6 +57,7 @@ impl Node {
     }
 }
 
+/// Takes and releases a glock that the node has cached, which needs no message.
 pub(crate) fn cached() -> Box<dyn FnMut()> {
     let mut node = Node::new();
     Box::new(move || {

@@ -1,4 +1,5 @@
-//! Workloads that measure the cost of the pure machines.
+//! Benchmark workloads for the project's pure state machines (no I/O, clock or threads): the lock table, sessions,
+//! glocks (a node's cached cluster locks), direct I/O's lock ordering, gfs2 operations and the wire format.
 //!
 //! ```text
 //! $ cargo bench -p glockwork-machines                       # nanoseconds
@@ -12,16 +13,17 @@ mod locks;
 mod sessions;
 mod volumes;
 
-/// Runs one iteration, and leaves the machine as it was.
+/// One iteration of a workload. It leaves the state machine ready for the next.
 pub type Turn = Box<dyn FnMut()>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     pub name: &'static str,
-    /// Sets up the machine.
+    /// Sets up the state machine, outside the measurement.
     pub begin: fn() -> Turn,
 }
 
+/// All workloads. Their names are the keys in `instructions.json`. A "record" there is one direct I/O's set of locks.
 pub const ALL: [Work; 13] = [
     Work {
         name: "lock table: lock and unlock",

@@ -1,4 +1,4 @@
-//! Workloads for the lock table.
+//! Benchmarks of the lock server's lock table. Each `pub(crate)` function returns a closure that runs one iteration.
 
 use dlm_core::link::OperationKind;
 use dlm_core::operation::{Action, Operation};

@@ -1,7 +1,9 @@
-//! Counts the instructions of the pure state machines under valgrind, and compares them with a baseline.
+//! Counts the instructions of this crate's benchmark workloads (the lock table and other pure state machines) under
+//! valgrind, and compares them with the baseline in `instructions.json`.
 //!
-//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one turn comes
-//! from the difference between runs of N and 2N turns, so that process startup and exit cancel out.
+//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one *turn*, an
+//! iteration of a workload, comes from the difference between runs of N and 2N turns, so that process startup and exit
+//! cancel out.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,7 +59,7 @@ fn main() -> ExitCode {
     if let Some(&[work, turns]) = cli.run.as_deref() {
         let mut turn = (ALL[work as usize].begin)();
         (0..turns).for_each(|_| turn());
-        // Freeing the machines is not part of a turn, and its cost varies with the allocator's state.
+        // Freeing the state machines is not part of a turn, and its cost varies with the allocator's state.
         std::mem::forget(turn);
         return ExitCode::SUCCESS;
     }

@@ -1,4 +1,5 @@
-//! A session connected directly to a server that masters all slots, without a network.
+//! A benchmark of one lock and unlock through the state machines of a client's session and of a single lock server,
+//! connected by a queue instead of a network. `pair` returns a closure that runs one iteration.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ use glock_core::session::{self, Outcome, Request, SessionMachine, Tag};
 /// A cluster that has made no progress after this many ticks never will.
 const TICKS_MAX: usize = 10_000;
 
-/// A tag that leaves a listener with each lock, as the driver's tags do.
+/// The caller's data for a request. As in the real client, a part of it, the listener, is stored with the granted lock.
 struct Caller(u64);
 
 impl Tag for Caller {
@@ -55,7 +56,7 @@ impl Both {
             server_identity: ServerIdentity(1),
         };
         let mut disk = MemoryStorage::create(identity, Founding::First);
-        let stored = disk.open().expect("the disk is whole");
+        let stored = disk.open().expect("no fault is injected");
         let mut actions = Vec::new();
         let replica = Replica::new(now, replica::Config::DEFAULT, stored, 1, &mut actions);
         let config = MachineConfig {
@@ -97,7 +98,7 @@ impl Both {
             options: None,
         });
         both.until(|both| both.lockspace.is_some());
-        // The first lock waits until the slot is served and there is a stream.
+        // The first lock waits until the server serves its resource and the session has a stream to it.
         both.lock(1);
         both.until(|both| both.answered == 1);
         both.unlock(1);
@@ -116,7 +117,7 @@ impl Both {
                 .push_back(Message::ToSession(session::Incoming::Clock));
             self.deliver_all();
         }
-        panic!("a session and a server do not come together");
+        panic!("the session and the server make no progress");
     }
 
     fn deliver_all(&mut self) {
@@ -162,7 +163,7 @@ impl Both {
         for output in self.from_server.drain(..) {
             self.in_transit.push_back(match output {
                 machine::Output::Persist(write) => {
-                    self.disk.write(&write).expect("the disk is whole");
+                    self.disk.write(&write).expect("no fault is injected");
                     let number = write.number;
                     Message::ToServer(machine::Input::Persisted { number })
                 }
@@ -195,7 +196,7 @@ impl Both {
 
     fn lock(&mut self, number: u64) {
         self.operate(OperationKind::Request {
-            lockspace: self.lockspace.expect("it is open"),
+            lockspace: self.lockspace.expect("the lockspace is open"),
             lock: LockId(number),
             name: GlockName::inode(number).resource(),
             mode: Mode::Ex,

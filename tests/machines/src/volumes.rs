@@ -1,4 +1,5 @@
-//! Operations on a gfs2 volume in memory.
+//! Benchmarks of operations on a gfs2 volume in memory. Each `pub(crate)` function returns a closure that runs one
+//! iteration.
 
 use fs_core::gfs2::disk::{Geometry, Time};
 use fs_core::gfs2::format::{Options, lay_out};

@@ -1,4 +1,7 @@
-//! The named worlds.
+//! The scenarios of the model checker that looks for deadlocks and livelocks in direct I/O on a cluster filesystem. A
+//! scenario, or *world*, is a few tasks on a few nodes. Each file has a cluster lock. A direct I/O whose buffer is
+//! mapped from another file needs both files' locks, and the *policy* decides how it takes them. `.direct(node,
+//! direction, target, mapped)` adds such an I/O on the file `target`, with a buffer page from each file in `mapped`.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 

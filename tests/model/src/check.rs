@@ -1,4 +1,7 @@
-//! Implements stateright's `Model` for a world, and checks it exhaustively.
+//! Runs the model checker for the locking of direct I/O on a cluster filesystem, with the stateright library. A `World`
+//! is a scenario: a few tasks on a few nodes. `Cluster` is one of its states, a `Happening` is an action, and a `Turn`
+//! builds the next state. A `Site` is one node's side of one lock, a *place* is a site's index, and a *master* is the
+//! lock manager's side.
 
 use stateright::{Checker, Model, Property};
 
@@ -52,6 +55,7 @@ pub fn check(world: &World) -> Result<Findings, TooMany> {
     let found = endless::search(world, STATES_MAX, Happening::fairness)?;
     let checker = world.clone().checker().spawn_bfs().join();
     let mut discoveries = checker.discoveries();
+    // `THROUGH` is the property that all tasks can finish. Finding an example of it is the good case.
     let through = discoveries.remove(THROUGH).is_some();
     let mut broken: Vec<_> = discoveries
         .into_iter()

@@ -1,4 +1,4 @@
-//! Finds livelocks: executions that never end.
+//! Finds livelocks in a stateright model: executions that never end.
 //!
 //! A model checker that examines only states, or paths to terminal states, misses executions in which tasks stay busy
 //! forever without progress. stateright's *eventually* properties treat a cycle as a successful path. So this module

@@ -1,4 +1,5 @@
-//! A model's state graph, reduced to what the livelock search needs.
+//! The state graph of a stateright model, with only the actions and state numbers. The model checker searches its
+//! strongly connected components for livelocks and deadlocks.
 
 use std::collections::{HashMap, VecDeque};
 use std::error::Error;

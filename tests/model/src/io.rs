@@ -1,7 +1,12 @@
-//! Models a node's direct I/O: the passes over the buffer, and how an unfinished pass continues.
+//! Direct I/O in the model checker that looks for deadlocks between the cluster locks of files.
 //!
-//! One step of a pass is one action of the real [`LockSet`]. Instead of a volume and user memory, the model tracks only
-//! the I/O's progress in pages.
+//! The I/O's file is the *target*. The pages of its buffer may be mapped from other files, whose locks it then needs
+//! too. The real [`LockSet`] decides how to take them, by a policy such as `ordered`. A *lock cycle* releases the locks
+//! and takes them again. A *pass* is one attempt to go through the buffer with one lock set. If it ends early, the I/O
+//! goes on with a bounce buffer or as buffered I/O. The model tracks only the progress in pages, and no data.
+//!
+//! A `Turn` builds the model's next state. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug
+//! that the checker must find.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;
@@ -251,7 +256,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Transfers the pinned pages. The task holds all the locks for this, and the node keeps them together.
+    /// Transfers the pinned pages. The task holds all the locks for this, and the node keeps them all until the same
+    /// time.
     fn submit(&mut self, task: usize) {
         let holds = self.state.tasks[task].holds.iter().enumerate();
         let held = holds.filter(|(_, hold)| matches!(hold, Hold::Held(_)));

@@ -1,10 +1,13 @@
-//! A model checker for the direct-I/O protocol. It explores every state that a few tasks on a few nodes can reach.
+//! A model checker for direct I/O on a cluster filesystem. An I/O whose buffer is mapped from another file takes two
+//! files' cluster locks (*glocks*), and so may deadlock. The checker explores every state of a *world*: a scenario with
+//! a few tasks on a few nodes.
 //!
 //! The state machines are the real ones: [`fs_core::direct_io::LockSet`] decides which locks a direct I/O takes and in
 //! which order, [`glock_core::Glock`] is each node's side of each lock, and [`dlm_core::LockTable`] is the lock
-//! manager. The model supplies their environment: tasks and their steps, pages and pins, hooks, the log that a
-//! write-back flushes, messages in transit in both directions, and timers. stateright tries every enabled action in
-//! every reachable state, and looks for states that violate one of the [`properties`]. [`endless`] looks for livelocks.
+//! manager. The model supplies their environment: tasks and their steps, pages and pins, the hooks that write back and
+//! invalidate pages, the log that a write-back flushes, messages in transit in both directions, and timers. stateright
+//! tries every enabled action in every reachable state, and looks for states that violate one of the [`properties`].
+//! [`endless`] looks for livelocks.
 //!
 //! ```console
 //! $ cargo run -p glockwork-model -- cross --policy block       # prints how two reads deadlock

@@ -1,4 +1,5 @@
-//! Explores a world from the catalogue, and prints a counterexample for each violated property.
+//! The command line of the model checker for the locking of direct I/O on a cluster filesystem. It explores every state
+//! of one *world*, a named scenario of tasks and nodes, and prints a counterexample for each violated property.
 
 use std::process::ExitCode;
 

@@ -1,9 +1,9 @@
-//! The lock manager's side: a real lock table for each lock.
+//! The lock manager in the model checker: a real lock table for each lock, called its *master*.
 //!
-//! Locks on different resources are independent, and in a cluster their slots may have different masters. So each lock
-//! in the model has its own table. All tables start empty and receive the same kinds of messages, so few distinct
-//! tables occur. Each is stored once, as the messages that produce it, and its replies are memoized. A state holds a
-//! number instead of a table.
+//! Locks on different resources are independent, and in a cluster they may be on different servers. So each lock in the
+//! model has its own table. All tables start empty and receive the same kinds of messages, so few distinct tables
+//! occur. Each is stored once, as the messages that produce it, and its replies are memoized. A state holds a number
+//! instead of a table.
 //!
 //! Two tables are equal if their future behaviour is: the comparison ignores positions, tokens, times and operation
 //! numbers, but includes the order of the locks.
@@ -61,6 +61,7 @@ struct LockSummary {
     marks: u8,
 }
 
+/// One distinct table.
 struct Known {
     master: Master,
     /// The messages that produce this table from an empty one.
@@ -73,10 +74,10 @@ type Answered = (Master, Vec<(usize, News)>);
 
 /// All distinct lock tables seen so far.
 pub(crate) struct Masters {
-    inner: Mutex<Met>,
+    inner: Mutex<Seen>,
 }
 
-struct Met {
+struct Seen {
     /// Indexed by the table's number.
     known: Vec<Known>,
     /// Each table's number, by its contents.
@@ -98,7 +99,7 @@ impl Masters {
             next: HashMap::new(),
         };
         Self {
-            inner: Mutex::new(Met {
+            inner: Mutex::new(Seen {
                 known: vec![new],
                 numbers: HashMap::from([(Vec::new(), 0)]),
             }),
@@ -108,7 +109,7 @@ impl Masters {
     /// Applies `message` from `node` to `master`. Returns the new table and its messages to the nodes.
     pub(crate) fn step(&self, master: Master, node: usize, message: Message) -> Answered {
         let mut inner = self.inner.lock().expect("the mutex is not poisoned");
-        let Met { known, numbers } = &mut *inner;
+        let Seen { known, numbers } = &mut *inner;
         let at = master.number as usize;
         if let Some(answered) = known[at].next.get(&(node, message)) {
             return answered.clone();

@@ -1,4 +1,7 @@
-//! The properties that the model checker verifies.
+//! The properties that the model checker verifies for the locking of direct I/O on a cluster filesystem. A `World` is a
+//! scenario of tasks and nodes, and a `Cluster` is one of its states. A *site* is one node's side of one lock (a
+//! glock), and a *place* is a site's index. `ordered` is the locking policy that the product uses; it *cycles* when it
+//! releases an I/O's locks and takes them again in order.
 //!
 //! | name | statement | needed for |
 //! |---|---|---|
@@ -60,8 +63,8 @@ pub fn is_deadlock(world: &World, state: &Cluster) -> bool {
     !state.tasks.iter().all(|task| task.is_over()) && world.is_still(state)
 }
 
-/// Checks that the lock manager detects any deadlock. Sabotaged worlds are exempt, because their tasks can wait for
-/// things other than locks.
+/// Checks that the lock manager detects any deadlock. Worlds with a deliberate bug are exempt, because their tasks can
+/// wait for things other than locks.
 fn is_seen(world: &World, state: &Cluster) -> bool {
     world.setup.sabotage.is_some()
         || !is_deadlock(world, state)
@@ -121,8 +124,8 @@ pub fn wrong(state: &Cluster) -> Option<&'static str> {
     tasks.chain(sites).next()
 }
 
-/// Runs the real deadlock search on what it gets in a cluster: the lock manager's tables, and each node's report of the
-/// tasks behind its locks.
+/// Runs the real deadlock search on its usual input: the lock manager's tables, and each node's report of the tasks
+/// behind its locks.
 pub(crate) fn wait_graph(world: &World, state: &Cluster) -> Graph {
     let setup = &world.setup;
     let tables = (0..setup.locks()).zip(&state.masters);

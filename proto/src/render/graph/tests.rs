@@ -1,4 +1,4 @@
-//! Tests the graph encoding with one lock that a node holds, and one wanted by a client that does not report.
+//! Tests the protobuf encoding of the lock graph, with one resource that a node holds and a client waits for.
 
 use dlm_core::deadlock::{GlockReport, Queue, Reason, Role};
 use dlm_core::{LockId, Mode, RequestFlags};
@@ -7,6 +7,7 @@ use super::*;
 use crate::coverage::Coverage;
 
 const NODE: SessionId = SessionId(1);
+/// A plain client, which does not report its tasks as a filesystem node does.
 const RAW: SessionId = SessionId(2);
 const SPACE: LockspaceId = LockspaceId(5);
 
@@ -116,7 +117,7 @@ fn ids_are_resolved_to_names_and_holders_are_attached_to_their_lock() {
         ["reader", "task 9"],
         "a task without a name has its number"
     );
-    assert!(waits.holders.is_empty(), "a session that does not report");
+    assert!(waits.holders.is_empty(), "the client reports no tasks");
 
     let [edge] = &reply.edges[..] else {
         panic!("one edge");
@@ -133,7 +134,7 @@ fn ids_are_resolved_to_names_and_holders_are_attached_to_their_lock() {
     assert_eq!(
         edge.waiter.as_ref().unwrap().name,
         "",
-        "the session as a whole"
+        "owner 0 is the session as a whole"
     );
     assert_eq!(reply.cycles[0].edges, [0]);
 }

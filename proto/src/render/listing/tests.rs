@@ -1,4 +1,4 @@
-//! Round-trip tests for listings, across page boundaries.
+//! Tests that listings of locks and lockspaces survive encoding and decoding, also across page boundaries.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{

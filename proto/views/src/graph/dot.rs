@@ -1,4 +1,4 @@
-//! The lock graph for graphviz.
+//! Renders the lock graph (which task waits for which) in graphviz's DOT language.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};

@@ -1,4 +1,4 @@
-//! Graphs for the tests of the renderers.
+//! Sample lock graphs (holders, waiters and deadlocks) for the tests of the text, JSON, DOT and SVG renderers.
 
 use dlm_core::deadlock::{Queue, Reason, Role};
 use dlm_core::{Mode, ResourceName};
@@ -61,8 +61,8 @@ fn holder(task: u64, mode: Mode, granted: bool, role: Role) -> Holder {
     }
 }
 
-/// Builds a graph of two nodes, each with direct I/O into a mapping of the other's file. One has already pinned pages.
-/// Another client uses locks for something else.
+/// Builds a deadlock of nodes 1 and 2, each doing direct I/O into a mapping of the other's file. Node 1 has already
+/// pinned pages. Node 5 is queued behind node 2, and node 9 holds an unrelated lock.
 pub(crate) fn cross() -> GraphSnapshot {
     let mut held = lock(2, Queue::Granted, (Some(Mode::Cw), None));
     held.holders = vec![holder(4, Mode::Cw, true, Role::Operation)];

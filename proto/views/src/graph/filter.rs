@@ -23,7 +23,7 @@ pub struct GraphFilter {
 }
 
 impl GraphFilter {
-    /// Returns the selected part of a graph. Keeps its coverage and its silent sessions.
+    /// Returns the selected part of a graph. Keeps its notes of the servers and sessions that did not answer.
     #[must_use]
     pub fn apply(&self, snapshot: GraphSnapshot) -> GraphSnapshot {
         if *self == Self::default() {
@@ -123,6 +123,7 @@ mod tests {
         names.iter().map(|&name| name.to_owned()).collect()
     }
 
+    // The resources of the example graph: two in a deadlock, and one without waiters.
     const ONE: &str = "inode 0x102ab";
     const TWO: &str = "inode 0x2";
     const IDLE: &str = "\"nightly\"";
@@ -180,7 +181,7 @@ mod tests {
             ..GraphFilter::default()
         };
         assert_eq!(shown(longer(Some(0))), (names(&[ONE, TWO]), 3, 1));
-        // The tasks behind the locks have waited for 1.3 s, the edges for 1.25 s.
+        // The local holders of the locks have waited for 1.3 s, the edges for 1.25 s.
         assert_eq!(shown(longer(Some(1_270_000))), (names(&[ONE]), 0, 0));
         assert_eq!(shown(longer(Some(2_000_000))), (names(&[]), 0, 0));
         let mut graph = examples::cross();

@@ -1,4 +1,4 @@
-//! Renders the lock graph as JSON.
+//! Renders the lock graph (holders, waiters and deadlocks) as JSON.
 
 use dlm_core::Mode;
 use dlm_core::deadlock::{Queue, Reason, Role};

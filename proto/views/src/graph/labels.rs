@@ -1,4 +1,4 @@
-//! Human-readable labels for the graph's resources, modes, times and edges.
+//! Human-readable labels for the lock graph's resources (`Object`), modes, times and edges. A glock is a gfs2 lock.
 
 use std::fmt;
 
@@ -16,7 +16,8 @@ impl Object {
         GlockName::of_resource(&self.name)
     }
 
-    /// Returns the number of the file that the resource belongs to, if it is a file's glock or one of its ranges.
+    /// Returns the number of the file that the resource belongs to, if it is a file's glock or one of its byte-range
+    /// locks.
     #[must_use]
     pub fn inode(&self) -> Option<u64> {
         if self.lockspace.ends_with(".ranges") {
@@ -90,7 +91,7 @@ fn pages(pins: u32) -> String {
     }
 }
 
-/// Formats a duration with three digits.
+/// Formats a duration with a unit and about three digits.
 #[must_use]
 pub fn time(us: u64) -> String {
     match us {
@@ -121,7 +122,7 @@ impl fmt::Display for Edge {
 }
 
 impl Edge {
-    /// Returns whether the edge leads from a `dlm lock` to one that its command has started.
+    /// Returns whether the edge leads from a `dlm lock -- COMMAND` to another `dlm lock` that COMMAND has started.
     fn is_nested(&self) -> bool {
         nesting::outer(&self.holder.name) == Some(self.waiter.session)
     }

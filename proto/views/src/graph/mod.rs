@@ -36,7 +36,7 @@ pub struct GraphSnapshot {
     pub cycles: Vec<Vec<usize>>,
     /// Sessions that did not report their tasks in time. An edge to one of them ends at the session.
     pub silent: Vec<String>,
-    /// Which slots and servers are missing. A deadlock that involves them is not detected.
+    /// Which slots (shards of the resources) and servers were not read. A deadlock that involves them is not detected.
     pub coverage: Coverage,
 }
 
@@ -48,8 +48,8 @@ impl GraphSnapshot {
 
     /// Returns the cycles that are certainly deadlocks, because all their sessions reported their tasks.
     ///
-    /// For a silent session, the task that last requested a lock is assumed to hold it. But a node caches locks that no
-    /// task holds, so a cycle through a stopped or dead node may be only a wait for that node.
+    /// For a session in `silent`, the task that last requested a lock is assumed to hold it. But a node caches locks
+    /// that no task holds, so a cycle through a stopped or dead node may be only a wait for that node.
     pub fn proven(&self) -> impl Iterator<Item = usize> {
         let speaks = |edge: &Edge| !self.silent.contains(&edge.waiter.session_name);
         (0..self.cycles.len()).filter(move |&cycle| self.cycle(cycle).all(speaks))

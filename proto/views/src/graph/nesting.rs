@@ -1,4 +1,6 @@
-//! The task name by which a `dlm lock` reports that it runs within the command of another `dlm lock`.
+//! Marks nested lock commands in the lock graph. `dlm lock NAME -- COMMAND` holds a lock while COMMAND runs. If COMMAND
+//! runs another `dlm lock`, the outer session waits for the inner one. The inner one reports that in its task's name,
+//! so that deadlock detection sees the wait.
 
 /// Builds the task name for a session that runs within `session`. The id comes first, because a long name is truncated.
 #[must_use]

@@ -1,5 +1,5 @@
-//! Requests for a part of a large graph, and a reply's note of what it omits. Both are sent as gRPC metadata of
-//! `Inspect.Graph`, which older servers and clients ignore.
+//! The gRPC metadata of `Inspect.Graph`, the call that returns the lock graph (holders, waiters and deadlocks). With it
+//! a client asks for a part of a large graph, and a server says what it omitted. Older servers and clients ignore it.
 
 /// In a request: a pattern in UTF-8. The graph has only the resources whose names match it.
 pub const RESOURCE_KEY: &str = "glockwork-resource-bin";
@@ -40,7 +40,7 @@ impl LeftOut {
         }
     }
 
-    /// Parses that name. An unknown one counts as the worst case.
+    /// Parses the result of [`Self::name`]. An unknown name counts as the worst case.
     #[must_use]
     pub fn read(name: Option<impl AsRef<[u8]>>) -> Self {
         let Some(name) = name else {

@@ -1,4 +1,4 @@
-//! Decodes a server's reply into a [`GraphSnapshot`].
+//! Decodes a lock server's protobuf reply into a [`GraphSnapshot`]: the holders, waiters and deadlocks.
 
 use glockwork_proto::{WireError, convert, wire};
 

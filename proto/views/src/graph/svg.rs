@@ -1,4 +1,4 @@
-//! Renders the lock graph as SVG, without graphviz.
+//! Renders the lock graph (which task waits for which) as SVG, without graphviz.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ const RED: u32 = 0xb0_1c_1c_ff;
 const GREY: u32 = 0x55_55_55_ff;
 const PALE_RED: u32 = 0xfd_ee_ee_ff;
 const PALE: u32 = 0xf4_f4_f4_ff;
-const NOTHING: u32 = 0xff_ff_ff_00;
+const TRANSPARENT: u32 = 0xff_ff_ff_00;
 
 /// Renders an SVG document. Tasks are boxes, a line runs from each waiter through the resource to the task that blocks
 /// it, and cycles are red.
@@ -107,11 +107,11 @@ impl<'a> Picture<'a> {
         let red = self.in_cycle.contains(&index);
         let (color, width) = if red { (RED, 2) } else { (GREY, 1) };
         let waiter = self.task(&edge.waiter);
-        let label = boxed(&label(edge), look(color, NOTHING, 0));
+        let label = boxed(&label(edge), look(color, TRANSPARENT, 0));
         let label = self.graph.add_node(label);
         let holder = self.task(&edge.holder);
         let line = |end| {
-            let look = look(color, NOTHING, width);
+            let look = look(color, TRANSPARENT, width);
             let style = LineStyleKind::Normal;
             Arrow::new(LineEndKind::None, end, style, "", &look, &None, &None)
         };

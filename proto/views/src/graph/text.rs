@@ -1,4 +1,4 @@
-//! Renders the lock graph as text.
+//! Renders the lock graph (holders, waiters and deadlocks) as text for a terminal.
 
 use std::fmt::{self, Write};
 

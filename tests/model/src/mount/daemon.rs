@@ -1,5 +1,14 @@
-//! Models one node's mount: the kernel, its programs, and a driver for the real [`KernelCache`] (the *machine*). The
-//! driver follows `pages.rs` and `direct.rs` of `fs-node/src/filesystem/mount/`. `mod.rs` defines the terms.
+//! One node's FUSE mount in the model checker for page cache coherence: the kernel, its programs, and a *driver* (the
+//! daemon's code) around the real state machine [`KernelCache`]. The driver follows `pages.rs` and `direct.rs` of
+//! `fs-node/src/filesystem/mount/`.
+//!
+//! The file's cluster lock is its *glock*. While the kernel may cache pages, the daemon keeps the glock in some state:
+//! that is the *loan*. If another node wants the lock, a *recall* invalidates the pages in rounds, the *passes*, and
+//! ends the loan. A write is *suspect* if a cached page may lack its bytes. A *repair* then invalidates that page, and
+//! until it ends, a *patch* corrects the page's write-backs. A *bypass* is direct I/O that needs no loan.
+//!
+//! A node *pauses* while its lease has run out but its session may still resume. A *sweep* then invalidates its pages.
+//! The node is *lost* once its session has ended. A *cell* is half a page, the unit of the file's contents.
 
 use std::ops::Range;
 
@@ -13,10 +22,10 @@ use super::program::{Asks, Op, Program};
 
 const CELL_BYTES: usize = fs_core::limits::PAGE_BYTES / 2;
 
-/// A deliberate bug in the driver.
+/// A deliberate bug in the driver, which the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Ignores the machine's timers.
+    /// Ignores the state machine's timers.
     NoTimer,
     /// Never lends the glock.
     NoLoan,
@@ -24,17 +33,17 @@ pub enum Sabotage {
     NoPass,
     /// Reports an invalidation as done while write-backs are still in the kernel's queue.
     NoBarrier,
-    /// Reports no patches after a write, so that the machine repairs no page.
+    /// Reports no patches after a write, so that the state machine repairs no page.
     NoRepair,
-    /// Does not apply the machine's patches to a request's data.
+    /// Does not apply the state machine's patches to a request's data.
     NoPatch,
     /// Reports a handle as closed right after its open.
     EarlyClose,
-    /// Hides from the machine that a write appends.
+    /// Hides from the state machine that a write appends.
     HiddenAppend,
     /// Reports a resize as a request that no invalidation waits for.
     HiddenResize,
-    /// Hides direct I/O from the machine.
+    /// Hides direct I/O from the state machine.
     HiddenBypass,
     /// Reports direct I/O as ended when it begins.
     ShortBypass,
@@ -44,9 +53,9 @@ pub enum Sabotage {
     NoSweep,
     /// Ends a pause although the session was declared dead.
     ResumesDead,
-    /// Hides pauses from the machine.
+    /// Hides pauses from the state machine.
     HiddenPause,
-    /// Hides from the machine that a request was abandoned.
+    /// Hides from the state machine that a request was abandoned.
     HiddenKill,
     /// Lets a truncation wait through a pause, even if it blocks a sweep.
     KeptTruncation,
@@ -98,7 +107,7 @@ impl Call {
 }
 
 /// Work that needs a holder of the glock. A job without a request fetches the size for its program. A job with neither
-/// acquires the glock for the loan.
+/// a request nor a program acquires the glock for the loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Job {
     id: u64,
@@ -125,7 +134,7 @@ pub struct Mount {
     pub(super) timer: Option<Tick>,
     /// How many pages the programs use.
     pub(super) pages: usize,
-    /// Whether a load may see anything while the node repairs a page.
+    /// Whether a program's load goes unchecked while the node repairs a page.
     pub(super) is_lenient: bool,
     sabotage: Option<Sabotage>,
     is_recall_due: bool,
@@ -199,7 +208,7 @@ impl Mount {
         self.is_recall_due = true;
     }
 
-    /// Cuts the node off from the file. The machine learns of the loss in a later step.
+    /// Cuts the node off from the file. The state machine learns of the loss in a later step.
     pub fn lose(&mut self, file: &mut File) {
         if std::mem::replace(&mut self.is_lost, true) {
             return;
@@ -286,7 +295,7 @@ impl Mount {
             Step::Invalidate(at) if self.kernel.invalidations[usize::from(at)].pages != 0 => {
                 return self.kernel.invalidate(at.into());
             }
-            // The wait for overtaken write-backs lasts until they are applied.
+            // The invalidation has overtaken write-backs, and waits until the daemon has applied them.
             Step::Invalidate(at)
                 if self.is_paused && self.kernel.linux == Linux::V6_1 && self.cache.is_saving() =>
             {
@@ -337,7 +346,8 @@ impl Mount {
         })
     }
 
-    /// Checks a settled node. Returns the truncation that its driver must first fail, if any.
+    /// Checks a paused node whose driver has nothing left to do. Returns the truncation that its driver must first
+    /// fail, if any.
     pub(super) fn check_settled(&self, file: &mut File) -> Option<u8> {
         // A write that has filled a page may wait for the next page before the kernel sends it. The filled page holds
         // only that write's bytes, so it is not stale.
@@ -369,8 +379,8 @@ impl Mount {
         })
     }
 
-    /// Answers a job with an error, and tells the machine. The program of a failed read retries, and so stands for
-    /// another program that reads the page.
+    /// Answers a job with an error, and tells the state machine. The program of a failed read retries, and so stands
+    /// for another program that reads the page.
     pub(super) fn abandon(&mut self, now: Tick, at: usize, file: &mut File) {
         if !self.has(Sabotage::HiddenKill) {
             self.cache.abandon(self.jobs[at].id);
@@ -395,7 +405,7 @@ impl Mount {
         self.tell(now, Input::Timer, file);
     }
 
-    /// Returns whether the driver would hold a program's next request back before it reaches the machine.
+    /// Returns whether the driver would hold a program's next request back before it reaches the state machine.
     fn holds(&self, program: &Program) -> bool {
         let is_applied =
             self.has(Sabotage::ShortHold) || self.jobs.iter().all(|job| !job.is_answered);
@@ -591,7 +601,7 @@ impl Mount {
         self.calls.push(Call::Hold(HolderId(id), state, flags));
     }
 
-    /// Begins direct I/O. A read needs the machine only if the kernel has not written its page back.
+    /// Begins direct I/O. A read needs the state machine only if the kernel has not written its page back.
     fn bypass(&mut self, sent: Sent, program: usize) -> Input {
         let bytes = offset(sent.cells.start)..offset(sent.cells.end);
         let is_flushed = sent.kind == Kind::Read && self.kernel.linux != Linux::V6_1;

@@ -1,4 +1,6 @@
-//! The violations that the models of names, places and sizes look for, and the exhaustive search that they share.
+//! The violations that three models of a FUSE mount on a cluster filesystem look for, and their shared exhaustive
+//! search. The models check the kernel's cached names (`names.rs`), its parents of directories (`places.rs`) and its
+//! file size (`sizes.rs`) while another node changes them. `Masters` holds the lock manager's tables.
 
 use std::cell::Cell;
 use std::fmt::{Debug, Write};
@@ -21,9 +23,9 @@ pub enum Fault {
     DetachedMount,
     /// A call has failed with `ESTALE`, although no name has changed meanwhile.
     FalseStale,
-    /// The machine records one parent for a directory, but the kernel has it under another.
+    /// The daemon records one parent for a directory, but the kernel has it under another.
     MisplacedDirectory,
-    /// A write at the end has landed on another record.
+    /// A write that was meant for the end of the file has overwritten another program's data.
     Overwritten,
     /// A read has stopped at an outdated end of the file.
     ShortRead,
@@ -79,7 +81,7 @@ pub(super) fn search<W: World>(masters: &Masters, start: W) -> Result<usize, Fou
         start,
         has_found: Cell::new(false),
     };
-    let graph = Graph::explore(&search, STATES_MAX).expect("the scene fits the limit on states");
+    let graph = Graph::explore(&search, STATES_MAX).expect("the model fits the limit on states");
     let Some(trap) = graph.trap() else {
         return Ok(graph.states());
     };

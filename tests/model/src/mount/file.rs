@@ -1,4 +1,7 @@
-//! The stored file, and the checks on the values that programs see in it. A page has two *cells*, each with one value.
+//! The stored file in the model checker for page cache coherence under the FUSE mounts of several nodes, and the checks
+//! on the values that programs see in it. A page has two *cells*, each with one value. While a kernel may cache pages,
+//! its FUSE daemon keeps the file's cluster lock (*glock*) in some state: the *loan*. A *recall* ends the loan for
+//! another node. A node is *paused* while it has no lease, and *lost* once its session ends.
 
 use std::ops::Range;
 
@@ -23,23 +26,27 @@ pub enum Broken {
     Deadlock,
     /// Steps remain possible, but none leads to an end.
     Livelock,
+    /// The kernel has a valid page although its node has no loan.
     PageWithoutLoan,
+    /// The kernel has a dirty page although the loan is not exclusive.
     DirtyWithoutEx,
     /// The glock has given up the state that it lent to the kernel.
     LoanWithoutLock,
     /// A program or the stored file has a value that a finished store or write had replaced.
     StaleValue,
-    /// Another record lies between the parts of an append.
+    /// Another program's data lies between the parts of an append.
     TornAppend,
+    /// Two nodes have loans in incompatible modes.
     ConflictingLoans,
-    /// A paused node's driver has nothing left to do, and its kernel can still answer from a page.
+    /// A paused node's daemon has nothing left to do, and its kernel can still answer from a page.
     PageInPause,
-    /// The machine has served a request that arrived in the same pause.
+    /// A paused node has served a request that arrived during that pause.
     ServedInPause,
     /// A paused node has changed the file after its lock went to the other node.
     WriteInPause,
-    /// The driver would fail a truncation although the kernel has no page.
+    /// A paused node's daemon would fail a truncation in order to drop pages, although the kernel has none.
     NeedlessError,
+    /// The glock has broken this invariant.
     Glock(&'static str),
 }
 
@@ -146,7 +153,7 @@ impl File {
         }
     }
 
-    /// Allows the stored value again, because a lost node's unsaved change is lost too.
+    /// Allows the stored value again, because a lost node never writes its dirty pages back.
     pub(super) const fn forgive(&mut self, cell: usize) {
         let allowed = &mut self.allowed[cell];
         allowed.settled |= 1 << self.cells[cell];

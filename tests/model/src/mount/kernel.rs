@@ -1,4 +1,6 @@
-//! The kernel's side of one FUSE file without the writeback cache: pages, their locks, write-back and invalidation.
+//! A model of the Linux kernel's side of one FUSE file without the writeback cache: pages, their locks, write-back and
+//! invalidation. The model checker for page cache coherence between nodes runs the FUSE daemon's logic against it. A
+//! *cell* is half a page, the unit of the file's contents and size. A *store* is a program's write to a mapped page.
 //!
 //! A function returns `None`, with nothing changed, if the kernel would block.
 
@@ -58,7 +60,7 @@ pub(super) struct Invalidation {
     pub(super) pages: u8,
     /// Whether the invalidation has locked the first of those pages, and waits for its write-back.
     pub(super) launders: bool,
-    /// Whether the machine knows that no page is left.
+    /// Whether the daemon knows that all pages are dropped, and that only their write-backs remain.
     pub(super) is_draining: bool,
 }
 

@@ -1,5 +1,7 @@
-//! One real glock on two nodes, with its lock table, for the models of names and sizes. An invalidation lasts until
-//! [`Lock::end_invalidation`].
+//! The cluster lock in the models that check the kernel's cached names and file sizes under two FUSE mounts. It
+//! consists of a real glock (a node's cached side of the lock, in a `Site`) on each node, and the real lock table
+//! (`Master`). *News* are the table's messages to a node. Before a glock is given up, it invalidates its cache; here
+//! that lasts until the model calls [`Lock::end_invalidation`].
 
 use glock_core::{GlockName, HolderFlags, HolderId, Input, State};
 
@@ -50,7 +52,7 @@ impl Lock {
         self.call(masters, node, Call::Release(HolderId(thread as u64)));
     }
 
-    /// Lends the glock in `state` under the caller's holder. UN ends the loan.
+    /// Keeps the glock in `state` for the kernel's cache, beyond the caller's holder. `State::Un` ends that.
     pub(super) fn lend(&mut self, masters: &Masters, node: usize, state: State) {
         self.step(masters, node, |site, answers| {
             site.glock.lend(state);
@@ -58,6 +60,7 @@ impl Lock {
         });
     }
 
+    /// Starts a hold time, during which the node keeps the glock. The caller must have a holder.
     pub(super) fn linger(&mut self, masters: &Masters, node: usize) {
         self.step(masters, node, Site::linger);
     }
@@ -70,6 +73,7 @@ impl Lock {
         self.step(masters, node, Site::timer);
     }
 
+    /// Delivers the lock table's next message to the node.
     pub(super) fn hear(&mut self, masters: &Masters, node: usize) {
         self.step(masters, node, Site::hear);
     }

@@ -8,21 +8,23 @@
 //! | `file.rs` | the stored file, and the values that a program may see |
 //! | `kernel.rs` | the kernel's pages, write-back and invalidation |
 //! | `program.rs` | system calls, loads and stores |
-//! | `daemon.rs` | the driver of the machine, and its sabotages |
+//! | `daemon.rs` | the FUSE daemon around `KernelCache`, and its deliberate bugs |
 //! | `search.rs` | the exhaustive check, and random walks |
 //!
 //! Node 0 can *pause*: its lease has run out, but its session may still resume. Its jobs may then still end from
 //! memory, or wait for access to the volume. The other node gets the lock only once node 0's driver has nothing else
 //! left to do, so no property rests on the length of a lease.
 //!
-//! [`names`], [`places`] and [`sizes`] are smaller models for the mount's other state machines. In those, a thread may
-//! apply the daemon's answer late. They share `lock.rs` and `faults.rs`.
+//! [`names`], [`places`] and [`sizes`] are smaller models, of the kernel's cached names, directory parents and file
+//! size. In those, a thread may apply the daemon's answer late. They share `lock.rs` and `faults.rs`.
 //!
 //! # Terms
 //!
 //! | term | meaning |
 //! |---|---|
 //! | daemon | the FUSE server of a node |
+//! | glock | a node's cached side of a cluster lock |
+//! | job | the daemon's work for one request |
 //! | machine | the real state machine under test |
 //! | driver | the daemon's code that steps the machine and carries out its outputs |
 //! | loan | the glock state that the daemon keeps for the kernel's pages; a *recall* ends it |
@@ -30,7 +32,7 @@
 //! | scene | the programs and settings for one search |
 //! | sabotage | a deliberate bug in the driver, which the search must find |
 //!
-//! [`fs_core::kernel_cache`] explains passes, sweeps, patches and repairs.
+//! [`fs_core::kernel_cache`] has the rules that this model checks.
 //!
 //! # Abstractions
 //!

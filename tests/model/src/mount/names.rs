@@ -1,18 +1,17 @@
-//! A model of the names in two directories under the mounts of two nodes. It checks that no call uses a stale name.
+//! A model of the names in two directories under the FUSE mounts of two nodes. It checks that no stale name is used.
 //!
-//! [`KernelNames`] (the *machine*), the glocks and the lock table are the real ones. [`fs_core::kernel_names`] explains
-//! searches, sweeps, stand-ins and lifetimes. The daemon has two threads for requests, and knows a caller only by its
-//! requests.
-//!
-//! The kernel checks a directory's permissions before it uses a name there, and again under the directory's lock before
-//! it changes one. A thread applies the daemon's answer at any later step. It applies it to the entry that it asked
-//! about, even if a rename has moved that entry since.
+//! [`KernelNames`] (the *machine*, which the daemon's *driver* steps), the glocks (cluster locks) and the lock table
+//! are the real ones. The daemon has two threads for requests, and knows a caller only by its requests. The kernel
+//! checks a directory's permissions (a *search*) before it uses a name there, and again under the directory's lock
+//! before it changes one. The search waits while a *check* finds the stale names and a *sweep* drops them. A *stand-in*
+//! is an inode's attributes under another number, so that a rename does not find one inode under both names. A thread
+//! applies the daemon's answer at any later step to the entry that it asked about, even if a rename has since moved it.
 //!
 //! # Abstractions
 //!
-//! A lifetime is one tick of a node's clock, which may tick at any moment. The driver caches every name that the machine
-//! allows, whereas the real one declines some. Files have no glock and one name, and no rename is an exchange. No
-//! program changes a name with a mount on it.
+//! A name's *lifetime* (entry timeout) is one tick of a node's clock, which may tick at any moment. The driver caches
+//! every name that the machine allows, whereas the real one declines some. Files have no glock and one name, and no
+//! rename is an exchange. No program changes a name with a mount on it.
 
 use std::mem::take;
 
@@ -27,8 +26,9 @@ use crate::master::Masters;
 use crate::shared::Shared;
 
 const NOW: Tick = Tick(2);
+/// How many threads each daemon has for requests.
 const POOL: usize = 2;
-/// The first threads belong to the daemons, one for each node and directory. They check the cached names.
+/// The number of threads that check cached names, one for each node and directory. They come first in `Pair::threads`.
 const HELPERS: usize = 4;
 const NAMES: [Name; 6] = [0, 1, 2, 3, 4, 5];
 
@@ -73,12 +73,12 @@ pub enum Sabotage {
     ShowsEarly,
 }
 
-/// The programs of two nodes, and the settings for a search.
+/// The programs of two nodes, and the settings for one run of the model checker.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
     /// The names that exist at the start.
     pub names: Vec<Name>,
-    /// Programs that run one after the other before the search, each with its node.
+    /// Programs that run one after the other to set up the first state, each with its node.
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
     /// Whether each node's requests carry a thread ID. A node without IDs caches no name.
@@ -300,6 +300,7 @@ enum Action {
     Clock(usize),
 }
 
+/// A state of the model: the two nodes and the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Pair {
     /// Each name's inode.

@@ -1,10 +1,14 @@
-//! A model of directories that another node moves between two parents, under one node's mount. It checks that the
+//! A model of directories that another node moves between two parents, under one node's FUSE mount. It checks that the
 //! kernel follows the moves, and that no call fails with a needless `ESTALE`.
 //!
-//! [`KernelPlaces`] (the *machine*) is the real one. [`fs_core::kernel_places`] explains fetches, stand-ins and blind
-//! renames. The kernel has a lock for each parent, and one for all renames between parents. If a lookup finds a
-//! directory under a new parent, the kernel moves it only if it gets the old parent's lock and the rename lock without
-//! waiting. A thread applies the daemon's answer at any later step.
+//! The kernel has a lock for each parent, and one for all renames between parents. If a lookup finds a directory under
+//! a new parent, the kernel moves it only if it gets the old parent's lock and the rename lock without waiting.
+//! Otherwise the lookup gives `ESTALE`. A thread applies the daemon's answer at any later step.
+//!
+//! [`KernelPlaces`] (the *machine*, which the daemon's *driver* steps) is the real one. It starts a *fetch*: a daemon
+//! thread looks up the new name until the kernel has moved the directory. Meanwhile a lookup may get a *stand-in*, the
+//! directory's attributes under another inode number. A rename is *blind* if the kernel may have moved a stand-in or a
+//! replaced directory. A *search* is the kernel's permission check of a parent before a lookup.
 //!
 //! # Abstractions
 //!
@@ -58,7 +62,7 @@ pub enum Sabotage {
     TrustsFetches,
 }
 
-/// The other node's moves, this node's programs, and the settings for a search.
+/// The other node's moves, this node's programs, and the settings for one run of the model checker.
 #[derive(Clone, Debug, Default)]
 pub struct Scene {
     /// The directories' names at the start, on the volume and in the kernel.
@@ -187,6 +191,7 @@ impl Node {
         Some(number)
     }
 
+    /// Makes the other node's next move.
     fn move_there(&mut self) {
         if let Some((from, to)) = self.moves.pop() {
             self.rename(from, to);

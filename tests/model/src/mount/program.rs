@@ -1,4 +1,5 @@
-//! Programs on a mount, and the steps that the kernel takes for them.
+//! The programs in the model checker for page cache coherence under FUSE mounts: their system calls and accesses to one
+//! mapped file, and the steps that the kernel takes for each. A *cell* is half a page, the unit of the file's contents.
 
 use std::ops::Range;
 
@@ -13,8 +14,7 @@ const DIRECT_WRITE: Kind = Kind::Write {
     append: false,
 };
 
-/// One operation of a program. Offsets and lengths count cells, which are half pages. A load or store beyond the end
-/// does nothing.
+/// One operation of a program. Offsets and lengths count cells. A load or store beyond the end does nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// Opens the file for writing.
@@ -30,12 +30,12 @@ pub enum Op {
     Write(usize, usize, u8),
     /// Works like `Write` with `O_DIRECT`, within the file's size. Each page is a request.
     WriteThrough(usize, usize, u8),
-    /// Works like `WriteThrough` with `--async-direct-io`, in one request. The daemon takes DF, or EX to change the
-    /// inode as well.
+    /// Works like `WriteThrough` with the mount option `--async-direct-io`, in one request. The daemon takes the file's
+    /// cluster lock in the given state: DF (shared among direct I/Os), or EX to change the inode as well.
     WriteDirect(usize, usize, u8, State),
     /// Reads a cell with `--async-direct-io`, through a handle that can write.
     ReadDirect(usize),
-    /// Appends a record of this length. Its value must be unique.
+    /// Appends this many cells with this value, which no other operation may use.
     Append(usize, u8),
     Truncate(usize),
     Stat,
@@ -53,6 +53,7 @@ pub(super) enum Asks {
     Forget,
 }
 
+/// How far the kernel has got with the current operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
     #[default]

@@ -1,8 +1,14 @@
-//! Explores every state that the programs of two mounts can reach.
+//! The model checker for page cache coherence: explores every state that programs on one file can reach under the FUSE
+//! mounts of two nodes. A *scene* is one set of programs and settings, and a *cell* is half a page.
+//!
+//! While a kernel may cache pages, its daemon keeps the file's cluster lock (*glock*, in a `Site`): that is the *loan*.
+//! If the other node wants the lock, a *recall* invalidates the pages in rounds, the *passes*. A *repair* invalidates a
+//! page that may lack a write's bytes. In an *outage* a node *pauses*: it has no lease, but its session may still
+//! resume.
 //!
 //! The clock stays at zero, and a timer is either short or long. A short timer expires at any moment, a long one only
 //! if nothing else can happen on its node. `Timing::stall_max` never expires, which shows that no known wait needs it.
-//! A glock's hooks and its messages to the lock table take no time. `mod.rs` defines the terms.
+//! A glock's hooks and its messages to the lock table take no time.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -42,15 +48,15 @@ pub struct Scene {
     /// Whether `Timing::hold` and `Timing::settle` are above zero: a loan's hold time, and the delay between two
     /// passes.
     pub pauses: bool,
-    /// Whether replies and callbacks take time to reach the glock. A recall always takes time to reach the machine.
+    /// Whether replies and callbacks take time to reach the glock. A recall always takes time to reach the daemon.
     pub is_remote: bool,
-    /// Whether a repair or the rest of an append can take longer than the machine waits for it.
+    /// Whether a repair or the rest of an append can take longer than the daemon waits for it.
     pub is_slow: bool,
-    /// Whether a load may see anything while its node repairs a page.
+    /// Whether a program's load goes unchecked while its node repairs a page.
     pub is_lenient: bool,
     /// Whether node 0 can lose its session.
     pub loses: bool,
-    /// How often node 0 can pause. `kills` is how many of its waiting programs can be killed in those pauses.
+    /// How many times node 0 can pause. `kills` is how many of its waiting programs can be killed in those pauses.
     pub outages: u8,
     pub kills: u8,
     pub sabotage: Option<Sabotage>,
@@ -80,7 +86,7 @@ pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
 pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Counterexample> {
     let search = Search::new(scene);
     let (mut pair, mut path) = (search.init_states().remove(0), Vec::new());
-    // Each kind of action gets a random delay, so that a job or an invalidation can lag far behind.
+    // Each kind of action gets a random delay, so that a request or an invalidation can lag far behind.
     let (mut delays, mut actions) = (HashMap::new(), Vec::new());
     while path.len() < STEPS_MAX {
         search.actions(&pair, &mut actions);
@@ -112,6 +118,7 @@ pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Coun
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Mount(Step),
+    /// The lock table's next message reaches the glock.
     Hear,
     Timer,
     Lose,
@@ -270,7 +277,8 @@ fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
     all
 }
 
-/// Lists the actions that begin, end or depend on a pause of node 0, and checks the node if it has settled.
+/// Lists the actions that begin, end or depend on a pause of node 0, and checks the node if its daemon has nothing left
+/// to do.
 ///
 /// A dead node learns of its death only once nothing else can happen, so that the other node has changed the file.
 fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> Vec<Action> {

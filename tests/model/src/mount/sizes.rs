@@ -1,9 +1,11 @@
-//! A model of the kernel's size of one file under the mounts of two nodes. It checks that no call uses a stale size,
-//! and that correcting the size loses no data.
+//! A model of the kernel's size (`i_size`) of one file under the FUSE mounts of two nodes. It checks that no call uses
+//! a stale size, and that correcting the size loses no data.
 //!
-//! [`KernelSize`] (the *machine*), the glocks and the lock table are the real ones. [`fs_core::kernel_size`] explains
-//! the driver's notifications and its locked and unlocked calls. The daemon has two threads for requests, and knows a
-//! caller only by its requests.
+//! [`KernelSize`] (the *machine*, which the daemon's *driver* steps), the glocks (cluster locks) and the lock table are
+//! the real ones. The driver *raises* a size that is too small with a notification. It lowers one with a system call on
+//! its own mount, which takes the kernel's lock on the file (the *locked call*) or not (the *unlocked call*). A *probe*
+//! reads the kernel's size. If an append lands elsewhere than the kernel assumed, a *repair* drops its page. The daemon
+//! has two threads for requests, and knows a caller only by its requests.
 //!
 //! The kernel has a lock for the file and one for its page. It discards an answer with attributes if their version has
 //! changed since the request, or while a write or a truncation is changing the size. A thread applies the daemon's
@@ -14,9 +16,10 @@
 //!
 //! # Abstractions
 //!
-//! The file is a few cells of one page, and a record is one cell. The model of pages covers contents and recalls, so
-//! here a read only checks the size. In place of the attributes' version, each request has a flag that a new version
-//! clears. `flock` takes no time. The daemon can always call its own mount. Permissions never change.
+//! The file lies in one page. Its size counts *cells*, and each write (a *record*, if at the end) is one cell. Another
+//! model covers the contents of pages, so here a read only checks the size. In place of the attributes' version, each
+//! request has a flag that a new version clears. `flock` takes no time. The daemon can always call its own mount.
+//! Permissions never change.
 
 mod daemon;
 
@@ -165,6 +168,7 @@ struct Node {
     is_zeroed: bool,
     /// Whether an answer has let the kernel cache the attributes. This field and the next ones are the daemon's.
     has_shown: bool,
+    /// Whether the machine's timer is running.
     is_armed: bool,
     /// Whether a read may have stopped waiting for the size, because another call was extending the file.
     has_given_way: bool,
@@ -186,6 +190,7 @@ enum Work {
     /// Answers an append that the kernel placed at a wrong offset. The value is its end as the kernel sees it.
     AnswerAppend(u8),
     Touch,
+    /// Answers the daemon's call on its own mount.
     Own(Call),
 }
 
@@ -231,6 +236,7 @@ enum Step {
     EndWrite(u8),
     /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
     Submit(u8),
+    /// The daemon has done a direct write that ends here.
     Landed(u8),
     Complete,
     Raise(u8),
@@ -251,7 +257,7 @@ struct Thread {
     is_current: bool,
     /// Whether its request occupies a thread of the daemon's pool.
     has_thread: bool,
-    /// Whether its request keeps the glock on its node, by a loan.
+    /// Whether its request keeps the glock on its node while it waits.
     keeps: bool,
     /// A bit for each size that its call may see.
     allowed: u8,

@@ -1,4 +1,4 @@
-//! The SVG backend for the layout library. The library computes positions, and the canvas writes the elements.
+//! Draws the lock graph as SVG. The graph layout library computes positions, and this canvas writes the elements.
 //!
 //! The library's own writer assumes a proportional font one em wide, and grows the picture with the length of its
 //! texts. This writer uses a font of known width and tracks the bounds of what it draws.
@@ -31,6 +31,7 @@ pub(super) struct Canvas {
     content: String,
     /// The text elements, which are drawn on top of all shapes.
     texts: String,
+    /// `from` and `to` are the corners of the bounding box of everything drawn.
     from: Point,
     to: Point,
 }

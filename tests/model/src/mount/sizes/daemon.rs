@@ -1,5 +1,12 @@
-//! The daemon's side of the model of sizes: the driver for the real `KernelSize` (the *machine*), and its deliberate
-//! bugs. This file and `../sizes.rs` import each other, because one state holds both the kernel and the daemon.
+//! The FUSE daemon in the model that checks the kernel's size of a file that two nodes share: the code that steps the
+//! real state machine `KernelSize` (the *machine*), and its deliberate bugs (`Sabotage`).
+//!
+//! Requests wait, *parked*, while the daemon corrects the kernel's size. It *raises* a size that is too small with a
+//! notification, and lowers one with a [`Call`] on its own mount, with or without the kernel's lock on the file. The
+//! kernel then *cuts* the page: it zeroes the part beyond the size. A *probe* reads the kernel's size. An append is
+//! *misplaced* if the kernel assumed another offset than the file's end; a *repair* then drops its page.
+//!
+//! This file and `../sizes.rs` import each other, because one state, `Pair`, holds both nodes' kernels and daemons.
 
 use std::mem::take;
 
@@ -11,13 +18,14 @@ use crate::master::Masters;
 use crate::mount::faults::Fault;
 use crate::mount::kernel::only_if;
 
+/// How many threads each daemon has for requests.
 const POOL: usize = 2;
 
 /// The indices of the daemon's threads that raise and probe the kernel's size. Threads 0 and 1 each make a [`Call`].
 const RAISER: usize = 2;
 const PROBER: usize = 3;
 
-/// The id of a wait that only starts a correction.
+/// The request id for a wait that belongs to no request, and only makes the machine correct the size.
 const NOBODY: u64 = u64::MAX;
 
 impl Pair {
@@ -125,7 +133,7 @@ impl Pair {
         }
     }
 
-    /// Does the work for which a thread has got a holder.
+    /// Does the work for which a thread has got the file's cluster lock.
     fn serve(&mut self, id: usize, work: Work) {
         let (node, size, thread) = (
             self.threads[id].node,
