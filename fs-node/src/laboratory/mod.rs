@@ -1,7 +1,8 @@
-//! Experiments with the filesystem. They use only the library's public interface, and know nothing of the commands.
+//! The benchmark, the deadlock demo and the stress workloads of the program `fs-node`. They use only the public
+//! interface of the filesystem library, and do not depend on the program's other commands.
 //!
-//! Each module imports only those below it. The Cargo feature `laboratory` adds the command `fs-node workload`; these
-//! modules are in every build.
+//! Each module imports only those below it in the table. These modules are in every build. The Cargo feature
+//! `laboratory` only adds the command `fs-node workload`.
 //!
 //! | module | job |
 //! |---|---|

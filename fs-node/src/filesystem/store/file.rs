@@ -33,7 +33,8 @@ pub struct DeviceFile {
     bar: Option<Bar>,
 }
 
-/// A separate descriptor for writes, which can be replaced to make them fail.
+/// A separate descriptor for writes. A node whose lease runs out *bars* the device: it replaces `writer` with
+/// `dead_end`, so that no further write can start.
 #[derive(Debug)]
 struct Bar {
     writer: OwnedFd,

@@ -1,4 +1,5 @@
-//! Barriers that block threads while the volume is frozen. `node/freeze.rs` closes and opens them.
+//! Barriers that block a node's threads while the volume is frozen, which means that no node may write to it.
+//! `node/freeze.rs` closes and opens them.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
@@ -72,7 +73,7 @@ impl Drop for BarrierGuard<'_> {
 pub(crate) struct FreezeBarriers {
     /// For operations that may remove an inode's last name. They wait before they take a glock.
     pub(crate) removals: FreezeBarrier,
-    /// For transactions that change the node's statfs counts, except those that publish them.
+    /// For transactions that change the node's statfs counts, except those that add them to the volume's totals.
     pub(crate) counts: FreezeBarrier,
     /// For all transactions and queued data.
     pub(crate) changes: FreezeBarrier,

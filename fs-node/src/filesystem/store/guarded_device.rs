@@ -1,5 +1,7 @@
 //! A node's only access to its device. Every write and discard passes the same checks here: the freeze barrier, the
 //! cluster's tenure of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the reservation key.
+//! The *tenure* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one sector periodically, and
+//! each such write is a *beat*. The *key* is the node's SCSI or NVMe persistent reservation key.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -77,7 +79,7 @@ impl GuardedDevice {
         self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
     }
 
-    /// Returns the oldest request that the device has yet to serve, and its age. A pause does not count.
+    /// Returns the oldest request that the device has yet to serve, and its age. Time spent paused does not count.
     pub(crate) fn oldest_request(&self) -> Option<(&'static str, Duration)> {
         self.requests.oldest()
     }

@@ -4,8 +4,8 @@
 //! A node writes its session's number and nonce as its very last write. They prove that it has stopped, also on any
 //! copy of the volume. If the sector is overwritten or erased, the only cost is a fence.
 //!
-//! The sectors lie before the superblock, where gfs2 keeps nothing. A journal would not do: a node has released its own
-//! before it says goodbye, and the fence would begin before a starting node had read all journals.
+//! The sectors lie before the superblock, where gfs2 keeps nothing. A journal would not do: a node has released its
+//! journal before it says goodbye, and the fence would begin before a starting node had read all journals.
 
 use std::io;
 
@@ -18,7 +18,7 @@ use super::{AlignedBuf, GuardedDevice, RawBuf, read_block};
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;
-/// A journal's sector is its number modulo this count.
+/// The number of sectors for last words. A node uses the one at its journal's number modulo this count.
 const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 
 /// There is no checksum, because the cluster refuses a wrong nonce.

@@ -5,12 +5,12 @@
 //! no such gap, because its next write must read the clock again. Its timer is off, and it outlives its lease.
 //!
 //! A node that may *pause* (wait for a renewal after its lease has expired) has to outlive a write that hangs, since
-//! one outage often cuts off both the servers and the storage. So if it still runs when no write may begin any more, it
-//! *bars* the device: it replaces its descriptor with one that fails all writes, and turns the timer off. That stops
-//! the same writes as SIGKILL: all that have not entered the kernel.
+//! one outage often cuts off both the servers and the storage. So if the process still runs when no write may begin any
+//! more, it *bars* the device: it replaces its descriptor with one that fails all writes, and turns the timer off. That
+//! stops the same writes as SIGKILL: all that have not entered the kernel.
 //!
-//! The kernel drops a timer's SIGKILL if the process is the first of a container. There each writing thread also gets
-//! a timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
+//! The kernel drops a timer's SIGKILL if the process is PID 1 of a container. There each writing thread also gets a
+//! timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -30,7 +30,7 @@ const UPDATES_PER_LEASE: u32 = 16;
 /// The interval at which a waiting thread rechecks the lease or the writes.
 const POLL: Duration = Duration::from_millis(5);
 
-/// The interval after the lease has expired, when hundreds of threads may wait for a long time.
+/// Replaces `POLL` after the lease has expired, when hundreds of threads may wait for a long time.
 const PAUSED_POLL: Duration = Duration::from_millis(50);
 
 /// Ends the process if a write may still begin when a session's lease ends.
@@ -45,9 +45,9 @@ pub struct LeaseTimer {
 struct State {
     writes: usize,
     is_barred: bool,
-    /// How often the device was barred.
+    /// How many times the device was barred.
     bars: u64,
-    /// The boot time for which all timers are set, or zero if they are off.
+    /// The `CLOCK_BOOTTIME` value for which all timers are set, or zero if they are off.
     set_for: Duration,
     of_process: Timer,
     of_threads: Vec<Timer>,
@@ -217,6 +217,7 @@ impl LeaseTimer {
     }
 }
 
+/// Returns whether the lease is still valid.
 fn runs(lease: Lease) -> bool {
     !lease.left().is_zero()
 }

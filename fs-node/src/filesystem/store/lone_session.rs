@@ -1,8 +1,9 @@
-//! The number that a node without lock servers writes into its journal in place of a session's.
+//! The number that a node without lock servers (`--alone`) writes into its journal's header in place of a session id.
+//! It keeps other machines from replaying the journal of a running node.
 //!
 //! The journal is all that other machines can see of such a node, and it looks the same whether the node is running or
-//! has crashed. Only the node's own machine can tell, by its [`glockwork_volume::Usage`]. So the number names the
-//! machine, and all others refuse the volume while the journal is dirty.
+//! has crashed. Only the node's own machine can tell, by a local lock ([`glockwork_volume::Usage`]). So the number
+//! names the machine, and all others refuse the volume while the journal is dirty.
 //!
 //! | bits | content |
 //! |---|---|
@@ -26,7 +27,7 @@ pub const fn is_lone_session(session: u64) -> bool {
     session & !(BOOT | HOST) == TAG
 }
 
-/// Returns this machine's number.
+/// Returns the number that a node on this machine writes.
 pub(crate) fn here() -> u64 {
     let read = |path| fs::read(path).unwrap_or_default();
     let hash = |bytes: &[u8]| u64::from(name_hash(bytes)) & HOST;

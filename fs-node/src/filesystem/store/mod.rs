@@ -1,4 +1,5 @@
-//! The device that all nodes share, without any cache in between.
+//! The lowest layer of the filesystem: uncached access to the device that all nodes share ([`Store`]), and the checks
+//! that stop a node from writing once it has lost the right to.
 
 mod aligned;
 mod duties;

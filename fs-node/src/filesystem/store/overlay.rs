@@ -1,4 +1,5 @@
-//! A device that is never written, with some blocks replaced by copies in memory.
+//! A read-only view of a device, with some blocks replaced by copies in memory. A rescue of a damaged volume uses it to
+//! replay journals, or to supply a lost superblock, without writing to the device.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 
 use super::{DeviceFile, RawBuf, Store};
 
-/// The size of the largest journal.
+/// The limit on the total size of the copies. It equals the size of the largest journal.
 const BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug)]

@@ -19,17 +19,19 @@ use dlm_locks::{Client, ConnectOptions, LockError, Lockspace, Mode, RequestFlags
 use fs_core::tenure::Owner;
 use tokio::time::sleep;
 
-/// The lock that every node holds in PR, in the nodes' lockspace. A node answers its callback with a beat and a
-/// conversion.
+/// The lock that every node holds in PR, in the lockspace that a volume's nodes use to signal each other. A node
+/// answers a blocking callback for it by writing a beat and then converting the lock.
 pub(crate) const RESOURCE: &str = "tenure";
-/// The flags of a try that sends that callback.
+/// The flags of a trylock that sends that callback.
 pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
-/// A node's first conversion may follow a beat from before the request. The second cannot.
+/// How many conversions prove a new beat. A node's first conversion may follow a beat from before the request.
 const ANSWERS_NEEDED: u32 = 2;
+/// The interval between two queries to the servers.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The lock servers to ask about a volume without beats, besides those that its owner sector names.
+/// The lock servers to ask about a volume without beats, besides those named in its *owner sector*, which records the
+/// cluster that last used the volume.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
@@ -38,7 +40,7 @@ pub struct Silence {
     /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator has vouched for the nodes. Then only a live node that completes no beat fails the check.
+    /// Whether the operator says that dead nodes have stopped. Then only a live node without a beat fails the check.
     pub is_vouched_for: bool,
 }
 
@@ -181,7 +183,7 @@ struct Challenge<'a> {
     servers: &'a Servers,
     lockspace: &'a str,
     nodes: Option<Lockspace>,
-    /// By epoch, session and lock. A new master forgets callbacks, which must not count as an answer.
+    /// Counts by master's epoch, session and lock. A new master forgets callbacks, which must not count as an answer.
     answers: BTreeMap<(u32, u64, u64), u32>,
 }
 

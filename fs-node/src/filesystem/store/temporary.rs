@@ -1,5 +1,5 @@
-//! Temporary device errors, such as during an array's failover. They hit all nodes at once, so withdrawing at the first
-//! one would take down the whole cluster.
+//! Recognises and retries temporary device errors, such as during a storage array's failover. They hit all nodes at
+//! once, so if a node withdrew from the volume at the first error, the whole cluster would go down.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -7,6 +7,7 @@ use std::{io, thread};
 
 use super::duties::{Duties, Duty};
 
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a read, write or flush is repeated. Linux gives a SCSI command as long: six tries of 30 s.

@@ -1,4 +1,7 @@
-//! The device I/O for the protocol in [`fs_core::tenure`]. `node/membership.rs` does the locking.
+//! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the locks.
+//! A *tenure* is a cluster's exclusive use of the volume, and the *owner* sector names it. Its nodes keep rewriting a
+//! second sector, and each such write is a *beat*. A *bid* is an attempt to start a new tenure: it watches that sector,
+//! and wins if the recorded owner writes no beat for one lease.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +35,7 @@ pub(crate) struct Tenure {
     lease_us: u64,
     /// The last beat. It is locked during the next one.
     beat: Mutex<Beat>,
-    /// The boot time from which a write needs a new beat first, in microseconds.
+    /// The `CLOCK_BOOTTIME` value from which a write needs a new beat first, in microseconds.
     due_us: AtomicU64,
     /// How many beats in a row were slow. It stays at [`SLOW_BEATS`] once the tenure is marked.
     slow_beats: AtomicU64,
@@ -196,7 +199,7 @@ pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
 }
 
 /// Works like [`live_owner`] for a command that is about to write. If there is no beat, it asks the lock servers, and
-/// then erases the owner sector: the owner's nodes may only be paused, and must not resume with stale caches.
+/// then erases the owner sector: the owner's nodes may be merely suspended, and must not resume with stale caches.
 ///
 /// # Errors
 /// `ResourceBusy` if the servers know a node that may still write.

@@ -23,7 +23,7 @@ const GROUP: u8 = 0x04;
 const MASK: u8 = 0x10;
 const OTHER: u8 = 0x20;
 
-/// gfs2's limit with blocks of 4096 bytes. It shrinks with the block size.
+/// gfs2's limit on the entries of a list, with blocks of 4096 bytes. It is lower with smaller blocks.
 const ENTRIES_MAX: usize = 300;
 
 struct Acl {

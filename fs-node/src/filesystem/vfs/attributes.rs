@@ -1,4 +1,4 @@
-//! Extended attributes, and the privileges that a change of a file takes away.
+//! Extended attributes, and the removal of a file's setuid bit, setgid bit and capabilities when the file is changed.
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
@@ -42,7 +42,7 @@ impl Filesystem {
     }
 
     /// Removes the capabilities of a file whose contents are about to change, for any writer. The kernel cannot be
-    /// relied on for that: it caches that a file had none. The caller holds EX.
+    /// relied on for that: it caches that a file had no capabilities. The caller holds EX.
     pub(super) fn drop_capabilities(&self, owner: Owner, dinode: &Dinode) -> Result<(), IoError> {
         if !self.is_capable(dinode)? {
             return Ok(());

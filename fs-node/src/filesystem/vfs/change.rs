@@ -32,6 +32,7 @@ pub(crate) struct Change<'a> {
     owner: Owner,
     /// The block to allocate near.
     goal: u64,
+    /// The locked resource groups, by index.
     held: BTreeMap<usize, Holder>,
     /// The group that new blocks come from.
     source: Option<usize>,
@@ -45,14 +46,16 @@ pub(crate) struct Change<'a> {
     patient: bool,
     /// Whether the current search for space began with all frees committed.
     is_last_search: bool,
-    /// The last step of the background freeing of unlinked inodes that the operation has seen.
+    /// The progress counter of the background freeing of unlinked inodes, as the operation last saw it.
     freed: u64,
+    /// The state of the request that other nodes finish freeing their unlinked inodes.
     asking: Asking,
     /// How many groups the node knew when the operation began, or last caught up.
     groups_known: usize,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
-    /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
+    /// Set if the operation *publishes* quota changes, which means that it adds them to the shared quota file: the
+    /// node's pending changes, and the deltas that cancel them.
     publishing: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
 }
 
@@ -305,7 +308,7 @@ impl<'a> Change<'a> {
     /// Meets the `need` that ended the last attempt.
     fn satisfy(&mut self, need: Need) -> Result<(), IoError> {
         match need {
-            Need::Inode(_) => unreachable!("the caller's"),
+            Need::Inode(_) => unreachable!("`run_after` returns this need to its caller"),
             Need::Truncation(number) => self.finish_truncation(number),
             Need::Group(group) => self.take(group),
             Need::Space { .. } if self.filesystem.end_spares() => Ok(()),

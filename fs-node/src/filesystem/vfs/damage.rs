@@ -1,7 +1,7 @@
 //! Tracks corruption: the damaged blocks that the node has logged, and the resource groups that it no longer uses.
 //!
-//! Damage fails only the operations that hit it. A withdrawal would spread it: the node that replays the journal would
-//! hit the same block.
+//! Damage fails only the operations that hit it. If the node withdrew from the volume instead, the failure would
+//! spread: the node that replays its journal would hit the same block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ impl Damage {
         }
     }
 
-    /// Closes the group with index `at` until the node stops.
+    /// *Closes* the resource group with index `at`: the node neither allocates nor frees in it until the node stops.
     pub(super) fn close_group(&self, at: usize, group: IndexEntry, corrupt: Corrupt) {
         self.log(corrupt);
         let mut inner = self.lock();

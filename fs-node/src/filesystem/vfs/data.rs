@@ -1,4 +1,5 @@
-//! Operations on a file's size and blocks, and syncing.
+//! The filesystem operations `setattr` (with truncation), `fallocate`, `lseek` for holes and data, and `fsync`.
+//! `number` is always an inode number, and `owner` is the task that takes the glocks (cluster locks).
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use super::{Filesystem, acl};
 use crate::filesystem::cache::ALL;
 use crate::filesystem::error::IoError;
 
-/// Changes to an inode's attributes. `None` leaves one unchanged.
+/// Changes to an inode's attributes. `None` leaves that attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttributes {
     /// The lower twelve bits of the mode.
@@ -66,7 +67,7 @@ impl Filesystem {
             transaction.put_inode(&dinode)?;
             Ok(dinode)
         })?;
-        // The pending time has been written or overridden.
+        // The modification time that was pending in memory has been written or overridden.
         *cached.touched() = None;
         Ok(dinode)
     }
@@ -276,13 +277,13 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Makes the contents and metadata of a file or directory durable, except for the fraction of a second in the time
-    /// of an overwrite. That halves the device writes of a database's commit.
+    /// Makes the contents and metadata of a file or directory durable, except for a modification time that an overwrite
+    /// has changed only within the same second. This exception halves the device writes of a database's commit.
     pub(crate) fn sync_file(&self, owner: Owner, number: u64) -> Result<(), IoError> {
         self.sync_inode(owner, number, false)
     }
 
-    /// Works like [`Self::sync_file`], but without the exception if `is_exact`.
+    /// Works like [`Self::sync_file`], but always makes the modification time durable if `is_exact`.
     pub(crate) fn sync_inode(
         &self,
         owner: Owner,
@@ -313,8 +314,8 @@ impl Filesystem {
         flushed.map_err(|error| self.failed(&error))
     }
 
-    /// Works like [`Self::commit`], and makes overwritten data durable too, which no transaction covers. That leaves
-    /// only the dirty pages of the node's own cache, of which a mount has none. An idle node does no I/O.
+    /// Works like [`Self::commit`], and makes overwritten data durable too, which no transaction covers. Dirty pages in
+    /// the node's own page cache are not written, but a FUSE mount has none. An idle node does no I/O.
     pub(crate) fn commit_with_data(&self) -> Result<(), IoError> {
         self.commit()?;
         let flushed = self.volume.flush_if_written();

@@ -9,7 +9,7 @@ use super::Filesystem;
 use crate::filesystem::cache::ALL;
 use crate::filesystem::error::IoError;
 
-/// `FS_INDEX_FL`, for a directory with a hash table. Setting ignores it, because `chattr` passes back all that it read.
+/// `FS_INDEX_FL`, for a directory with a hash table. `set_flags` ignores it, as `chattr` passes back all bits it read.
 const INDEXED: u32 = 0x1000;
 
 /// Pairs each flag that users can set on this inode with its stored form.

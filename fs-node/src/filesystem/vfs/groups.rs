@@ -1,7 +1,7 @@
 //! Chooses the resource group for new blocks.
 //!
 //! Each node starts in its own part of the volume, so that nodes that write at the same time do not compete for a
-//! group. A file's blocks still stay close together, because each file has a goal block.
+//! group. A file's blocks still stay close together, because each file has a *goal*, a block near which it allocates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -11,7 +11,7 @@ use super::damage::Damage;
 use crate::filesystem::locked;
 use crate::filesystem::volume::Volume;
 
-/// How long the node assumes that a group is still another node's.
+/// How long the node assumes, after a failed trylock, that another node still holds the group.
 const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 
 /// The node's hints about the resource groups.
@@ -19,7 +19,7 @@ const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 pub(crate) struct Groups {
     /// The groups that were full at the last check. Other nodes may have freed blocks since.
     full: Mutex<BTreeSet<usize>>,
-    /// When a try for each group last failed because another node held it.
+    /// When a trylock for each group last failed because another node held it.
     refused: Mutex<BTreeMap<usize, Instant>>,
     spares: Mutex<Spares>,
     /// The group at which this node starts its searches.
@@ -27,10 +27,11 @@ pub(crate) struct Groups {
     pub(super) damage: Damage,
 }
 
-/// Free blocks that are set aside for a series of new inodes.
+/// Free blocks that are set aside while a program creates many inodes, so that their locks can be prefetched.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
     pub(super) blocks: BTreeSet<u64>,
+    /// How many inodes were created in the current series.
     pub(super) made: u32,
     /// Whether an inode was created since the last `age_spares`.
     pub(super) goes_on: bool,

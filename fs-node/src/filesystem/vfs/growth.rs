@@ -1,8 +1,9 @@
-//! Adds resource groups and journals, and *catches up*: reads those that other nodes have added. A node that may have
-//! missed some is *in doubt* (`volume/shape.rs`).
+//! Grows a mounted volume by adding resource groups and journals. Also lets a node *catch up*, which means reading the
+//! groups and journals that other nodes have added. A node that may have missed some is *in doubt* (`volume/shape.rs`).
 //!
-//! The glock of `rindex` is the last in the lock order: its holder waits only for groups that no other task knows. So
-//! any operation may catch up. The master directory's glock is the first, and only a task that adds a journal takes it.
+//! The glock of `rindex`, the index of groups, is last in the lock order: its holder waits only for groups that no
+//! other task knows. So any operation may catch up. The master directory's glock is first, and is taken only to add a
+//! journal.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::store::{VolumeError, write_blocks};
 use crate::filesystem::volume::now;
 
-/// How many new blocks wait in memory for their write.
+/// The maximum number of new blocks that are collected in memory for one write.
 const WRITE_BLOCKS_MAX: usize = 256;
 
 /// Why a volume did not grow, or got no further journal.
@@ -39,7 +40,7 @@ pub enum GrowthError {
     Io(#[from] IoError),
 }
 
-/// The last chance to refuse a step before it commits.
+/// A callback that runs just before a step commits, and can refuse the step.
 type Check<'a> = &'a dyn Fn() -> Result<(), GrowthError>;
 
 impl Filesystem {

@@ -1,5 +1,5 @@
-//! Inodes in use. A node that caches an inode holds its iopen glock in SH, so that any node can find out whether an
-//! unlinked inode can be freed.
+//! Opens inodes, prefetches their glocks, updates access times, and finds inodes for file handles. A node that caches
+//! an inode holds the inode's second glock, `iopen`, in SH, so that no other node frees the inode after an unlink.
 //!
 //! A file handle names an inode by its number alone. Such a number comes from outside and may name any block.
 
@@ -97,13 +97,13 @@ impl Filesystem {
         ));
     }
 
-    /// Returns the trylock request for an access time update, if the time is no later than the last change or is a day
-    /// old. The try fails if another node has the glock, because taking it would invalidate that node's cache.
+    /// Returns the trylock request for an access time update, if the access time is no later than the last change or is
+    /// a day old. The try fails if another node has the glock, because taking it would invalidate that node's cache.
     pub(crate) fn try_for_access(&self, owner: Owner, dinode: &Dinode) -> Option<HolderRequest> {
         let is_stale = dinode.accessed <= dinode.modified
             || dinode.accessed <= dinode.changed
             || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
-        // A reader must not wait for a thaw.
+        // A reader must not block on a frozen volume.
         let is_freezing = || self.volume.barriers().removals.is_closed();
         let is_due = is_stale && !is_freezing() && !dinode.flags.contains(DinodeFlags::NO_ATIME);
         is_due.then_some(HolderRequest {
@@ -132,7 +132,7 @@ impl Filesystem {
     }
 
     /// Returns the inode in block `number`, with its glock in SH, if it has a name and is no system file. The caller
-    /// holds no glock, and compares the formal number with the handle's.
+    /// holds no glock, and compares the inode's formal number (its generation) with that in the file handle.
     ///
     /// # Errors
     /// [`Error::NotFound`] for any other block, or a volume or lock error.

@@ -56,7 +56,8 @@ pub(crate) struct Filesystem {
     pub(crate) glocks: Glocks,
     pub(crate) groups: Groups,
     pub(crate) orphans: Orphans,
-    /// How long a series of changes keeps its directory from other nodes. A mount sets it.
+    /// The maximum time for which the node keeps a directory's glock from other nodes during a series of changes to
+    /// that directory. Set only for a FUSE mount.
     pub(crate) directory_turn: OnceLock<Duration>,
     /// `None` if quotas are off.
     pub(crate) quotas: Option<Quotas>,
@@ -86,7 +87,8 @@ impl Filesystem {
         })?)
     }
 
-    /// Converts a filesystem error, and logs any damage. A bitmap that contradicts a block's use closes its group.
+    /// Converts a filesystem error, and logs any damage. If a bitmap contradicts a block's use, the node *closes* that
+    /// resource group: it no longer allocates or frees there.
     pub(crate) fn broken(&self, error: Error) -> IoError {
         if let Error::Corrupt(corrupt) = error {
             let at = self.volume.index().group_of(corrupt.block);

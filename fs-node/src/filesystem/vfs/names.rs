@@ -1,4 +1,4 @@
-//! Operations on names.
+//! The directory operations: lookup, listing, create, link, unlink and rename, each under its glocks (cluster locks).
 //!
 //! A directory's glock is taken before those of its children. An operation looks a name up first, so the name may refer
 //! to another inode by the time the glocks are held. The operation then fails without effect ([`Need::Inode`]) and
@@ -24,7 +24,7 @@ const RENAME: GlockName = GlockName {
     number: 3,
 };
 
-/// The most entries in one batch of a listing.
+/// The maximum number of entries in one batch of a listing.
 const BATCH_MAX: usize = 1024;
 
 /// The inodes that a rename has moved in each direction, and the inode that has lost its last name.
@@ -34,11 +34,12 @@ pub(crate) struct Moved {
     pub(crate) gone: Option<Inum>,
 }
 
-/// After each change, the node keeps a directory's glock for `1 / PAUSES_PER_TURN` of `Filesystem::directory_turn`.
+/// A *turn* (`Filesystem::directory_turn`) is the longest that a node keeps a directory's glock from other nodes for a
+/// series of changes. After each change, it waits `1 / PAUSES_PER_TURN` of a turn for the next change.
 const PAUSES_PER_TURN: u32 = 5;
 
-/// Holds a directory for a change. Moving it to another node costs a commit and a write-back, so it stays while further
-/// changes follow closely.
+/// Holds a directory's glock for a change. Moving the glock to another node costs a commit and a write-back, so the
+/// node keeps it while further changes follow closely.
 struct Changing(Holder, Duration);
 
 impl Drop for Changing {
@@ -250,8 +251,8 @@ impl Filesystem {
         }
     }
 
-    /// Removes a name. Returns its inode if that was the last one, and the caller must pass it to [`Self::orphaned`].
-    /// Calls `changed` with the name's inode before any other node can see the change.
+    /// Removes a name. If that was the inode's last name, returns the inode, which the caller must pass to
+    /// [`Self::orphaned`]. Calls `changed` with the name's inode before any other node can see the change.
     pub(crate) fn remove_name(
         &self,
         owner: Owner,

@@ -1,6 +1,6 @@
-//! The statfs counts. As in gfs2, each node counts its allocations and frees locally, and *publishes* them: it adds
-//! them to the global counts periodically and when it leaves. If a node dies, the one that replays its journal adds its
-//! counts.
+//! The counts of blocks and inodes that `statfs` reports. As in gfs2, each node counts its allocations and frees
+//! locally, and *publishes* them: it adds them to the global counts periodically and when it leaves. If a node dies,
+//! the node that replays its journal adds its counts.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Filesystem {
     pub(crate) fn numbers(&self, owner: Owner) -> Result<StatfsChange, IoError> {
         let all = self.volume.system().statfs;
         if all == 0 {
-            // A rescue has not found the file.
+            // The volume is damaged and was opened for a rescue, which has not found the statfs file.
             return Ok(StatfsChange::default());
         }
         let _holder = self.hold(owner, all, State::Sh)?;
@@ -63,7 +63,7 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Publishes the statfs and quota changes left with journal `number`. Returns false if its glock is held.
+    /// Publishes the statfs and quota changes of journal `number`'s last user. Returns false if its glock is held.
     pub(super) fn publish_left(&self, number: usize) -> Result<bool, IoError> {
         let journal = self.glocks.lock(HolderRequest {
             name: GlockName {
@@ -97,7 +97,7 @@ impl Filesystem {
         (system.statfs, system.journals[number].statfs)
     }
 
-    /// Writes the times that stores and direct writes changed.
+    /// Writes the pending modification times of all files that were changed through a mapping or by direct I/O.
     pub(crate) fn settle_all(&self, owner: Owner) -> Result<(), IoError> {
         for inode in self.cache.touched() {
             let _holder = self.hold(owner, inode.number(), State::Ex)?;

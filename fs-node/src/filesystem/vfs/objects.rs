@@ -1,4 +1,5 @@
-//! gfs2's glock operations, which sync and invalidate cached objects, and the withdrawal when they fail.
+//! The callbacks that write back and invalidate cached data when the node gives up a glock (a cached cluster lock),
+//! like gfs2's glock operations. If a write-back fails, the node *withdraws*: it stops using the volume.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,7 +20,7 @@ pub(crate) struct Hooks {
     pub(crate) wanted: Wanted,
 }
 
-/// Ends a node that cannot continue: gfs2's withdraw.
+/// Withdraws a node that cannot continue.
 pub(crate) struct Retirement {
     pub(crate) client: Client,
     pub(crate) on_withdraw: OnWithdraw,
@@ -28,7 +29,7 @@ pub(crate) struct Retirement {
     pub(crate) kernel: OnceLock<Weak<dyn KernelCaches>>,
 }
 
-/// The kernel's caches above a mount.
+/// The kernel's attribute and page caches for the node's FUSE mount.
 pub(crate) trait KernelCaches: Send + Sync {
     /// Drops the attributes that are cached under an inode's glock.
     fn invalidate(self: Arc<Self>, inode: u64);
@@ -63,7 +64,7 @@ impl Retirement {
 impl Objects for Hooks {
     fn sync(&self, name: GlockName) {
         if let Some(why) = self.volume.withdrawn() {
-            // The glock is not written back, so the session must end before it can release it.
+            // The data under the glock is not written back, so the session must end before the glock can be released.
             return self.retirement.client.abandon(why);
         }
         let _duty = self.retirement.duties.begin("writing back under a glock");

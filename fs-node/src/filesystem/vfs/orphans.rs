@@ -1,7 +1,7 @@
 //! Frees unlinked inodes once no node has them open. As in gfs2, a node that caches an inode holds its iopen glock in
 //! SH, and freeing needs that glock in EX.
 //!
-//! One thread frees inodes. It only tries the iopen glock, which asks other nodes to evict the inode, and retries
+//! One thread frees inodes. It only trylocks the iopen glock, which asks other nodes to evict the inode, and retries
 //! later, so that no unlink queues behind an open file. A second thread evicts inodes that other nodes want to free.
 
 mod awaited;
@@ -98,7 +98,7 @@ impl Filesystem {
         }
     }
 
-    /// Keeps a new file without a name open. Returns false if a node's search for unlinked inodes has freed it first.
+    /// Keeps a new, nameless file open. Returns false if a node's search for unlinked inodes has freed it first.
     pub(super) fn keep_unnamed(&self, owner: Owner, inum: Inum) -> Result<bool, IoError> {
         let number = inum.address;
         let cached = self.open_inode(number)?;

@@ -1,10 +1,11 @@
 //! Quota accounting and enforcement: blocks are charged to their inode's user and group.
 //!
 //! Each quota has a glock, whose value block holds the limits and the published usage. An operation that changes the
-//! usage holds it in SH, so that no node publishes meanwhile. A node keeps its unpublished changes in its own file
-//! ([`quota::Pending`]). As in gfs2, it publishes them periodically, when it leaves, and as soon as the limit could be
-//! exceeded if every node had used as much. Until then, the nodes together can exceed the limit. Unlike gfs2, a node
-//! publishes freed space of a limited quota at once, so no node counts more than the true usage.
+//! usage holds that glock in SH, so that no node publishes meanwhile. A node keeps its changes in its own file
+//! ([`quota::Pending`]) until it *publishes* them, which means adding them to the global quota file. As in gfs2, it
+//! does so periodically, when it leaves, and as soon as the limit could be exceeded if every node had used as much.
+//! Until then, the nodes together can exceed the limit. Unlike gfs2, a node publishes freed space of a limited quota at
+//! once, so no node counts more than the true usage.
 
 mod state;
 
@@ -24,7 +25,7 @@ use crate::filesystem::error::IoError;
 pub use state::QuotaMode;
 pub(crate) use state::{HeldQuota, Quotas, locked};
 
-/// Quotas published at once. They must fit into one transaction.
+/// The maximum number of quotas that are published together. They must fit into one transaction.
 const TOGETHER_MAX: usize = 32;
 
 impl Filesystem {
@@ -139,7 +140,7 @@ impl Filesystem {
         self.publish_all(&Mutex::new(left))
     }
 
-    /// Repairs the quota changes inherited with this node's journal `number`, before any task adds to them.
+    /// Erases duplicates from the quota changes inherited with this node's journal `number`, before any task adds more.
     pub(crate) fn repair_quota_changes(&self, number: usize) -> Result<(), IoError> {
         let Some(quotas) = &self.quotas else {
             return Ok(());

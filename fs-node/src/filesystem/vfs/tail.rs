@@ -26,7 +26,7 @@ impl Filesystem {
         dinode: &Dinode,
         until: u64,
     ) -> Result<(), IoError> {
-        // Stuffed data is zeroed by the transaction that extends it.
+        // Stuffed data, which lies in the inode's own block, is zeroed by the transaction that extends it.
         if until <= dinode.size || dinode.is_stuffed() {
             return Ok(());
         }

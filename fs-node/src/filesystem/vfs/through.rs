@@ -1,5 +1,5 @@
-//! Reads and writes that bypass the node's page cache. The kernel above a mount has its own, and a memory file cannot
-//! be as long as a sparse file.
+//! File reads and writes that bypass the node's own page cache. They serve FUSE mounts, whose pages the kernel caches,
+//! and very large offsets, because the memory file behind the node's cache cannot be as long as a sparse file.
 
 use std::io;
 use std::ops::Range;
@@ -43,8 +43,8 @@ impl Filesystem {
         self.read_held(cached, offset, len, with)
     }
 
-    /// Writes to the device under DF, which any number of tasks and nodes can hold. Returns false, and does nothing, if
-    /// the write would have to change the inode.
+    /// Writes to the device under DF, the glock state for direct I/O, which any number of tasks and nodes can hold.
+    /// Returns false, and does nothing, if the write would have to change the inode.
     ///
     /// No node can set a time under DF, so a modification time up to a second old counts as current.
     pub(crate) fn overwrite(
@@ -161,7 +161,7 @@ impl Filesystem {
         let found = found.map_err(|error| self.broken(error))?;
         let allocates = found.iter().any(|segment| segment.at.is_none());
         let (glock, time) = (GlockName::inode(number), now());
-        // A deferred time cannot replace a later one.
+        // `touch` defers the update of the modification time, and cannot move that time backwards.
         if !allocates && range.end <= dinode.size && dinode.modified <= time {
             let queued = self.volume.queue_segments(glock, &found, blocks);
             queued.map_err(|error| self.failed(&error))?;

@@ -1,6 +1,6 @@
-//! Deferred time updates from stores and direct writes. They are cached with the inode, and written when its glock is
-//! demoted or the inode is written anyway. Journaling them at each write fault would add a flush to every handover of a
-//! page.
+//! Deferred updates of a file's modification and change times, after stores into mappings and direct writes. The new
+//! time is cached with the inode, and written when the inode's glock (cluster lock) is demoted or the inode is written
+//! anyway. Journaling it at each write fault would add a journal flush whenever a page moves to another node.
 
 use std::io;
 

@@ -11,10 +11,10 @@ use super::Filesystem;
 use crate::filesystem::error::IoError;
 
 impl Filesystem {
-    /// Discards the free runs of at least `length_min` bytes within `bytes` of the device, and returns their sum.
+    /// Discards the free runs of at least `length_min` bytes within `bytes` of the device. Returns their total length.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the range has no block of the volume, or if no resource group is that long.
+    /// [`Error::Invalid`] if the range has no block of the volume, or if no resource group is `length_min` bytes long.
     pub(crate) fn trim(
         &self,
         owner: Owner,

@@ -1,4 +1,5 @@
-//! Threads whose panic withdraws the node.
+//! Guards for a filesystem node's essential background threads. If such a thread panics, the node *withdraws*: it stops
+//! using the volume and abandons its session, so that the other nodes can recover.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;

@@ -1,4 +1,5 @@
-//! File writes: through the journal, through the page cache, or bypassing both.
+//! Writes to regular files. Stuffed data (stored in the inode's block) and journaled data go through the journal. Other
+//! data goes through the node's page cache, or past it to the device.
 
 use std::ops::Range;
 
@@ -21,7 +22,7 @@ pub(crate) enum WritePosition {
     End,
 }
 
-/// The kind of write that the kernel sends to a mount.
+/// The kind of write that the kernel sends to a FUSE mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     Buffered,

@@ -1,8 +1,8 @@
 //! Write-behind: a short queue of file data in front of the device, for writes that bypass the node's page cache.
 //!
-//! To its users it is the device with a volatile cache. A read or write waits for the queued bytes that it overlaps,
-//! and a flush for all earlier ones. So the journal's flush before each header also puts the data of new blocks before
-//! their commit, and the last write to a freed block before its reuse.
+//! To its users, the queue looks like a device with a volatile cache. A read or write waits for the queued bytes that
+//! it overlaps, and a flush for all earlier ones. So the journal's flush before each header also puts the data of new
+//! blocks before their commit, and the last write to a freed block before its reuse.
 //!
 //! A *run* is a range of consecutive bytes that belongs to one file. Background threads write long runs at once. Short
 //! runs stay queued, so that adjacent writes can be merged into them. A thread that waits for a run writes it itself,
@@ -23,7 +23,7 @@ use crate::filesystem::store::{RawBuf, Store};
 const RUNS_MAX: usize = 32;
 /// How many of the newest runs may stay queued because they are short: one for each file that grows at the same time.
 const STAYING_MAX: usize = 8;
-/// The most threads, and so the depth of the device's queue.
+/// The maximum number of background threads, and so the depth of the device's queue.
 const WRITERS_MAX: usize = 4;
 /// A thread ends after this long without work.
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -57,7 +57,9 @@ type Locked<'a> = MutexGuard<'a, Queue>;
 /// Consecutive bytes of the device that belong to one file.
 #[derive(Debug)]
 struct Run {
+    /// A serial number, in the order in which runs were queued.
     ticket: u64,
+    /// The glock (cluster lock) of the file.
     under: GlockName,
     bytes: Range<u64>,
     /// `None` while a thread writes it.

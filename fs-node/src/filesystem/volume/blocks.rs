@@ -1,4 +1,5 @@
-//! The cache of metadata blocks, keyed by the glock that covers each.
+//! A node's cache of a gfs2 volume's metadata blocks. It is keyed by the glock (cluster lock) that covers each block,
+//! so that the node can drop the blocks when it loses the glock.
 
 mod groups;
 
@@ -25,7 +26,7 @@ struct Inner {
     /// Each block with the value of `uses` at its last use.
     blocks: BTreeMap<(GlockName, u64), (Block, u64)>,
     uses: u64,
-    /// The resource groups that were found sound, and have lost no block from the cache since.
+    /// The resource groups that passed the consistency check, and have lost no block from the cache since.
     checked: BTreeSet<GlockName>,
 }
 

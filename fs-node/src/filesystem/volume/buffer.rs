@@ -1,14 +1,14 @@
-//! Aligned memory for transfers. It is reused, because faulting its pages in takes longer than the transfer.
+//! A pool of aligned buffers for direct I/O. Faulting in a new buffer's pages would take longer than the transfer.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::filesystem::store::AlignedBuf;
 
-/// The size of a reused buffer, and of the kernel's largest request to a mount.
+/// The size of a reused buffer, and of the kernel's largest request to a FUSE mount.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
-/// Enough for a full queue of writes and for concurrent readers.
+/// The maximum number of unused buffers in the pool: enough for a full write-behind queue and for concurrent readers.
 const SPARE_MAX: usize = 48;
 
 static SPARE: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());

@@ -1,5 +1,5 @@
-//! A view of only the cached blocks of a volume, for callers that must not wait for the device. It also formats the
-//! lines that follow a glock's line in gfs2's debugfs file.
+//! A view of only the cached blocks of a volume, for callers that must not wait for the device. This file also formats
+//! the inode and resource group lines of a dump of glocks (cluster locks), as in gfs2's debugfs file `glocks`.
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry, Group};

@@ -1,4 +1,6 @@
-//! Transfers file data between the device and memory, using the inode's extents.
+//! Transfers file data between the device and memory, using the inode's extents. As in gfs2, a *stuffed* inode keeps
+//! its data in its own block. To *queue* data is to put it into the write-behind queue. `under` is the glock (cluster
+//! lock) that covers the data.
 
 use std::io;
 use std::ops::Range;

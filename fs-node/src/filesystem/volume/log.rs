@@ -1,7 +1,10 @@
 //! The I/O driver for the journal's state machine, [`fs_core::gfs2::journal::Log`].
 //!
-//! The machine decides what to write and in which order, and tracks the effects. This file does the writing. One flush
-//! runs at a time. Threads that need one meanwhile all share the next.
+//! A *flush* commits the current *batch* of operations to the journal. A *write-back* later writes committed blocks *in
+//! place*, which means to their own addresses on the volume.
+//!
+//! The state machine decides what to write and in which order, and tracks the effects. This file does the writing. One
+//! flush runs at a time. Threads that need a flush meanwhile all share the next one.
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
@@ -19,11 +22,11 @@ use fs_core::gfs2::{Block, Blocks, Changes, Error};
 use super::{Volume, now};
 use crate::filesystem::store::write_blocks;
 
-/// Up to this many committed blocks are all written back when one glock is released: 16 MiB at the largest block size.
+/// A glock's release writes back all committed blocks if there are at most this many: 16 MiB at the largest block size.
 const WRITE_ALL_MAX: usize = 4096;
 
-/// The most threads in one write-back. A large directory's leaves are scattered over the volume, so writing them
-/// serially would cost each new file a round trip to the device.
+/// The maximum number of threads in one write-back. A large directory's leaves are scattered over the volume, so
+/// writing them serially would cost each new file a round trip to the device.
 const WRITERS_MAX: usize = 8;
 
 /// This many separate writes justify starting a thread.
@@ -77,7 +80,7 @@ impl std::fmt::Debug for Log {
 }
 
 impl State {
-    /// Adds a whole operation to the machine and the block cache. Returns false if the journal is full.
+    /// Adds a whole operation to the state machine and the block cache. Returns false if the journal is full.
     fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
         let taken = self.machine.add(changes.clone()).is_ok();
         if taken {
@@ -91,7 +94,7 @@ impl State {
 }
 
 impl Log {
-    /// Wraps a machine that starts after a clean journal head.
+    /// Wraps a state machine that starts after a clean journal head.
     pub(crate) fn new(machine: journal::Log) -> Self {
         Self {
             state: Mutex::new(State {
@@ -264,7 +267,7 @@ impl Log {
         }
     }
 
-    /// Writes a flush, and reports its completion to the machine.
+    /// Writes a flush, and reports its completion to the state machine.
     fn commit(&self, volume: &Volume, flush: Flush) -> io::Result<()> {
         let written = self.write(volume, &flush);
         written.map_err(|error| withdrawn(volume, error))?;
@@ -399,7 +402,8 @@ impl Log {
     }
 
     /// Writes all blocks in place and marks the journal clean. The statfs changes must already be published. Returns
-    /// false if another thread has added anything meanwhile, even just statfs changes.
+    /// false if another thread has added anything meanwhile, even just statfs changes. `is_settled` records that this
+    /// node has left no unlinked inode unfreed.
     pub(crate) fn end(&self, volume: &Volume, is_settled: bool) -> io::Result<bool> {
         match is_settled {
             true => self.end_with(volume, journal::Head::SETTLED),

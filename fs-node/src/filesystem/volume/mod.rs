@@ -1,7 +1,7 @@
 //! A mounted gfs2 volume: its blocks, its journal, and the location of file data.
 //!
-//! Callers hold the necessary glocks, and nothing here waits for one. So the work for a demotion
-//! ([`Volume::sync_for_release`]) can always proceed.
+//! Callers hold the necessary glocks (cached cluster locks), and nothing here waits for one. So the work before a
+//! glock's release ([`Volume::sync_for_release`]) can always proceed.
 //!
 //! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
 //! the journal for a block's newest version, and a flush writes through the volume's device.
@@ -105,7 +105,7 @@ impl Volume {
         self.device.as_ref().expect("the volume is writable")
     }
 
-    /// Returns the node's key, if it is fenced by reservations.
+    /// Returns the node's reservation key, if the volume uses SCSI or NVMe reservations for fencing.
     pub(crate) fn registration(&self) -> Option<&Registration> {
         self.device.as_ref()?.registration()
     }

@@ -1,9 +1,9 @@
 //! The volume's *shape* as this node knows it: its size, resource groups and journals. All three only grow.
 //!
-//! A node that adds groups holds the glock of `rindex` in EX. So while a node has that glock cached, it knows all
-//! groups. After it has lost the glock, the node is *in doubt*: it accepts pointers to any block of the device behind
-//! its last group, which lets it read without waiting. Before it needs such a block's group, it takes the glock and
-//! *catches up*: it reads the index again.
+//! A node that adds groups holds the glock (cluster lock) of `rindex`, the index of groups, in EX. So while a node has
+//! that glock cached, it knows all groups. After it has lost the glock, the node is *in doubt*: it accepts pointers to
+//! any block of the device beyond its last group, which lets it read without waiting. Before it needs such a block's
+//! group, it takes the glock and *catches up*: it reads the index again.
 //!
 //! The journals are read without a glock, because a replay cannot wait for one. [`fs_core::gfs2::journal::add`] keeps
 //! them readable at all times.
@@ -90,7 +90,7 @@ impl Volume {
         !self.shape.known().is_whole
     }
 
-    /// Accepts pointers behind the last group until the next [`Self::set_index`].
+    /// Accepts pointers beyond the last group until the next [`Self::set_index`].
     pub(crate) fn doubt(&self) {
         self.shape.change().is_whole = false;
     }
@@ -137,7 +137,7 @@ impl Volume {
     pub(crate) fn find_system(&self) -> Result<Arc<System>, Error> {
         let find = || System::find(&Uncached::new(self), &self.superblock);
         let mut last = find();
-        // A node that adds a journal frees the directories that this one may be reading.
+        // A node that adds a journal frees the directories that this node may be reading.
         let found = loop {
             let found = find();
             if found == last {

@@ -24,7 +24,7 @@ pub(crate) struct Uncached<'a> {
 struct Ahead {
     first: u64,
     count: u64,
-    /// Reused, because new pages take the kernel longer than the read.
+    /// Reused, because faulting in new pages takes longer than the read.
     buf: Option<AlignedBuf>,
     /// The block after the one that was asked for last.
     next: u64,

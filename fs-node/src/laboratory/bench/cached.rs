@@ -1,4 +1,5 @@
-//! Compares reads and writes through the node's page cache with the same through the kernel's.
+//! The `read` and `write` scenarios of `fs-node bench`. They compare cached I/O through a node's user-space page cache
+//! with the same I/O through the kernel's page cache. A *turn* is one timed measurement of both.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

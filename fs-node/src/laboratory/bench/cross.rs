@@ -1,6 +1,7 @@
-//! Measures a ring of two nodes. Each writes its own file with direct I/O, from a mapping of the other's file. So every
-//! write needs both files' glocks, and the nodes take them in opposite orders. The `block` policy is left out because
-//! it deadlocks.
+//! The `cross` scenario of `fs-node bench`. Each of two nodes writes its own file with direct I/O, from a mapping of
+//! the other's file. So every write needs both files' glocks (cluster locks), and the nodes take them in opposite
+//! orders. There is one case for each policy that avoids this deadlock, which excludes `block`. A *turn* is one timed
+//! measurement. Its baseline (`floor`) is one node that writes alone.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Compares a node's direct I/O with direct I/O on a file next to the volume, to show the protocol's overhead.
+//! The `direct` scenario of `fs-node bench`. It compares a node's direct I/O with direct I/O on a plain file next to
+//! the volume's image, to show the node's overhead. A *turn* is one timed measurement of both.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,9 +14,9 @@ use super::tally::{Case, Tally, Turn};
 const FILE_BYTES: usize = 8 << 20;
 /// The sizes of one operation, in bytes.
 const SIZES: [usize; 2] = [4 << 10, 1 << 20];
-/// The most bytes in a batch. Batches alternate between the file next to the volume and the node.
+/// The maximum number of bytes in a batch. Batches alternate between the file next to the volume and the node.
 const BATCH_BYTES: usize = 2 << 20;
-/// The most operations in a batch.
+/// The maximum number of operations in a batch.
 const BATCH_MAX: usize = 16;
 
 pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {

@@ -1,4 +1,4 @@
-//! The errors that end a benchmark early.
+//! The errors that end `fs-node bench` early.
 
 use std::io;
 
@@ -17,6 +17,7 @@ pub(crate) enum BenchError {
     Node(#[from] NodeError),
     #[error("an operation failed: {0}")]
     Operation(#[from] IoError),
+    /// The plain file that serves as the baseline for direct I/O cannot be opened.
     #[error(transparent)]
     Beside(#[from] VolumeError),
     #[error("{what}: {source}")]

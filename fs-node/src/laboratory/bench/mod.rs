@@ -1,7 +1,7 @@
-//! `fs-node bench`: compares the cost of operations on a node with their cost without one, the *floor*.
+//! `fs-node bench`: compares the cost of a filesystem node's operations with a baseline without a node, the *floor*.
 //!
-//! A machine's speed varies with its load and temperature. So all cases, including the floors, are measured in
-//! alternating turns, and only results from the same run are compared.
+//! A machine's speed varies with its load and temperature. So all cases, including the floors, are measured alternately
+//! in short time slices, called *turns*, and only results from the same run are compared.
 
 mod cached;
 mod cross;

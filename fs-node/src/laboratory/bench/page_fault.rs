@@ -1,4 +1,5 @@
-//! Compares faults on pages that the node has cached and may map with bare faults, which involve no node.
+//! The `fault` scenario of `fs-node bench`. It times page faults that a node serves from its cache, and compares them
+//! with *bare* faults, whose handler answers at once without a node. A *turn* is one timed measurement of both.
 //!
 //! All threads run on one processor, because waking a thread on another takes longer than a fault.
 

@@ -1,4 +1,6 @@
-//! The benchmark's results, as tables and as JSON.
+//! The results of `fs-node bench`, as tables and as JSON. A *case* is one variant of a scenario, such as reads of 4
+//! KiB. It is measured several times, and each measurement is a *turn*. Its *floor* is the baseline that it is compared
+//! with.
 
 use std::fmt;
 use std::num::NonZero;
@@ -11,7 +13,7 @@ use crate::laboratory::columns::align;
 /// All turns of all cases.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
-    /// Processors of this machine.
+    /// The number of processors on the host.
     processors: usize,
     rows: Vec<Row>,
 }
@@ -54,7 +56,7 @@ struct Summary<'a> {
     /// The median of that fraction over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     median_share: Option<f64>,
-    /// The percentage of operations in which the policy gave up direct I/O: the median over the turns.
+    /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks_percent: Option<f64>,
 }

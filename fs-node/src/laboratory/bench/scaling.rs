@@ -1,4 +1,5 @@
-//! Measures a growing number of nodes that work concurrently and do not contend for locks.
+//! The `scaling` scenario of `fs-node bench`. It measures a growing number of filesystem nodes that work concurrently
+//! and do not contend for locks. A *turn* is one timed measurement, here without a baseline (`floor`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The nodes of a benchmark, and files for them.
+//! The fixture of `fs-node bench`, called its *stage*: the filesystem nodes that are measured, and their files.
 
 use std::path::{Path, PathBuf};
 
@@ -50,7 +50,7 @@ impl Stage {
         self.volume.parent().expect("a file is in a directory")
     }
 
-    /// Creates a fully allocated file.
+    /// Creates a fully allocated file, and returns its inode number.
     pub(super) fn file(&self, name: &str, bytes: usize) -> Result<u64, BenchError> {
         let task = self.first().task("files");
         let inode = task.create_file(task.root(), name)?;

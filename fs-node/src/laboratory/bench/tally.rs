@@ -1,4 +1,6 @@
-//! Counts and times operations.
+//! Counts and times the operations of `fs-node bench`. A *turn* is one timed measurement of a benchmark case. It has a
+//! *tally* of timings for each filesystem node, and may have one for the *floor*, the baseline that the nodes are
+//! compared with.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
@@ -78,7 +80,7 @@ pub(super) struct Turn {
     pub(super) nodes: Vec<Tally>,
     /// The baseline: the same work without a node, or by a single node.
     pub(super) floor: Option<Tally>,
-    /// The nodes' operations in which the policy gave up direct I/O, if the case counts them.
+    /// How many operations fell back from direct I/O to avoid a deadlock, if the case counts them.
     pub(super) fallbacks: Option<u64>,
 }
 

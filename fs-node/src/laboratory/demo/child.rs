@@ -1,4 +1,5 @@
-//! The demo's child processes: the nodes and the lock server.
+//! The main functions of the child processes of `fs-node demo`: the filesystem nodes and the lock server. A node takes
+//! *orders* (JSON commands) from the demo, and runs the I/O workload in a set of threads, its *crew*.
 //!
 //! A child never outlives the demo: it exits when its standard input closes, and the kernel kills it if its parent
 //! dies.
@@ -19,7 +20,7 @@ use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::progress::{Progress, break_up};
 
-/// How often a node reports its progress.
+/// The interval at which a node reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 /// Why a node process cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +44,7 @@ pub(crate) enum ChildError {
 struct Running {
     progress: Arc<Progress>,
     tasks: JoinHandle<Vec<ExpectedContents>>,
+    /// The thread that interrupts the tasks' waits for locks, to break a deadlock.
     breaker: Option<JoinHandle<()>>,
 }
 

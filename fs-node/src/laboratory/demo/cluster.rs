@@ -1,4 +1,5 @@
-//! The demo's cluster: a lock server and nodes, each a process, on loopback.
+//! Starts, commands and stops the cluster of `fs-node demo`: a lock server and filesystem nodes, each a child process
+//! on loopback. The demo sends *orders* to a node's standard input, and reads *events* from its standard output.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

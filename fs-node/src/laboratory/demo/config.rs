@@ -1,4 +1,5 @@
-//! The settings of a demo.
+//! The settings of `fs-node demo`, which runs a direct I/O workload on a local cluster once for each locking *policy*,
+//! to show which policies deadlock.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,20 +10,21 @@ use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DemoConfig {
+    /// The numbers of nodes, tasks and files, and the size of an I/O.
     pub(crate) layout: Layout,
-    /// How long each policy runs its cross group.
+    /// How long the main workload, `cross`, runs under each policy.
     pub(crate) length: Duration,
     /// The policies, in the order in which they run.
     pub(crate) policies: Vec<Policy>,
     /// The seed of all random choices.
     pub(crate) seed: u64,
-    /// `None`: a temporary volume.
+    /// The volume to use, or `None` for a temporary one.
     pub(crate) volume: Option<PathBuf>,
-    /// Where the deadlock is drawn.
+    /// The file that gets a picture of the first deadlock.
     pub(crate) svg: PathBuf,
     /// Whether the result is one JSON document.
     pub(crate) json: bool,
-    /// A fixed minimum hold time.
+    /// The minimum time for which a node keeps a lock that another node wants, or `None` for the nodes' default.
     pub(crate) hold_ms: Option<u64>,
 }
 

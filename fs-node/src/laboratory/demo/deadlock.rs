@@ -1,4 +1,4 @@
-//! Finds deadlocks in the lock server's graph, and describes them.
+//! Finds deadlocks in the lock server's wait-for graph, and describes them for the output of `fs-node demo`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use dlm_locks::{Role, Servers};
 use serde::Serialize;
 use tokio::time::timeout;
 
-/// The timeout for the lock server's reply. The server waits half a second for a slow node, and samples twice.
+/// The timeout for the lock server's reply. The server waits 0.5 s for a slow node, and samples the graph twice.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 /// One wait of a deadlock.
@@ -26,7 +26,7 @@ pub(crate) struct EdgeReport {
     pub(crate) holds: String,
     /// The purpose of the hold: `operation`, `pin` or `fault`.
     pub(crate) role: &'static str,
-    /// How many pages the holder has pinned under it.
+    /// How many pages the holder has pinned in memory under the lock.
     pub(crate) pins: u32,
     /// How long the waiter has waited, in microseconds.
     pub(crate) waited_us: u64,

@@ -1,4 +1,5 @@
-//! The errors that end a demo early.
+//! The errors that end `fs-node demo` early. The demo runs a lock server and filesystem nodes as child processes, and
+//! gives them workloads (`group`) under several locking policies.
 
 use std::io;
 

@@ -1,8 +1,11 @@
-//! `fs-node demo`: shows that direct I/O deadlocks a cluster under the policy `block`, and not under the others.
+//! `fs-node demo`: shows that direct I/O can deadlock a cluster if its buffer is a mapping of another file, because it
+//! then needs the locks of two files. A *policy* is a way to take these locks. `block` simply waits for them and
+//! deadlocks, and the other policies do not.
 //!
 //! The demo starts a lock server and nodes on a shared volume, each as a process of this program ([`child`]). For each
-//! policy it runs the workload groups `cross` and `same-file` ([`phase`]), watches the lock graph ([`deadlock`]), stops
-//! the nodes, and compares the volume with the written data ([`audit`]). It leaves no process or temporary file behind.
+//! policy it runs two workloads, called *groups* ([`phase`]): in `cross` the buffers map other files, and in
+//! `same-file` they map the file itself or are private. It watches the lock graph ([`deadlock`]), stops the nodes, and
+//! compares the volume with the written data ([`audit`]). It leaves no process or temporary file behind.
 
 mod audit;
 pub(crate) mod child;

@@ -1,4 +1,5 @@
-//! Prepares, starts, monitors and stops a *phase*: the run of one workload group under one policy.
+//! Prepares, starts, monitors and stops one *phase* of `fs-node demo`: all nodes run one direct I/O workload (a
+//! *group*) under one locking *policy*. The policy `block` is expected to deadlock.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::laboratory::workload::layout::Layout;
 use crate::laboratory::workload::{Group, Plan};
 use dlm_admin::nodes::{Errors, Tally};
 
-/// A run is aborted if no operation completes for this long. No lock is held for even a hundredth of it.
+/// A run is aborted if no operation completes for this long. No lock is held for even a hundredth of this time.
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// The demo checks for deadlocks if no operation completes for this long.
 const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The number of per-node counts shown. More do not fit on a line.
 const NODES_SHOWN_MAX: usize = 6;
 const READS_PERCENT: u8 = 50;
-/// The timeout for the initial write of the regions.
+/// The timeout for the preparation, in which each task fills its own regions of the files.
 const PREPARE_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]

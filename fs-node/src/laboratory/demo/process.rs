@@ -1,5 +1,5 @@
-//! The demo's handle on a child process: its input, its output, and the tail of its standard error. Signals reach only
-//! the demo, which then ends its children.
+//! The handle of `fs-node demo` on a child process (a node or the lock server): its input, its output, and the tail of
+//! its standard error, called its *last words*. Signals reach only the demo, which then ends its children.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;

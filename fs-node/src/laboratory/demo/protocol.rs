@@ -1,5 +1,5 @@
-//! The protocol between the demo and its nodes: one JSON message per line on the node's standard input and output. A
-//! node stops when its input closes.
+//! The protocol between `fs-node demo` and the filesystem nodes that it starts as child processes: one JSON message per
+//! line on the node's standard input and output. A node stops when its input closes.
 
 use fs_node::Policy;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -12,7 +12,7 @@ use dlm_admin::nodes::{Errors, Tally};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Order {
-    /// Follow this policy, start the plan's tasks, write their regions, and wait.
+    /// Use this locking policy, start the workload's tasks, let each fill its part of the files, and wait for `Start`.
     Prepare {
         #[serde(serialize_with = "policy_name", deserialize_with = "policy_named")]
         policy: Policy,

@@ -1,4 +1,6 @@
-//! The demo's final report: one record per policy and group, for JSON and for the table.
+//! The final report of `fs-node demo`, for JSON and for the table. It has one [`Record`] of results for each locking
+//! policy and each workload *group*. In the group `cross`, the buffers of direct I/O map other files. In `same-file`,
+//! they map the file itself or are private.
 
 use fs_node::Policy;
 use serde::Serialize;
@@ -35,16 +37,16 @@ pub(crate) struct Record {
     pub(crate) p99_us: u64,
     /// The maximum latency.
     pub(crate) max_us: u64,
-    /// Times an operation restarted from its current position.
+    /// How many times an operation restarted from its current position.
     pub(crate) retries: u64,
     pub(crate) trylock_failed: u64,
-    /// Times locks were dropped and taken again.
+    /// The number of *lock cycles*, in which a task drops its locks and takes them again in order.
     pub(crate) lock_cycles_total: u64,
-    /// The most lock cycles in one operation.
+    /// The maximum number of lock cycles in one operation.
     pub(crate) lock_cycles_max: u32,
-    /// Operations through bounce memory.
+    /// Operations that copied their data through a private bounce buffer.
     pub(crate) bounced: u64,
-    /// Operations that reached their policy's bound.
+    /// Operations that reached their policy's limit of retries, and gave up direct I/O.
     pub(crate) fallbacks: u64,
     /// All lock operations sent and callbacks received during the run, divided by `ops`.
     pub(crate) lock_messages_per_op: f64,
@@ -52,7 +54,7 @@ pub(crate) struct Record {
     pub(crate) node_share_min_max: [f64; 2],
     /// Pages with wrong contents, found during the run or on the volume afterwards.
     pub(crate) data_errors: u64,
-    /// Operations that failed, were short, or broke their policy's bound.
+    /// Operations that failed, were short, or exceeded their policy's limit.
     pub(crate) io_errors: u64,
     /// Descriptions of the first few data and I/O errors.
     pub(crate) errors: Vec<String>,

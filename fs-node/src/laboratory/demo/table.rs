@@ -1,4 +1,4 @@
-//! The demo's table: a line for each policy, a column for each number.
+//! Renders the result table of `fs-node demo`: a row for each locking policy, and a column for each statistic.
 
 use std::fmt::Write;
 

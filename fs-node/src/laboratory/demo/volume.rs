@@ -1,4 +1,5 @@
-//! The demo's volume. The demo never overwrites a user's data.
+//! Prepares the gfs2 volume for `fs-node demo` and `fs-node bench`: creates a temporary one, or checks the one that the
+//! user gave. It never overwrites a user's data.
 
 use std::fs::File;
 use std::io::{self, Write};

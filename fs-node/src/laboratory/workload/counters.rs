@@ -1,8 +1,10 @@
-//! The counters group: all tasks of all nodes map the same pages, and each task changes its own word in them.
+//! The `counters` workload, a stress test of shared mappings: all tasks of all nodes map the same pages, and each task
+//! changes its own word in them.
 //!
 //! The counters are in the first `io_pages` pages of every file. Each task has one word in each page, so a page that
-//! moves between nodes must arrive intact every time. Each word is a stamp, so a lost or misplaced store is detected at
-//! once.
+//! moves between nodes must arrive intact every time. Each word is a *stamp*, which encodes its writer, position and
+//! sequence number, so a lost or misplaced store is detected at once. A task's `ledger` records what it wrote, and its
+//! `witness` what it last saw of other tasks' words.
 
 use rand::Rng;
 

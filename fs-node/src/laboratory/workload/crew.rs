@@ -1,4 +1,5 @@
-//! Starts and stops a *crew*, which is all workload tasks of one node, and adds up their results.
+//! Starts and stops a *crew*, which is all threads (*tasks*) that run a filesystem stress workload on one node, and
+//! adds up their results. Each task writes only its own *regions* of the files, and keeps a *ledger* of what it wrote.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -205,8 +206,8 @@ impl Crew {
     }
 }
 
-/// The gate at which prepared tasks wait until the run starts or is cancelled. Only the first call that opens it or
-/// gives up counts.
+/// The gate at which prepared tasks wait until the run starts or is cancelled. Only the first call of `open` or
+/// `give_up` has an effect.
 #[derive(Debug, Default)]
 struct Gate(OnceLock<bool>);
 

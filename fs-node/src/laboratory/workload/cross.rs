@@ -1,7 +1,9 @@
-//! The cross group: direct I/O on one file whose buffer lies in mappings of other files.
+//! The `cross` workload, which provokes deadlocks between nodes: direct I/O on one file, the *target*, with a buffer
+//! that lies in mappings of other files.
 //!
-//! Every operation needs the target's glock and the glock of each mapping at once, and user space, not
-//! the filesystem, picked the pair. No buffer is a mapping of the target, and none is private.
+//! Every operation needs the target's glock (cluster lock) and those of all mapped files at once, and the application
+//! picks these files. No buffer is a mapping of the target, and no mapping is private. A task writes only its own
+//! *region* of each file, marks the data with sequence numbers, and records these in its `ledger` for later checks.
 
 use fs_node::{Mapping, UserBuf};
 use rand::Rng;
@@ -12,11 +14,11 @@ use super::stamp::{Writer, page_of};
 use super::transfer::{Call, Ended};
 use super::worker::{Worker, load_page, region_buf};
 
-/// The most pages of another task's region that one check reads.
+/// The maximum number of pages of another task's region that one check reads.
 const CHECK_PAGES_MAX: usize = 4;
 
 impl Worker {
-    /// Runs one operation of the group, or one check of another task's data.
+    /// Runs one operation of this workload, or one check of another task's data.
     pub(super) fn cross(&mut self) -> Result<(), Ended> {
         let (checks, list) = (self.rng.random_ratio(1, 8), self.rng.random_ratio(2, 7));
         match (checks, self.reads(), list) {

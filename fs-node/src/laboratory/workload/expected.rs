@@ -1,4 +1,6 @@
-//! A writer's *ledger*: the sequence numbers that it expects in each page of its own regions.
+//! A *ledger* lets a stress workload detect lost or corrupted writes. Each task (*writer*) owns a *region* of every
+//! file, and fills it with *stamps*: words that encode the writer, the position and a sequence number. Its ledger has
+//! the sequence numbers that it expects in each page.
 //!
 //! An I/O that was interrupted, or failed, may have moved some of its pages or none. From then on a page
 //! may carry any number from the last that was certain to the last that was attempted.
@@ -15,7 +17,7 @@ use super::stamp::{PageWords, Stamp, Writer};
 pub(crate) struct ExpectedContents {
     writer: Writer,
     files: Vec<Vec<Legal>>,
-    /// The writer's other counters: see [`Account`].
+    /// The writer's counters for the workloads on directories and names. [`Account`] gives their indexes.
     numbers: Vec<Legal>,
 }
 
@@ -30,7 +32,7 @@ impl ExpectedContents {
         }
     }
 
-    /// Converts from the wire's form. Returns `None` if that does not fit the layout.
+    /// Converts from the form that is sent over the network. Returns `None` if that does not fit the layout.
     pub(crate) fn of_parts(layout: &Layout, mut parts: nodes::Ledger) -> Option<Self> {
         let (node, task) = (parts.node, parts.task);
         let numbers = parts.files.pop()?;
@@ -47,7 +49,7 @@ impl ExpectedContents {
         })
     }
 
-    /// Converts to the wire's form, in which the counters follow the files.
+    /// Converts to the form that is sent over the network, in which the counters follow the files.
     pub(crate) fn into_parts(mut self) -> nodes::Ledger {
         self.files.push(self.numbers);
         nodes::Ledger {

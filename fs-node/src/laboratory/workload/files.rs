@@ -1,4 +1,4 @@
-//! A workload's files and their mappings.
+//! Creates and maps the files on which the tasks of a stress workload do their I/O.
 //!
 //! The files have their own directory, and stay there after the run. The first node creates them, and the others find
 //! them.
@@ -10,7 +10,7 @@ use super::layout::{Layout, PAGE_BYTES};
 
 /// The directory's name, in the root.
 pub(crate) const DIRECTORY: &str = "workload";
-/// The file in that directory to which lock holders write their tokens.
+/// The file in that directory to which each holder of a lock writes its fencing token, to check mutual exclusion.
 const WITNESS: &str = "witness";
 
 /// Returns a file's name in the directory.

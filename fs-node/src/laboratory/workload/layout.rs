@@ -1,7 +1,8 @@
-//! The division of files among tasks.
+//! How a stress workload divides its files among its tasks, so that each task can verify its own data.
 //!
 //! Every file has one region for each task of each node, and only the owner writes it. A region has two or more parts,
-//! each the size of one I/O. A stamp numbers its page within the part, so the same words are valid in any part of any
+//! each the size of one I/O. Every word that a task writes is a *stamp*, which encodes the writer, the position and a
+//! sequence number. The position counts from the start of the part, so the same words are valid in any part of any
 //! file. Data can thus be copied between files and parts without new stamps.
 
 use std::fmt;
@@ -10,13 +11,14 @@ use serde::{Deserialize, Serialize};
 
 /// Bytes in a page, which is also the unit of all I/O here.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// The most nodes. The demo starts a process for each on one machine.
+/// The maximum number of nodes. The demo starts a process for each on one machine.
 pub(crate) const NODES_MAX: usize = 16;
-/// The most tasks on a node: a thread each.
+/// The maximum number of tasks on a node. Each is a thread.
 pub(crate) const TASKS_MAX: usize = 32;
-/// The most files: each is mapped as a whole by every node.
+/// The maximum number of files. Each is mapped as a whole by every node.
 pub(crate) const FILES_MAX: usize = 256;
-/// The most pages in one I/O (4 MiB): far above any window or chunk that the node uses.
+/// The maximum number of pages in one I/O (4 MiB), which is half of a region with two parts. It is far larger than the
+/// pieces into which the node splits an I/O.
 pub(crate) const HALF_PAGES_MAX: usize = 1024;
 
 /// The workload's geometry, the same on all nodes.
@@ -24,13 +26,13 @@ pub(crate) const HALF_PAGES_MAX: usize = 1024;
 pub(crate) struct Layout {
     /// How many nodes, 1 to [`NODES_MAX`].
     pub(crate) nodes: usize,
-    /// Tasks on each, 1 to [`TASKS_MAX`].
+    /// Tasks on each node, 1 to [`TASKS_MAX`].
     pub(crate) tasks: usize,
     /// How many files, 2 to [`FILES_MAX`].
     pub(crate) files: usize,
     /// Pages in one I/O, 1 to [`HALF_PAGES_MAX`].
     pub(crate) io_pages: usize,
-    /// I/Os in a region, at least 2.
+    /// The number of parts in a region, at least 2.
     pub(crate) part_ios: usize,
 }
 

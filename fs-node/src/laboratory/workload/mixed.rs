@@ -1,5 +1,5 @@
-//! The mixed group: accesses the same pages in turn by buffered I/O, direct I/O, loads and stores. The buffers are
-//! plain memory or mappings of other files.
+//! The `mixed` workload, a stress test of cache coherence: it accesses the same pages by a random mix of buffered I/O,
+//! direct I/O, loads and stores, and verifies the data. The buffers are plain memory or mappings of other files.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use super::transfer::{Call, Ended};
 use super::worker::Worker;
 
 impl Worker {
-    /// Runs one operation of the group, or one check of another task's data.
+    /// Runs one operation of this workload, or one check of another task's data.
     pub(super) fn mixed(&mut self) -> Result<(), Ended> {
         if self.rng.random_ratio(1, 8) {
             return self.check_others();

@@ -1,4 +1,6 @@
-//! Workloads that exercise every case of the direct-I/O protocol, and check the data they read.
+//! Stress workloads for the cluster filesystem. They exercise every locking case of direct I/O with mapped buffers, as
+//! well as ordinary file operations, and check the data they read. A *group* is one kind of workload, and a *task* is
+//! one thread that runs it.
 //!
 //! See [`layout`] and [`stamp`] for the files' contents, and [`ring`] for the choice of files; [`cross`],
 //! [`same_file`], [`counters`], [`mixed`] and [`names`] for the operations; [`worker`] for one task and [`crew`] for
@@ -41,14 +43,15 @@ pub(crate) struct Plan {
     pub(crate) node: u8,
     /// The percentage of operations that read.
     pub(crate) reads_percent: u8,
-    /// Whether to check an operation's lock cycles against its number of mappings, the bound that `ordered` promises.
+    /// Whether to check that an operation has no more *lock cycles* than mappings in its buffer, as the locking policy
+    /// `ordered` promises. In a lock cycle, a task drops its locks and takes them again in order.
     pub(crate) bounded: bool,
     /// The run number for the mutual exclusion check, which uses a file of its own. `None` disables the check.
     pub(crate) turns: Option<u64>,
 }
 
 impl Plan {
-    /// Returns whether tasks have regions in mapped files. Pure namespace workloads have none.
+    /// Returns whether each task owns a region of the mapped files. Pure namespace workloads have none.
     pub(crate) const fn has_regions(&self) -> bool {
         !matches!(
             self.group,

@@ -1,4 +1,5 @@
-//! The progress of a node's tasks: operations per tenth of a second, and the longest stall.
+//! Tracks the progress of the tasks that run a stress workload on one node: operations per tenth of a second, and the
+//! longest stall. Also stops the tasks, and interrupts their waits for locks to break a deadlock.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,10 +11,10 @@ use fs_node::Node;
 
 /// How long an interrupt lasts: enough to reach every waiting task.
 const INTERRUPT_FOR: Duration = Duration::from_millis(10);
-/// The pause between interrupts: several times the locks' hold time.
+/// The pause between interrupts: several times the minimum time for which a node keeps a lock.
 const INTERRUPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The state that a crew's running tasks share.
+/// The state that a node's running tasks share.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pace: Mutex<Pace>,

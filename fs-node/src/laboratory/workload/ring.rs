@@ -1,12 +1,13 @@
-//! Chooses each operation's files so that the waits form rings.
+//! Chooses the files for the workloads that provoke deadlocks. Each operation does I/O on one file, the *target*, with
+//! a buffer that is mapped from others, and so needs the locks of all of them. The nodes' waits then form a ring.
 //!
 //! Node `i` of `n` reads and writes the files `f` with `f % n == i`. Its buffers are mappings of other nodes' files,
 //! mostly the next node's: node 0 holds one of its files and needs one of node 1, which holds that and needs one of
-//! node 2, and so on back to node 0. Since the ring wraps from the last file to the first, the second lock is in order
-//! for some operations and out of order for others.
+//! node 2, and so on back to node 0. Since the ring wraps from the last file to the first, the second lock follows the
+//! lock order (by inode number) for some operations and out of order for others.
 //!
-//! All tasks of a node list files in the same order, which differs between nodes. So every deadlock spans nodes, and no
-//! single kernel's lock manager would see it.
+//! In a buffer list (an iovec), all tasks of a node put the files in the same order, which differs between nodes. So
+//! every deadlock spans nodes, and no single kernel's lock manager would see it.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -148,7 +149,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_list_covers_its_range_in_the_nodes_order(
+        fn a_buffer_list_covers_its_range_with_other_files_in_the_nodes_order(
             nodes in 1_usize..6, more in 0_usize..6, pages in 1_usize..12, seed: u64,
         ) {
             let layout = Layout::of_two_parts(nodes, 1, (nodes + more).max(2), 8);

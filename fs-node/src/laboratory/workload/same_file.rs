@@ -1,8 +1,11 @@
-//! The same-file group: the buffer is a mapping of the file that is being read or written, at the same range or
-//! another. It also covers private mappings, mixed buffer lists and buffered I/O.
+//! The `same-file` stress workload: the buffer of an I/O is a mapping of the file that is being read or written, at the
+//! same range or another. It also covers private mappings, mixed buffer lists and buffered I/O.
 //!
-//! Each of these has hung or failed in some kernel. On gfs2, a direct read into a mapping of the same range never
+//! Each of these cases has hung or failed in some kernel. On gfs2, a direct read into a mapping of the same range never
 //! returns, and bcachefs refuses the corresponding write.
+//!
+//! A task writes only its own *region* of each file, which consists of *parts* the size of one I/O. It marks the data
+//! with sequence numbers, and records these in its `ledger` for later checks.
 
 use fs_node::{Mapping, Protection, Share};
 use rand::Rng;
@@ -13,7 +16,7 @@ use super::transfer::{Call, Ended};
 use super::worker::{Worker, load_page, region_buf};
 
 impl Worker {
-    /// Runs one operation of the group.
+    /// Runs one operation of this workload.
     pub(super) fn same_file(&mut self) -> Result<(), Ended> {
         if self.reads() {
             match self.rng.random_range(0..6) {

@@ -1,4 +1,5 @@
-//! Stamps: every 8-byte word of a workload's file encodes its writer, position and age.
+//! The test data of the stress workloads. Every 8-byte word of their files is a *stamp*, which encodes its writer,
+//! position and age. Each task has its own *region* of a file, which consists of *parts* the size of one I/O.
 //!
 //! | bits | field |
 //! |---|---|
@@ -16,8 +17,8 @@ use super::layout::{HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
 
 /// Words in a page.
 pub(crate) const WORDS: usize = PAGE_BYTES / 8;
-/// The largest sequence number: 33 bits. At a million operations a second it lasts two hours, and a
-/// demo's tasks do some thousands.
+/// The largest sequence number: 33 bits. At a million operations a second it lasts two hours, and a task of the demo
+/// does only some thousands a second.
 pub(crate) const SEQUENCE_MAX: u64 = (1 << 33) - 1;
 
 const _: () = assert!(NODES_MAX <= 32 && TASKS_MAX <= 32, "five bits each");

@@ -1,4 +1,6 @@
-//! Runs a worker's I/O calls, times them, and tallies the results.
+//! Runs the I/O calls of a *worker*, which is one thread of a stress workload. Times them, and counts the results in
+//! the worker's *tally*. The data consists of *stamps*, words that carry a sequence number, and the worker's *ledger*
+//! records which numbers each page may hold.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +12,7 @@ use super::worker::Worker;
 /// Why a worker's operation ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// The node interrupts all waits.
+    /// The node has interrupted all waits for locks, to end the run.
     Interrupted,
     /// The operation failed; the tally has the reason.
     Failed,

@@ -1,8 +1,8 @@
-//! An external check of mutual exclusion: nodes take turns under a lock, and each holder writes its token to a shared
-//! page.
+//! Checks that the lock service gives mutual exclusion while a stress workload runs. The nodes take one lock in
+//! *turns*. During its turn, the holder writes a *mark* with its fencing token to a shared page, and reads it back.
 //!
-//! Nodes access the page directly on the volume, without glocks or the page cache. Exclusion was violated if a holder
-//! finds its mark overwritten, or finds a token that is not older than its own.
+//! Nodes access the page directly on the volume, without the filesystem's locks or the page cache. Exclusion was
+//! violated if a holder finds its mark overwritten, or finds a token that is not older than its own.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -17,7 +17,7 @@ use super::progress::Progress;
 
 /// The lock's name.
 const TURNS: &str = "turns";
-/// How long a holder waits before it rereads its token.
+/// How long a holder waits before it rereads its mark.
 const TURN: Duration = Duration::from_millis(1);
 /// How long a node leaves the lock to others.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -24,7 +24,7 @@ pub(super) struct Unflushed {
 }
 
 impl Unflushed {
-    /// Starts a record if `GLOCKWORK_UNFLUSHED` names a directory.
+    /// Starts an undo log if `GLOCKWORK_UNFLUSHED` names a directory.
     pub(super) fn if_wanted() -> Option<Self> {
         Some(Self {
             directory: std::env::var_os("GLOCKWORK_UNFLUSHED")?.into(),

@@ -1,4 +1,4 @@
-//! Passes raw commands through to a SCSI or NVMe disk.
+//! Passes raw commands through to a SCSI or NVMe disk, for fencing by persistent reservations.
 //!
 //! The calls of `linux/pr.h` are not enough: they cannot read keys, their results differ between kernels, and device
 //! mapper turns "preempt and abort" into a plain preemption.
@@ -17,7 +17,7 @@ const SG_DXFER_FROM_DEV: i32 = -3;
 /// From `linux/nvme_ioctl.h`.
 const NVME_IOCTL_IO_CMD: u32 = 0xc048_4e43;
 
-/// The kernel's default for a disk's commands.
+/// The timeout of a command, which is the kernel's default for disks.
 pub(super) const TIMEOUT_MS: u32 = 30_000;
 
 /// `sg_io_hdr`.
@@ -111,7 +111,7 @@ struct NvmeRequest {
     result: u32,
 }
 
-/// Runs a command with these words 10 and 11, and returns its status. The opcode tells which way `data` goes.
+/// Runs a command with the given dwords 10 and 11, and returns its status. The opcode tells which way `data` goes.
 pub(super) fn nvme(
     disk: &File,
     namespace: u32,

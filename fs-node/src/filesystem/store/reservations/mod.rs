@@ -1,4 +1,5 @@
-//! The device I/O and locking for [`fs_core::reservations`], which makes the decisions.
+//! Fencing by SCSI or NVMe persistent reservations: the disk refuses writes from a machine whose key was removed. This
+//! module does the device I/O and locking, and [`fs_core::reservations`] makes the decisions.
 
 mod kernel;
 mod nvme;

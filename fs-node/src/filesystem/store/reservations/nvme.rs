@@ -1,4 +1,4 @@
-//! The reservation commands of the NVMe base specification. Numbers are little-endian.
+//! Encodes and decodes NVMe's reservation commands, with which nodes fence each other. Numbers are little-endian.
 
 use std::fs::File;
 use std::io;
@@ -12,6 +12,7 @@ const REGISTER: u8 = 0x0d;
 const REPORT: u8 = 0x0e;
 const ACQUIRE: u8 = 0x11;
 const RELEASE: u8 = 0x15;
+/// The reservation type that nodes use: "Write Exclusive - All Registrants".
 const ALL_REGISTRANTS: u8 = 5;
 /// Asks that keys outlast a power cut.
 const PERSIST: u32 = 3 << 30;
@@ -28,7 +29,7 @@ const INVALID_FIELD: u32 = 2;
 const OTHER_HOST_ID_FORMAT: u32 = 0x18;
 const CONFLICT: u32 = 0x83;
 
-/// Room for 2,047 keys.
+/// The size of the buffer for a report. It has room for 2,047 keys.
 const REPORT_BYTES: usize = 128 << 10;
 
 /// The size of a report's entry and the offset of its key, which depend on the size of a host's ID. The report's header
@@ -66,7 +67,7 @@ pub(super) fn read(disk: &impl Transport, namespace: u32) -> io::Result<State> {
     decode(&data, form)
 }
 
-/// Returns whether the disk has followed [`PERSIST`]. Linux's target accepts that request and ignores it.
+/// Returns whether the disk has honoured [`PERSIST`]. Linux's NVMe target accepts that request and ignores it.
 pub(super) fn keeps_keys(disk: &impl Transport, namespace: u32) -> io::Result<bool> {
     Ok(persists(&report(disk, namespace)?.0))
 }
@@ -83,7 +84,7 @@ fn report(disk: &impl Transport, namespace: u32) -> io::Result<(Vec<u8>, Form)> 
     Ok((data, form))
 }
 
-/// Reads the field PTPLS.
+/// Reads a report's field PTPLS (persist through power loss state).
 const fn persists(data: &[u8]) -> bool {
     data[9] == 1
 }
@@ -104,6 +105,7 @@ fn decode(data: &[u8], (entry_bytes, key_at): Form) -> io::Result<State> {
     Ok(State { keys, reservation })
 }
 
+/// Sends `call`. Returns `false` if the disk refuses it with a reservation conflict.
 pub(super) fn send(disk: &impl Transport, namespace: u32, call: Call) -> io::Result<bool> {
     let kind = u32::from(ALL_REGISTRANTS) << 8;
     let (opcode, action, keys) = match call {

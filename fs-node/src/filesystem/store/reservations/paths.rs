@@ -1,5 +1,5 @@
-//! Finds this machine's paths to a device. Commands go to each path directly, because a multipath map fails a call if
-//! one path is down.
+//! Finds this machine's paths to a shared disk, and sends persistent reservation commands over them. Commands go to
+//! each path directly, because a multipath map fails a call if one path is down.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,7 +31,7 @@ pub struct Paths {
 #[derive(Debug)]
 struct OpenPath {
     file: File,
-    /// `None` for SCSI.
+    /// The NVMe namespace id, or `None` for SCSI.
     namespace: Option<u32>,
 }
 
@@ -70,7 +70,7 @@ impl SharedDisk {
     /// Opens the paths that are up.
     ///
     /// # Errors
-    /// If there is none.
+    /// If no path can be opened.
     pub fn paths(&self) -> io::Result<Paths> {
         if !self.is_map {
             return Ok(Paths::new(vec![OpenPath::new(&self.device, &self.sysfs)?]));

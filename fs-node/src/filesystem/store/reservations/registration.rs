@@ -1,5 +1,7 @@
-//! A node's reservation key, and the fencing of other nodes by removing theirs. [`fs_core::reservations`] has the
-//! rules, and [`fs_core::tenure`] defines tenures, bids and beats.
+//! A node's SCSI or NVMe persistent reservation key, and the fencing of other nodes by removing their keys.
+//! [`fs_core::reservations`] has the rules. A *tenure* is a cluster's exclusive use of the volume
+//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *beats*, which are
+//! periodic writes to one sector.
 //!
 //! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace
 //! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
@@ -27,10 +29,12 @@ const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 /// How long a disk may keep executing a command whose reply was lost.
 const COMMAND_MAX: Duration = Duration::from_millis(kernel::TIMEOUT_MS as u64);
 
-/// How often a node whose fence keeps failing asks the nodes for a beat, and how long it waits for one.
+/// How often a node whose fence keeps failing asks the nodes for a beat, to learn whether they can still write.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
+/// How long the node waits for that beat.
 const BEAT_MAX: Duration = Duration::from_secs(5);
 
+/// The delay before a lock request is repeated because the session was busy.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// How many times a refused write is retried. Each time, another path may have appeared.
@@ -46,7 +50,8 @@ pub(crate) struct Registration {
     /// Writes lock this shared, and `mend` exclusively. Holds the state of an unfinished `mend`; no write begins while
     /// there is one.
     writing: RwLock<Option<Mending>>,
-    /// Set once the reservation protects the node. The instant is the origin of the watch's clock.
+    /// Set once the reservation protects the node. `Watch` schedules the periodic checks that the reservation still
+    /// exists, and its clock starts at the instant.
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
@@ -117,8 +122,8 @@ impl Registration {
         }
     }
 
-    /// Waits until the session that owns `key` ends. If it does not, it is not fenced yet, or belongs to another
-    /// machine with the same identity.
+    /// Waits until the session that owns `key` ends. A session that does not end is not fenced yet, or belongs to
+    /// another machine with the same identity.
     async fn await_end(&self, key: Key) -> io::Result<()> {
         match timeout(PREDECESSOR_MAX, self.nodes.lock(lock_of(key), Mode::Pr)).await {
             Ok(ended) => ended.map(drop).map_err(io::Error::other),

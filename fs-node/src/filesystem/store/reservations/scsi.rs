@@ -1,4 +1,4 @@
-//! PERSISTENT RESERVE IN and OUT, as specified in SPC-4. Numbers are big-endian.
+//! Encodes and decodes SCSI's PERSISTENT RESERVE IN and OUT (SPC-4), which fence nodes. Numbers are big-endian.
 
 use std::fs::File;
 use std::io;
@@ -13,6 +13,7 @@ const RESERVE_IN: u8 = 0x5e;
 const RESERVE_OUT: u8 = 0x5f;
 const READ_KEYS: u8 = 0;
 const READ_RESERVATION: u8 = 1;
+/// The reservation type that nodes use: "Write Exclusive - All Registrants".
 const ALL_REGISTRANTS: u8 = 7;
 
 const GOOD: u8 = 0;
@@ -30,17 +31,17 @@ const ILLEGAL_REQUEST: u8 = 5;
 const UNIT_ATTENTION: u8 = 6;
 const ABORTED_COMMAND: u8 = 0xb;
 
-/// Additional sense codes. A port that has yet to take the disk over can answer with the first.
+/// Additional sense codes. A port that has yet to take the disk over can answer with `UNIT_NOT_SUPPORTED`.
 const UNIT_NOT_SUPPORTED: u8 = 0x25;
 const NO_MEDIUM: u8 = 0x3a;
 
 /// The host statuses that `scsi/scsi_status.h` calls permanent. All others blame the adapter or the transport.
 const HOST_FAILURES: RangeInclusive<u16> = 0x10..=0x13;
 
-/// Room for 2,047 keys.
+/// The size of the buffer for a report. It has room for 2,047 keys.
 const REPORT_BYTES: u16 = 16 << 10;
 
-/// A disk reports each unit attention, such as for a removed key, by rejecting one command.
+/// Attempts per command. A disk reports each unit attention, such as for a removed key, by rejecting one command.
 const ATTEMPTS: usize = 16;
 
 /// Sends commands to a disk. Tests implement it with a scripted disk.
@@ -68,6 +69,7 @@ pub(super) fn read(disk: &impl Transport) -> io::Result<State> {
     })
 }
 
+/// Sends `call`. Returns `false` if the disk refuses it with a reservation conflict.
 pub(super) fn send(disk: &impl Transport, call: Call) -> io::Result<bool> {
     let (action, kind, own, other) = match call {
         Call::Register { own, new } => (0, 0, own, new),
@@ -77,7 +79,7 @@ pub(super) fn send(disk: &impl Transport, call: Call) -> io::Result<bool> {
     };
     let mut data = [0; 24];
     data[..16].copy_from_slice([own.0, other.0].map(u64::to_be_bytes).as_flattened());
-    // APTPL. A disk that forgot its reservation in a power cut would let fenced machines write.
+    // APTPL keeps the reservation through a power cut. A disk that forgot it would let fenced machines write.
     data[20] = matches!(call, Call::Register { .. }).into();
     let command = [
         RESERVE_OUT,

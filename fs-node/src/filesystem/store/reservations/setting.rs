@@ -1,5 +1,7 @@
-//! Reads and writes the setting that makes a volume's nodes use reservations. The volume stores it as several
-//! [`Marks`].
+//! Reads and writes the setting that makes a volume's nodes fence by SCSI or NVMe persistent reservations. Because
+//! `fsck.gfs2` can erase the setting, the volume stores it as three [`Marks`]: the *setting* itself in a sector before
+//! the superblock, a *copy* in the block of the system inode `inum`, and a *seal*, a sector whose presence shows that
+//! the setting was not erased.
 
 use std::io;
 use std::path::Path;

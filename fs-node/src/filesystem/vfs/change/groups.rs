@@ -1,4 +1,5 @@
-//! Finds and locks the resource groups that an operation needs.
+//! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks. The operation's *goal* is
+//! the block that it wants to allocate near.
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{HolderFlags, Role, State};
@@ -32,7 +33,7 @@ impl Change<'_> {
     }
 
     /// Locks another group with free blocks: the goal's, then this node's preferred ones, then any. The first pass uses
-    /// only trylocks, and leaves the goal's group to a node that has it: both may be adding files to one directory.
+    /// only trylocks, and does not take the goal's group from another node: both may be adding files to one directory.
     pub(super) fn find_space(&mut self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         let near = filesystem.volume.index().group_of(self.goal);
@@ -96,7 +97,7 @@ impl Change<'_> {
         // Another thread's flush may have ended during the first search, so there is always a second.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
         if was_last && !volume.log().has_pending() && !self.await_freeing()? {
-            // A closed group may have had room.
+            // A group that is unusable because of damage may have had room.
             let damage = self.filesystem.groups.damage.of_any_group();
             return Err(self
                 .filesystem
@@ -117,7 +118,7 @@ impl Change<'_> {
         Ok(std::mem::replace(&mut self.groups_known, count) < count)
     }
 
-    /// Returns whether a held group has free blocks and is sound.
+    /// Returns whether a held group has free blocks and is undamaged.
     fn has_room(&self, group: usize) -> Result<bool, IoError> {
         let free = self.free(group);
         if matches!(free, Ok(0)) {
@@ -132,7 +133,7 @@ impl Change<'_> {
         }
     }
 
-    /// Returns a held group's free block count, from its value block if that is valid, or else from its header.
+    /// Returns a held group's free block count, from its lock value block if that is valid, or else from its header.
     pub(super) fn free(&self, group: usize) -> Result<u32, IoError> {
         let value = self.held[&group].value();
         let decoded = GroupValue::decode(&value.bytes).filter(|_| value.valid);

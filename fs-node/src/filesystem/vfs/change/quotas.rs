@@ -1,4 +1,5 @@
-//! Locks, checks and publishes the quotas that an operation affects.
+//! Locks and checks the disk quotas that an operation affects. A node collects its changes of usage locally, and
+//! *publishes* them by adding them to the quota file that all nodes share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use crate::filesystem::error::IoError;
 
 impl Change<'_> {
     /// Locks the affected quotas and checks their limits. Returns `false` if the operation must run again: quotas
-    /// precede groups in the lock order, so locking a missing quota releases the groups.
+    /// precede resource groups in the lock order, so locking a missing quota releases the resource groups.
     pub(super) fn hold_quotas(&mut self, used: &BTreeMap<QuotaId, i64>) -> Result<bool, IoError> {
         let Some(quotas) = &self.filesystem.quotas else {
             return Ok(true);

@@ -1,6 +1,7 @@
-//! Free blocks that a node sets aside for new inodes, so that it can prefetch their glocks.
+//! *Spares* are free blocks that a node sets aside for new inodes, so that it can prefetch their glocks (cluster locks)
+//! while a program creates many files.
 //!
-//! Nothing depends on this: the blocks stay free on the volume, and any node may take them and their glocks.
+//! This is only an optimisation: the blocks stay free on the volume, and any node may take them and their glocks.
 
 use std::mem::take;
 use std::time::Duration;
@@ -16,9 +17,9 @@ use crate::filesystem::vfs::inodes::iopen;
 
 /// A node sets blocks aside once it has made this many inodes without a pause of a second or two.
 const SERIES_MIN: u32 = 16;
-/// How many blocks it adds once a group has fewer than that left.
+/// How many spares the node adds at a time, when a resource group has no more than this many left.
 const BATCH: u32 = 32;
-/// The most blocks in all groups together.
+/// The node adds no spares while it has this many in all groups together.
 const SPARES_MAX: usize = 512;
 
 impl Filesystem {
@@ -51,7 +52,7 @@ impl Filesystem {
 }
 
 impl Change<'_> {
-    /// Takes a block of the source group, and sets further ones aside if few are left.
+    /// Takes a spare from the resource group that the operation allocates from, and sets more aside if few are left.
     fn take_spare(&self) -> Option<u64> {
         let filesystem = self.filesystem;
         let group = filesystem.volume.index().groups()[self.source?];

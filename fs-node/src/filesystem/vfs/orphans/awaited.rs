@@ -12,15 +12,16 @@ use std::time::{Duration, Instant};
 use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State as GlockState};
 
-/// How long after the last unlink or freed block an allocation waits. An inode that takes longer is probably open.
+/// How long an allocation waits after the last unlink or freed block. An inode that takes longer is probably open.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// How long an allocation waits for other nodes in all. They may never stop unlinking, or be dead.
 const ASKING_MAX: Duration = Duration::from_secs(10);
-/// The longest pause between two searches for space meanwhile.
+/// The longest sleep between two searches for space while an allocation waits for other nodes.
 const ASKING_PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The kernel's gfs2 has no such glock, and uses only low numbers of this type.
+/// The glock (cluster lock) by which a node announces that it is freeing inodes. The kernel's gfs2 has no such glock,
+/// and uses only low numbers of this type.
 const FREEING: GlockName = GlockName {
     kind: GlockType::Nondisk,
     number: 64,
@@ -35,7 +36,7 @@ pub(crate) enum Asking {
 }
 
 impl Asking {
-    /// Waits a little for other nodes, and returns whether another search is worthwhile. The caller holds no group.
+    /// Waits briefly for other nodes, and returns whether to search again. The caller holds no resource group.
     pub(crate) fn wait(&mut self, glocks: &Glocks, owner: Owner) -> Result<bool, GlockError> {
         let since = match *self {
             Self::NotYet => Instant::now(),
@@ -65,6 +66,7 @@ const fn request(state: GlockState, flags: HolderFlags, owner: Owner) -> HolderR
     }
 }
 
+/// The progress of this node's background freeing, for which its own allocations wait.
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
     state: Mutex<State>,
@@ -77,9 +79,10 @@ struct State {
     inodes: BTreeSet<u64>,
     /// Whether an inode is being freed, which on a busy device may take longer than [`PATIENCE`].
     is_busy: bool,
+    /// A counter that grows whenever the freeing makes progress.
     steps: u64,
     last: Option<Instant>,
-    /// The hold of [`FREEING`].
+    /// The holder of [`FREEING`] in SH.
     announcement: Option<Holder>,
     is_closed: bool,
 }

@@ -1,4 +1,5 @@
-//! Finding unlinked inodes, and a single attempt to free one.
+//! Finds unlinked inodes in the bitmaps, and makes a single attempt to free one. As in gfs2, each node that uses an
+//! inode holds its *iopen* glock (a cluster lock) in SH, so a node that gets that glock in EX may free the inode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +62,8 @@ impl Filesystem {
         attempt
     }
 
-    /// Tries the iopen glocks of several inodes in one round trip, ahead of [`Self::try_to_free`]. Returns the inodes
-    /// that other nodes hold, and have now been asked to give up.
+    /// Trylocks the iopen glocks of several inodes in one round trip, ahead of [`Self::try_to_free`]. Returns the
+    /// inodes that other nodes hold, and have now been asked to give up.
     pub(super) fn find_held(&self, owner: Owner, mut numbers: Vec<u64>) -> Vec<u64> {
         numbers.retain(|&number| {
             self.cache.is_idle(number)
@@ -92,7 +93,7 @@ impl Filesystem {
             && self.cache.evict(number)
     }
 
-    /// Writes a pending time, which is safe only while the iopen glock keeps other nodes from freeing the inode.
+    /// Writes a pending mtime, which is safe only while the iopen glock keeps other nodes from freeing the inode.
     fn settle(&self, owner: Owner, number: u64) -> Result<(), IoError> {
         let Some(cached) = self
             .cache
@@ -193,15 +194,16 @@ impl Filesystem {
         self.check_group(at).map(|()| holder)
     }
 
-    /// Lists the unlinked inodes in the group with index `at` that no living node is trying to free, and perhaps
-    /// others.
+    /// Lists the unlinked inodes in the group with index `at` that no live node is trying to free. The list may also
+    /// include other unlinked inodes.
     pub(super) fn find_orphans(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
         // The search ends with the last group that the node knows.
         if at + 1 == self.volume.index().groups().len() {
             self.catch_up(owner)?;
         }
         let mut found = Vec::new();
-        // A replay writes in place, and so does a node before it gives up on an inode.
+        // This check needs no glock: a journal replay writes the bitmaps to their place on the device, and so does a
+        // node before it stops trying to free an inode.
         if !self.volume.may_have_unlinked(at) {
             return Ok(found);
         }

@@ -1,22 +1,23 @@
 //! Publishes the statfs and quota changes that dead nodes left with their journals: adds them to the volume's totals.
 //!
-//! That needs the journal's glock. A node only tries it, because an owner never releases it and publishes the changes
-//! itself. But a failed try does not prove that there is an owner: the lock's master may not have purged the dead
-//! session yet, or a mounting node may be checking the journal. So the node keeps trying for a while.
+//! That needs the journal's glock (a cluster lock). A node uses only a trylock, because a live node that owns the
+//! journal never releases the glock, and publishes the changes itself. But a failed trylock does not prove that there
+//! is an owner: the lock's master may not have purged the dead session yet, or a mounting node may be checking the
+//! journal. So the node keeps trying for a while.
 
 use std::time::{Duration, Instant};
 
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
-/// The pause between attempts doubles from the first value to the last, which makes about a minute in all. After that,
-/// the next node to mount the volume publishes the remaining changes.
+/// The pause between attempts doubles from `PAUSE_FIRST` up to `PAUSE_MAX`, which makes about a minute in all. After
+/// that, the next node to mount the volume publishes the remaining changes.
 const PAUSE_FIRST: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_secs(40);
 /// The longest pause of a node that is leaving.
 const PAUSE_MAX_LEAVING: Duration = Duration::from_millis(256);
 
-/// The journals that this node has not obtained since the last replay.
+/// The journals whose changes this node still has to publish after a replay, and the schedule of its attempts.
 pub(super) struct Inheritance {
     journals: Vec<usize>,
     due: Instant,

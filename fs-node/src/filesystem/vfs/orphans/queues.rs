@@ -1,4 +1,5 @@
-//! The work queues of the two threads that deal with unlinked inodes.
+//! The work queues of a node's two background threads for unlinked inodes. One thread frees such inodes. The other
+//! evicts from this node's cache the inodes that another node wants to free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +17,11 @@ use crate::filesystem::locked;
 /// How often to recheck inodes that are still in use on this node.
 pub(super) const USERS_CHECK_EVERY: Duration = Duration::from_millis(200);
 
-/// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
-/// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
+/// The maximum number of inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the
+/// inode itself. Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
 pub(super) const BACKLOG_MAX: usize = 128;
 
-/// The most inodes that a node remembers for its unmount. If there are more, the unmount searches all groups.
+/// The maximum size of `Orphans::doubtful`. If the set is full, the unmount searches all resource groups.
 pub(super) const DOUBTFUL_MAX: usize = 16_384;
 
 /// Reports inodes that another node wants to free.
@@ -42,8 +43,8 @@ pub(crate) struct Orphans {
     pub(super) backlog: OnceLock<SyncSender<()>>,
     /// `None` stops the thread.
     pub(super) wanted: Worker<Option<u64>>,
-    /// Unlinked inodes that may leak, because each node that has them leaves them to another. This node tries them
-    /// again when it unmounts.
+    /// Unlinked inodes that may leak, because each node that uses them may count on another node to free them. This
+    /// node tries them again when it unmounts.
     doubtful: Mutex<BTreeSet<u64>>,
     /// Whether there may be unlinked inodes that only a search finds. If this is set when the node leaves, the next
     /// mount searches.
@@ -101,7 +102,7 @@ pub(super) enum Work {
     Inherit,
     /// A crash has interrupted the truncation of this inode.
     Truncate(u64),
-    /// Another attempt is due.
+    /// The wait for work has timed out, so a retry or the next step of a search is due.
     Look,
     /// Stop the thread.
     End,

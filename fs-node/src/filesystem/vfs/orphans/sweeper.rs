@@ -1,4 +1,5 @@
-//! The thread that frees unlinked inodes: schedules the attempts, and decides when to leave an inode to other nodes.
+//! The *sweeper* is the thread that frees *orphans*, which are inodes without links. It schedules the attempts, and
+//! decides when to leave an inode to other nodes. After a node has died, it also searches the bitmaps for orphans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -18,11 +19,11 @@ use crate::filesystem::vfs::Filesystem;
 /// holds it for longer has it open, and frees it after the last close.
 const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 
-/// How many of those pauses are short. A node that is leaving skips the others.
+/// How many of `PAUSES_MS` count as short. A node that is unmounting skips the longer ones.
 const PAUSES_SHORT: usize = 4;
 
-/// Retries of older inodes after a batch of new ones: enough that they do not pile up, but not all, because unlinks may
-/// be waiting.
+/// The maximum number of older inodes that are retried after a batch of new ones. It is high enough that retries do not
+/// pile up, and limited because unlinks may be waiting.
 const RETRIES_IN_A_ROW: usize = 2 * BACKLOG_MAX;
 
 /// Releasing a freed inode's glock flushes the journal. So these glocks are released in batches: when there are this
@@ -32,7 +33,7 @@ const FREED_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Orphan {
-    /// The formal inode number, if this node removed the last name.
+    /// gfs2's formal inode number (a generation), if this node removed the last name.
     formal: Option<u64>,
     /// Attempts that failed because the inode was still held.
     refusals: usize,
@@ -167,8 +168,8 @@ impl Sweeper {
         self.attempt_all(filesystem, batch, || ());
     }
 
-    /// Makes an attempt at each inode, and calls `done` after each. Those that this node has just unlinked share a
-    /// round trip.
+    /// Makes an attempt at each inode, and calls `done` after each. The inodes that this node has just unlinked share
+    /// one round trip to the lock server.
     fn attempt_all(&mut self, filesystem: &Filesystem, batch: Vec<(u64, Orphan)>, done: impl Fn()) {
         let recent = batch
             .iter()

@@ -1,4 +1,5 @@
-//! The quota mode, a node's unpublished quota changes, and the checks against the limits.
+//! A node's state for disk quotas, and the checks against the limits. A node collects its changes of usage locally, and
+//! later *publishes* them by adding them to the quota file that all nodes share.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,7 +60,7 @@ pub(crate) struct Quotas {
     pub(super) pending: Mutex<Pending>,
 }
 
-/// A quota record, and the hold that keeps it current.
+/// A quota record, and the holder of its glock (cluster lock), which keeps the record current.
 pub(crate) struct HeldQuota {
     pub(super) _holder: Holder,
     pub(super) record: QuotaRecord,
@@ -112,7 +113,7 @@ impl Quotas {
 
     /// Lists the quotas to publish at once: those that would be at their limit if each of `nodes` nodes had allocated
     /// as much as this one (gfs2's `need_sync`), and those of which this node has freed more than it has allocated.
-    /// Other nodes would refuse that space.
+    /// Until then, other nodes would count the freed space as used.
     pub(crate) fn urgent(&self, held: &BTreeMap<QuotaId, HeldQuota>, nodes: usize) -> Vec<QuotaId> {
         let pending = locked(&self.pending);
         let is_urgent = |(id, held): &(&QuotaId, &HeldQuota)| {

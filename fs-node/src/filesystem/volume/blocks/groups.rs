@@ -1,4 +1,5 @@
-//! Reads whole resource groups: to check each once while its blocks stay in the cache, or to skip it in a search.
+//! Reads the header and bitmap of a gfs2 resource group in bulk, for two purposes: to check the group's consistency,
+//! once for as long as its blocks stay cached, and to let the search for unlinked inodes skip a group that has none.
 
 use fs_core::gfs2::disk::{BlockState, Group};
 use fs_core::gfs2::space::Bitmap;
@@ -6,7 +7,7 @@ use fs_core::gfs2::{Blocks, Error};
 
 use crate::filesystem::volume::{Buffer, Volume};
 
-/// More than the bitmap of the largest group that `mkfs` makes.
+/// The maximum size of one read. It exceeds the bitmap of the largest group that `mkfs` makes.
 const BYTES_MAX: usize = 2 << 20;
 
 impl Volume {
@@ -20,7 +21,7 @@ impl Volume {
             let read = self.store.read_exact(offset, &mut buffer[..bytes]);
             read.ok().map(|()| buffer)
         };
-        // An unlinked inode counts until it is freed, and most groups of a large volume have only data.
+        // `dinodes` counts an unlinked inode until it is freed, and most groups of a large volume have only data.
         let header =
             read(block_bytes).map(|block| Group::decode(&block[..block_bytes], group.address));
         if matches!(header, Some(Ok(Group { dinodes: 0, .. }))) {
@@ -53,12 +54,12 @@ impl Volume {
         Ok(())
     }
 
-    /// Caches a group's header and bitmap with one read. If that fails, reading them one by one reports the block.
+    /// Caches a group's header and bitmap with one read. If that fails, reading them one by one reports the bad block.
     fn read_group(&self, at: usize) {
         let (group, glock) = (self.index().groups()[at], self.index().glock(at));
         let block_bytes = self.geometry().block_bytes();
         let bytes = (group.length as usize * block_bytes).min(BYTES_MAX);
-        // Ask the journal before the read, because it forgets a block once that is in place.
+        // Ask the journal before the read, because the journal forgets a block once the block is written in place.
         let is_journaled = |number| self.log.get().and_then(|log| log.latest(number)).is_some();
         let missing: Vec<bool> = (group.address..)
             .take(bytes / block_bytes)

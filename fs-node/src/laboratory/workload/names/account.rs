@@ -1,4 +1,8 @@
-//! The counters that a task's ledger has besides the sequence numbers of its pages.
+//! The layout of the counters in a task's *ledger*, its record of what it has written during a stress workload. A
+//! verifier later compares the ledger with the volume.
+//!
+//! The counters serve four workloads: tasks append records to shared *logs*, each a series of segment files; send
+//! messages to *mailboxes*; change a directory *tree* of their own step by step; and keep *unlinked* files open.
 
 use crate::laboratory::workload::layout::Layout;
 
@@ -6,7 +10,7 @@ use crate::laboratory::workload::layout::Layout;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::laboratory::workload) struct Account {
     pub(super) logs: usize,
-    /// One for each task of each node.
+    /// The number of mailboxes: one for each task of each node.
     pub(super) mailboxes: usize,
 }
 

@@ -1,8 +1,9 @@
-//! Logs to which the tasks of all nodes append records.
+//! The `append` workload, a stress test of atomic appends: the tasks of all nodes append records to the same logs, and
+//! check that none is lost, torn or duplicated. Each task notes its last record in its *ledger*, for a final check.
 //!
-//! A log is a directory of numbered segments, and all tasks append to the last. A task that finds it full creates the
-//! next and removes the oldest. If a slow task's segment has been retired meanwhile, the task appends its record again,
-//! because readers ignore that segment.
+//! A log is a directory of numbered files, its *segments*, and all tasks append to the last. A task that finds that
+//! segment full creates the next and removes the oldest. If a slow task's segment has been retired meanwhile, the task
+//! appends its record again, because readers ignore that segment.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::laboratory::workload::worker::Worker;
 const SEGMENT_BYTES: u64 = 32 << 10;
 /// Segments of a log that are kept.
 const SEGMENTS: u64 = 4;
-/// The longest record: 1 KiB.
+/// The maximum length of a record, in words of 8 bytes: 1 KiB.
 const RECORD_WORDS_MAX: usize = 128;
 
 /// A task's state for all logs.
@@ -213,7 +214,7 @@ pub(super) fn verify(
         // The record may have been in a removed segment.
         let gone = found.is_none() && ledger.number(account.segment(log)).certain < kept;
         let missing = certain > 0 && !gone && found.is_none_or(|last| last < certain);
-        // Records from the writer's earlier incarnations have smaller numbers.
+        // Records from the writer's earlier runs have smaller numbers.
         if missing || found.is_some_and(|last| last > attempted.max(certain) && attempted > 0) {
             errors.note(|| {
                 format!(

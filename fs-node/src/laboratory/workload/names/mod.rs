@@ -1,9 +1,9 @@
-//! Namespace workloads: ordinary use of a filesystem, without mappings.
+//! The stress workloads for directories and names: ordinary use of the filesystem on several nodes, without mappings.
 //!
 //! | file | job |
 //! |---|---|
 //! | [`logs`] | tasks of all nodes append records to the same logs |
-//! | [`spool`] | messages are written aside, renamed into a mailbox, taken, and unlinked |
+//! | [`spool`] | as in maildir, messages are written to a temporary file, renamed into a mailbox, read and unlinked |
 //! | [`tree`], [`model`] | directories and files are created, moved, listed and removed |
 //! | [`unlinked`] | open, unlinked files |
 //! | [`piece`] | the common data format, which lets a reader check integrity and origin |
@@ -39,7 +39,7 @@ pub(super) struct Names {
     unlinked: unlinked::Unlinked,
 }
 
-/// Returns the namespace workloads in a group.
+/// Returns the workloads of this module that `group`, the workload chosen for the run, includes.
 fn parts(group: Group) -> &'static [Group] {
     match group {
         Group::Append => &[Group::Append],

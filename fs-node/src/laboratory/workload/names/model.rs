@@ -1,5 +1,6 @@
-//! The model of a task's tree. It depends only on the seed, the task and the number of steps, so any node can compute
-//! the expected contents.
+//! The model for the `tree` stress workload, in which each task randomly creates, moves and removes files and
+//! directories in a directory tree of its own. The model chooses these steps. It depends only on the seed, the task and
+//! the number of steps, so any node can compute the expected contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use crate::laboratory::workload::Group;
 use crate::laboratory::workload::stamp::Writer;
 use crate::laboratory::workload::worker::seed_of;
 
-/// The most entries in a tree. A verifier reads them all.
+/// The maximum number of entries in a tree. A verifier reads them all.
 const ENTRIES_MAX: usize = 48;
 /// A tree with fewer entries only grows.
 const ENTRIES_MIN: usize = 8;

@@ -1,5 +1,6 @@
-//! The format of a *piece*: a log record, a message or an unlinked file. A header gives the writer, destination, number
-//! and predecessor. All other words derive from it, so a reader can check that a piece is intact.
+//! The self-checking data that the stress workloads for directories write. A *piece* is one log record, one mailbox
+//! message or the content of one unlinked file. Its header gives the writing task, destination, sequence number and
+//! predecessor. All other words derive from the header, so a reader can check that a piece is intact.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,6 +1,7 @@
-//! Mailboxes as in `maildir`. The sender writes a message in its `tmp` and renames it into the mailbox's `new`. The
-//! only reader renames it into `cur`. Each sender's last message stays there until the next arrives, so that other
-//! nodes can verify it.
+//! The `spool` workload, a stress test of renames across nodes, with mailboxes as in `maildir`. The sending task writes
+//! a message in its directory `tmp` and renames it into the mailbox's `new`. The task that owns the mailbox renames it
+//! into `cur`. Each sender's last message stays there until the next arrives, so that other nodes can verify it against
+//! the sender's *ledger*, its record of what it sent.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
 use crate::laboratory::workload::worker::Worker;
 
-/// The most unread messages per sender in a mailbox.
+/// The maximum number of unread messages per sender in a mailbox.
 const WAITING_MAX: u64 = 8;
 /// One in this many messages is synced before it is sent.
 const SYNC_EVERY: u32 = 8;
 /// A message's name in `tmp`.
 const MESSAGE: &str = "message";
-/// The longest message: 8 KiB.
+/// The maximum length of a message, in words of 8 bytes: 8 KiB.
 const MESSAGE_WORDS_MAX: usize = 1024;
 
 /// The directories of a mailbox.

@@ -1,4 +1,6 @@
-//! Trees: each task has one, in which it makes, moves and removes directories and files; all list them.
+//! The `tree` workload, a stress test of directory operations. Each task has a directory tree in which it creates,
+//! moves and removes directories and files, while all tasks list all trees. A seeded [`Model`] chooses the steps, and
+//! the task's *ledger* counts them, so any node can verify the tree afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
-//! Open, unlinked files: each task keeps several and rereads them.
+//! The `unlinked` workload, which checks that a file stays readable on every node while it is open and unlinked. Each
+//! task keeps several such files open and rereads them.
 //!
-//! The newest keeps its name for a while, so another node may open it. It is unlinked regardless, and every task that
-//! has it open must still read the same contents.
+//! A task's newest file keeps its name for a while, so another node may open it. It is unlinked regardless, and every
+//! task that has it open must still read the same contents.
 
 use std::collections::VecDeque;
 
@@ -16,11 +17,12 @@ use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::worker::Worker;
 
-/// Files that a task has open at most.
+/// The maximum number of its own files that a task keeps open.
 const OPEN_MAX: usize = 16;
-/// The longest file: 16 KiB.
+/// The maximum length of a file, in words of 8 bytes: 16 KiB.
 const WORDS_MAX: usize = super::piece::WORDS_MAX;
-/// One in this many reads goes to the volume, and another opens some other task's file.
+/// One in this many reads opens a random task's file instead. Of the rest, one in this many first drops the node's
+/// cache of the file, so that it reads from the volume.
 const RARELY: u32 = 8;
 
 /// A task's open files.
@@ -158,7 +160,7 @@ fn check(task: &Task, held: &OpenFile, errors: &mut Errors) -> Result<(), IoErro
     Ok(())
 }
 
-/// Checks that a task left only as many names as its ledger allows.
+/// Checks that a task left only as many names as its `ledger`, the record of its own operations, allows.
 pub(super) fn verify(
     task: &Task,
     account: Account,

@@ -1,4 +1,5 @@
-//! Helpers for the file and directory operations that the namespace workloads share.
+//! Helpers for listing, reading and naming files, shared by the stress workloads for directories. A *writer* is one
+//! task (thread) of one node.
 
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Outcome, Task, UserBuf};
@@ -6,7 +7,7 @@ use fs_node::{IoError, Outcome, Task, UserBuf};
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
 
-/// The most names in one batch of a listing.
+/// The maximum number of names in one batch of a listing.
 const BATCH: usize = 1024;
 
 /// A name and its inode number.
@@ -57,7 +58,7 @@ pub(super) fn read(task: &Task, inode: u64) -> Result<Vec<u8>, IoError> {
     Ok(data)
 }
 
-/// Fails if a write of `bytes` was short. A partial piece would disturb all readers without indicating a fault.
+/// Fails if a write of `bytes` was short. That is legal, but readers would report the partial record as corruption.
 pub(super) fn whole(written: Outcome, bytes: usize) -> Result<(), IoError> {
     let short = IoError::Filesystem(Error::NoSpace);
     (written.bytes == bytes).then_some(()).ok_or(short)
