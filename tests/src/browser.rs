@@ -1,5 +1,5 @@
-//! A headless browser, driven over its debugging pipe. Commands, replies and events are JSON messages, each terminated
-//! by a zero byte.
+//! A headless Chromium for tests of web pages, driven over its debugging pipe. Commands, replies and events are JSON
+//! messages, each terminated by a zero byte.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

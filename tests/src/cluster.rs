@@ -1,4 +1,4 @@
-//! A cluster in one process: a lock server and any number of nodes on one volume, over loopback.
+//! A test fixture in one process: a lock server on loopback, and any number of filesystem nodes that share one volume.
 
 use std::io::Write;
 use std::net::SocketAddr;

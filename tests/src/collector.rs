@@ -1,4 +1,4 @@
-//! An OpenTelemetry collector that keeps the spans that it receives.
+//! An OpenTelemetry collector for tests of tracing. It keeps the spans that it receives, so that a test can query them.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Clusters for tests, in one process and in many, and the tools that replay recordings and write pages of the manual.
+//! Support for the system tests: clusters, workloads, fuzz targets, a replay of kernel recordings, and a doc generator.
 
 pub mod browser;
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! Finds a fair cycle within one component of the state graph.
+//! Searches one component of the model checker's state graph for a livelock: a cycle that a fair scheduler can repeat.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Deliberate bugs that the model checker must find.
+//! Deliberate bugs for the model of direct-I/O locking. Tests inject each one to show that the model checker finds it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,9 +8,9 @@ use std::str::FromStr;
 pub enum Sabotage {
     /// Pages stay pinned while their locks are dropped and taken again.
     PinsKept,
-    /// A resident page of the buffer is pinned without a hold on its lock.
+    /// A direct I/O pins a cached page of its buffer without holding the lock of that page's file.
     PinsUnheld,
-    /// A task requests a stronger state for a lock while it still holds the weaker one.
+    /// A task requests a lock in a stronger mode while it still holds it in a weaker one.
     Converts,
     /// A task waits for the resource group's lock inside the transaction.
     TransactionWaits,

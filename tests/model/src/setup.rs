@@ -1,4 +1,5 @@
-//! The parameters of a world: nodes, locks, tasks and a policy.
+//! The parameters of a *world*: one scenario that the model checker searches for deadlocks and livelocks of direct I/O.
+//! A world has nodes, tasks, a locking policy, and one glock (cluster lock) for each file and each gfs2 resource group.
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use crate::sabotage::Sabotage;
 pub const NODES_MAX: usize = 3;
 pub const LOCKS_MAX: usize = 6;
 
-/// A lock: files come first, then resource groups, so that the numbers are the global order.
+/// A lock's number. Files come first, then resource groups, so that the numbers are the global lock order.
 pub type Lock = u8;
 
 /// The operation that a task performs, once.
@@ -54,7 +55,7 @@ pub enum Order {
     /// All at once, in any order. After a timeout, the task releases all of them and retries, as gfs2's rename does.
     /// The timeout expires only if nothing else can happen, except for up to `early` times.
     AtOnce {
-        /// How often the timeout may expire prematurely.
+        /// How many times the timeout may expire prematurely.
         early: u8,
     },
 }
@@ -71,16 +72,16 @@ pub struct Plan {
 pub struct Setup {
     /// The direct-I/O policy.
     pub policy: Policy,
-    /// The bound on rounds without progress, if the policy needs one.
+    /// How many times an I/O may retry without progress, under a policy that needs such a bound.
     pub rounds_max: Option<u32>,
-    /// Whether pages that were faulted in are protected by the minimum hold time.
+    /// Whether a node keeps the lock of a faulted-in page for a minimum hold time.
     pub hold_time: bool,
     /// Whether a page may take longer to read than the minimum hold time.
     pub slow: bool,
     /// How many nodes there are.
     pub nodes: u8,
     pub files: u8,
-    /// How many resource groups.
+    /// How many resource groups there are.
     pub groups: u8,
     /// Files whose page is a hole, each with the resource group that a write allocates from. The write takes the
     /// inode's lock, then the group's, then opens a transaction.
@@ -92,8 +93,8 @@ pub struct Setup {
     pub pins_max: u8,
     /// Whether a direct I/O that waits for a lock may be interrupted.
     pub interrupts: bool,
-    /// The node whose patience timer may expire at any moment while it waits for its first lock on a resource
-    /// ([`Newcomer`](glock_core::Newcomer)).
+    /// The node whose wait for its first lock on a resource may time out at any moment, after which it joins the
+    /// conversion queue ([`Newcomer`](glock_core::Newcomer)).
     pub impatient: Option<u8>,
     /// A deliberately injected bug.
     pub sabotage: Option<Sabotage>,

@@ -1,4 +1,4 @@
-//! A part of a state, shared by all the states that have it.
+//! Saves memory and time in the model checker: states share the parts that they have in common, such as a task.
 //!
 //! A step changes one or two of a state's dozen parts. The others are neither copied nor hashed again.
 

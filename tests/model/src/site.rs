@@ -1,8 +1,8 @@
-//! A node's side of one lock: the real glock state machine, the page that it protects, and the messages in transit to
-//! and from the lock manager.
+//! A *site* in the model checker for direct I/O is one node's side of one lock: the real glock (cached cluster lock),
+//! the page that it protects, and the messages in transit. Before a glock gives up a mode, its *hooks* write back and
+//! invalidate the page. Its timer ends the minimum hold time, or its *patience* in waiting for a first grant.
 //!
-//! Each file has one page, which direct I/O transfers and mappings map. More pages would only repeat the same behaviour
-//! under the same lock.
+//! Each file has one page. More pages would only repeat the same behaviour under the same lock.
 
 use std::collections::VecDeque;
 
@@ -30,9 +30,9 @@ pub(crate) struct Site {
     pub(crate) glock: Glock,
     /// Whether the page is in the cache, mapped and readable.
     pub(crate) resident: bool,
-    /// Whether it is dirty, and writable by a store.
+    /// Whether the page is dirty, and writable by a store.
     pub(crate) dirty: bool,
-    /// How many pins it has.
+    /// How many times direct I/O has pinned the page.
     pub(crate) pins: u8,
     /// Whether the glock's timer is running.
     armed: bool,

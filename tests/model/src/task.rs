@@ -1,4 +1,5 @@
-//! A task's held locks and remaining steps.
+//! A task (thread) in the model checker for direct I/O: its held locks and remaining steps. A direct I/O *walks* the
+//! pages of its buffer to pin them, and its *lock set* is the real state machine that decides which locks it takes.
 
 use fs_core::direct_io::{Access, Action, Event, LockSet, Why};
 use glock_core::{HolderFlags, Release, State};
@@ -65,7 +66,7 @@ pub(crate) enum Step {
     Begin,
     /// Ends the transaction.
     Commit,
-    /// Begins a pass of a direct I/O, which spans one lock set from its first event to its last.
+    /// Begins a *pass*: one attempt at the rest of a direct I/O, with a new lock set.
     Pass,
     /// Handles the buffer's next page.
     Walk,
@@ -270,7 +271,7 @@ pub(crate) struct Io {
     pub(crate) bounced: u8,
     /// Why the last pass left the direct path.
     pub(crate) left: Option<Why>,
-    /// Under `ordered`: how often locks were dropped to be taken again in order.
+    /// Under the policy `ordered`: how many times locks were dropped to be taken again in order.
     pub(crate) cycles: u8,
 }
 

@@ -1,4 +1,5 @@
-//! Formats executions as text.
+//! Formats a counterexample of the model checker for direct I/O: one line for each step, and then who waits for which
+//! lock. A `World` is the scenario that was checked, a `Cluster` one of its states, and a `Happening` one step.
 
 use std::fmt::{self, Write};
 

@@ -1,4 +1,5 @@
-//! Executes one step of one task, with its immediate consequences.
+//! Computes a successor state in the model checker for direct I/O. A *turn* executes one step of one task, with its
+//! immediate consequences. A *site* is one node's side of one lock, and a *place* is the index of a site.
 //!
 //! Steps that other tasks cannot observe run together with the preceding observable step, because interleaving them
 //! would only multiply the states. A step that other tasks can observe or affect runs separately: taking or releasing a
@@ -15,7 +16,7 @@ use crate::shared::Shared;
 use crate::site::{HolderResult, Site};
 use crate::task::{Hold, Io, Step, Task, allocate, alone};
 
-/// A state: the lock manager, the nodes, the tasks.
+/// A state of the model: the lock manager, the nodes and the tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster {
     /// The table of each lock.
@@ -38,7 +39,7 @@ impl<'a> Turn<'a> {
         Self { setup, state }
     }
 
-    /// Seals and returns the new state.
+    /// Hashes the changed parts, and returns the new state.
     pub(crate) fn end(mut self) -> Cluster {
         for site in &mut self.state.sites {
             site.seal();
@@ -297,8 +298,8 @@ pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
     }
 }
 
-/// Checks whether the walk's next step depends on a page being resident, which other tasks can change. It does only
-/// under `nofault`, and under the sabotage that pins without a hold.
+/// Returns whether the next step through the I/O's buffer depends on a page being cached, which other tasks can change.
+/// It does only under the policy `nofault`, and with the injected bug that pins a page without its lock.
 fn looks(setup: &Setup, task: &Task, number: usize) -> bool {
     let looks = setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
     let Work::Direct { buffer, .. } = &setup.tasks[number].work else {

@@ -1,4 +1,5 @@
-//! The model's states, and the actions enabled in each.
+//! The state space that the model checker searches for deadlocks of direct I/O: the initial state, and the actions
+//! enabled in each state. A *world* is one scenario of nodes, tasks and locks, and a `Cluster` is one of its states.
 
 use std::sync::Arc;
 
@@ -24,9 +25,9 @@ pub enum Happening {
     Master(u8),
     /// The lock manager's next message reaches a place.
     Node(u8),
-    /// The hook that runs at a place is done.
+    /// A place finishes its *hook*: the write-back or invalidation that precedes giving up a lock.
     Hook(u8),
-    /// The minimum hold time or the patience timer at a place expires.
+    /// A timer at a place expires: the lock's minimum hold time, or the timeout of the wait for its first grant.
     Timer(u8),
     /// A direct I/O is interrupted while it waits for a lock.
     Interrupt(u8),
@@ -51,7 +52,7 @@ impl Happening {
     }
 }
 
-/// A [`Setup`] with its memoized lock tables.
+/// A [`Setup`] with a cache of the lock manager's tables, which states refer to and share.
 #[derive(Clone)]
 pub struct World {
     pub setup: Setup,

@@ -1,4 +1,4 @@
-//! A host's own clock: monotonic, with an offset and drift.
+//! A simulated host's clock: monotonic, with an offset and drift from *world time*, the simulator's true time.
 
 use dlm_core::Tick;
 use dlm_core::cluster::timing::DRIFT_ONE_IN;

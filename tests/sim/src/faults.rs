@@ -1,4 +1,4 @@
-//! Fault plans drawn from a seed, and their coverage.
+//! The faults that the cluster simulator injects, random plans of them drawn from a seed, and their counts.
 //!
 //! A plan has two phases. The first injects faults of a few kinds chosen by the seed: a run with only clock drift and
 //! duplicates reaches states that a run with every fault does not. Then all faults are healed, and the cluster must
@@ -93,7 +93,7 @@ pub enum Fault {
         links: Vec<(ProcessId, ProcessId)>,
         gate: Gate,
     },
-    /// Links are open.
+    /// Links open again.
     Open(Vec<(ProcessId, ProcessId)>),
     /// Sets the datagram loss rate, per mille.
     Loss(u64),
@@ -109,7 +109,7 @@ pub enum Fault {
     DiskFails(ProcessId),
     /// Every write fails.
     DiskBreaks(ProcessId),
-    /// No write ends.
+    /// No write completes.
     DiskHangs(ProcessId),
     /// A disk that was broken, or hung, works again.
     DiskWorks(ProcessId),

@@ -4,15 +4,15 @@
 //! | file | what |
 //! |---|---|
 //! | `process.rs` | a process: a state machine with inputs and outputs |
-//! | `world.rs` | virtual time and the event queue |
+//! | `world.rs` | the *world*: all processes, virtual time and the event queue |
 //! | `random.rs` | the seed, split by purpose; the digest by which two runs are compared |
-//! | `clock.rs` | every machine's own clock |
+//! | `clock.rs` | every host's own clock |
 //! | `power.rs` | applies faults to processes, disks, links and streams |
-//! | `network.rs` | links and what they do with a message |
+//! | `network.rs` | links that delay, lose and duplicate messages |
 //! | `streams.rs` | ordered, breakable streams over the links |
 //! | `faults.rs` | fault plans and their coverage |
 //! | `report.rs` | the report for a failed seed |
-//! | `log/` | replicas of the log, with clients that join and leave |
+//! | `log/` | replicas of the Raft log, with clients that join and leave |
 //! | `cluster/` | the whole cluster: servers, sessions, locks |
 //!
 //! The simulator never sleeps or reads a real clock. The same seed gives the same run, bit for bit: [`World::trace`] is

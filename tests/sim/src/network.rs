@@ -1,4 +1,4 @@
-//! One-way links between processes, which delay, lose and duplicate messages.
+//! The cluster simulator's network: one-way links between processes, which delay, lose and duplicate messages.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Applies faults to the world: starts, kills, stops and resumes processes, and breaks disks, links and streams.
+//! Applies faults in the cluster simulator (the `World`): starts, kills, stops and resumes processes, and breaks disks,
+//! links and streams. A *place* is a simulated host, and a *life* one run of its process, from start to death.
 
 use crate::checkers::Fact;
 use crate::process::Device;
@@ -70,7 +71,7 @@ impl<P: Process> World<P> {
         let (now, clocks) = (self.now, &mut self.clocks);
         let place = &mut self.places[one.0 as usize];
         place.clock.slew(now, clocks);
-        // An alarm's time in the world depends on the clock's rate.
+        // An alarm's true time depends on the clock's rate.
         if let Some(at) = place.alarm.1 {
             self.set_alarm(one, at);
         }

@@ -1,4 +1,5 @@
-//! The interface between the world and a simulated process.
+//! The interface between the cluster simulator (the *world*) and a simulated process, which is a state machine. The
+//! *scenario* is the test that sets the world up, and a *fact* is an event that is recorded for the checkers.
 
 use std::fmt::Debug;
 
@@ -124,7 +125,7 @@ pub struct Birth {
     pub life: u32,
     /// The process's only source of randomness.
     pub seed: u64,
-    /// How often its address has changed.
+    /// How many times the process's address has changed.
     pub moves: u32,
 }
 

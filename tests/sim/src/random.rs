@@ -1,4 +1,4 @@
-//! The seed, split by purpose, and the digest of a run.
+//! The cluster simulator's random numbers, derived from a run's seed, and a digest that shows if two runs are equal.
 
 use std::fmt::{self, Write};
 
@@ -10,7 +10,7 @@ pub enum Purpose {
     Faults = 1,
     /// Delays, loss and duplication.
     Network,
-    /// Offsets and rates.
+    /// The offsets and rates of clocks.
     Clocks,
     /// Write times, and which writes survive a crash.
     Disks,

@@ -1,4 +1,4 @@
-//! The report for a failed run: the seed, the property, the last facts, and the command to repeat it.
+//! The report for a failed simulator run: the seed, the property, the last events (*facts*), and how to repeat it.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ pub const SEED: &str = "GLOCKWORK_SEED";
 /// The environment variable that turns on verbose output.
 pub const LOUD: &str = "GLOCKWORK_LOUD";
 
-/// The most facts that are printed.
+/// The maximum number of facts in a report.
 const FACTS_MAX: usize = 30;
 
 /// A run that failed.

@@ -1,5 +1,5 @@
-//! Streams that keep order in each direction. Data sent over a shut link waits for it to open. Each end learns of a
-//! break only when the notification gets through.
+//! The cluster simulator's TCP-like connections, which keep order in each direction. Data sent over a link that a fault
+//! has shut waits for the link to open. Each end learns of a break only when the notification gets through.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,6 +1,6 @@
-//! Tests of the simulator itself, of the log's replicas, and of the whole cluster.
+//! Tests of the simulator itself, of the Raft log's replicas, and of the whole cluster.
 //!
-//! `GLOCKWORK_SEED=N cargo test -p glockwork-sim` runs that seed only, `GLOCKWORK_LOUD=1` prints it.
+//! `GLOCKWORK_SEED=N cargo test -p glockwork-sim` runs that seed only, and `GLOCKWORK_LOUD=1` prints its events.
 
 mod cluster;
 mod links;

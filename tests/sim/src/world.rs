@@ -1,4 +1,6 @@
-//! Virtual time and the event queue.
+//! The core of the cluster simulator: the hosts (*places*), virtual time, and the queue of events for the processes. A
+//! *life* is one run of a process from start to death, and a *parcel* an item on a TCP-like stream. A *fact* is an
+//! event that is recorded for the checkers, and an *order* is a test's instruction to a process.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,8 +17,8 @@ use crate::{Clock, Fault, Input, Network, Output, Process, ProcessId, Purpose, R
 /// How long a stream may take to be opened before it is given up, in microseconds.
 const OPEN_US_MAX: u64 = 2_000_000;
 
-/// The most events in one run. More indicates an endless loop: a simulated minute of a small cluster has a hundredth as
-/// many.
+/// The maximum number of events in one run. More indicates an endless loop: a simulated minute of a small cluster has a
+/// hundredth as many.
 const EVENTS_MAX: u64 = 50_000_000;
 
 /// How far a process may lag behind its work before new input has to wait. A smaller lag disappears in the network's
@@ -66,7 +68,7 @@ pub(crate) struct Host<P: Process> {
     /// When the disk is done with all of them.
     pub(crate) disk_busy: Tick,
     pub(crate) disk_state: DiskState,
-    /// How often its address has changed.
+    /// How many times its address has changed.
     pub(crate) moves: u32,
 }
 
@@ -116,7 +118,7 @@ pub struct World<P: Process> {
     /// The factor by which write times are multiplied.
     pub(crate) disk_slowness: u64,
     trace: Digest,
-    /// Whether everything is printed.
+    /// Whether every input, output and fault is printed.
     pub loud: bool,
     /// The facts recorded so far.
     pub history: History,

@@ -1,4 +1,4 @@
-//! Replays recordings of the kernel's lock manager against ours.
+//! Replays recordings of Linux' lock manager (`fs/dlm`, the *oracle*) against ours, to check that both answer alike.
 //!
 //! It prints each step whose answer differs from the recording, and then how many scenarios passed and failed. It exits
 //! with 0 if all passed, 1 if any failed, and 2 for wrong arguments or a file that is not a recording.

@@ -1,5 +1,5 @@
-//! Parses arbitrary bytes as frames. Nothing may panic, and a parsed frame must survive a round trip. For a frame of a
-//! session's stream, `Frame::read` must agree with decoding the protobuf message and converting it.
+//! A fuzz target that parses bytes as frames of the lock protocol. Nothing may panic, and a parsed frame must survive a
+//! round trip. For a session's frames, `Frame::read` must agree with decoding the protobuf message and converting it.
 
 use dlm_core::link::ToServer;
 use glockwork_proto::frames::{Frame, FrameError};

@@ -1,12 +1,12 @@
-//! Interprets arbitrary bytes as operations on the lock table. Its invariants must hold after each operation, and each
-//! must be answered once.
+//! A fuzz target that interprets arbitrary bytes as operations on the lock manager's table. The table's invariants must
+//! hold after each operation, and each operation must be answered once, unless it still waits at the end.
 
 use std::collections::BTreeMap;
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{RequestFlags, ResourceName, SessionId, Tick, ValueBlock, invariants};
 
-/// The most operations per input, because checking a larger table takes longer.
+/// The maximum number of operations per input, because checking a larger table takes longer.
 const OPERATIONS_MAX: u64 = 400;
 
 /// Limits that a short input can reach.

@@ -1,4 +1,5 @@
-//! Replays scenarios and reports the answers that differ from the recording.
+//! Compares our lock manager with recordings of Linux' `fs/dlm`. It replays each recorded *scenario*, a series of lock
+//! operations (*steps*), and reports the answers that differ. A recording names each lock by a *tag*.
 //!
 //! A recording groups a step's events by client, not by time, but keeps the kernel's order for each lock. So two
 //! answers agree if they have the same return value and, for every lock, the same sequence of events.

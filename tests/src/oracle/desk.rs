@@ -1,4 +1,5 @@
 //! The *desk* emulates the kernel's DLM device (`fs/dlm/user.c`), which sits between a program and the lock manager.
+//! Tests use it to replay recordings of Linux' lock manager against ours. A recording names each lock by a *tag*.
 //!
 //! The recordings were made through that device, which adds its own behaviour:
 //!

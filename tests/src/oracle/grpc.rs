@@ -1,7 +1,8 @@
-//! Puts a lock server behind the desk, through the client library's event-level interface.
+//! Lets tests replay recordings of Linux' lock manager against a real lock server, through the client library's
+//! event-level interface. The operations come from the *desk*, an emulation of the kernel's DLM device.
 //!
-//! A step sends one operation and then reopens the lockspace. The server answers in order, so all results of the
-//! operation arrive before that reply. Nothing depends on time.
+//! A step sends one operation and then, as a barrier, reopens the lockspace. The server answers in order, so all
+//! results of the operation arrive before that reply. Nothing depends on time.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Families of worlds: every combination of a given number of tasks from a list of operations.
+//! Generates scenarios (*worlds*) for the model checker of direct-I/O locking: lists of operations, and every
+//! combination of a given number of tasks from such a list. A direct I/O's buffer is memory that is mapped from files.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::setup::{Lock, Order, Setup, Work};

@@ -1,4 +1,5 @@
-//! The model checker's tests. `GLOCKWORK_LONG=1` checks many more worlds, which takes about an hour.
+//! Model-checks the locking of direct I/O, and the kernel's caches above a FUSE mount. A *world* is one scenario of
+//! nodes, tasks and locks. `GLOCKWORK_LONG=1` checks many more scenarios, which takes about an hour.
 
 mod families;
 mod mount;

@@ -1,4 +1,7 @@
-//! Checks the pages of one file under two mounts. Cells 0 and 1 make up its first page.
+//! Model-checks that the page caches of one file stay coherent under the FUSE mounts of two nodes. A *scene* is the
+//! programs and settings to check. Offsets count *cells* (half pages), which `Add` increments through a mapping. The
+//! FUSE daemon keeps the file's lock while its kernel caches pages (the *loan*), until another node *recalls* it. A
+//! *repair* invalidates pages that may lack a write's bytes. A *sabotage* is a deliberate bug in the daemon.
 
 use glock_core::State::{Df, Ex};
 use glockwork_model::mount::Op::{
@@ -8,7 +11,7 @@ use glockwork_model::mount::Op::{
 use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
-/// Makes a scene in which both nodes have the file open for writing, and node 0 has its first page.
+/// Runs `here` on node 0, which has page 0 cached, and `there` on node 1. Both have the file open for writing.
 pub(crate) fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
     let here = here.iter().map(|ops| (0, ops.to_vec()));
     Scene {
@@ -289,13 +292,13 @@ fn every_sabotage_is_found() {
 #[test]
 fn the_known_anomalies_exist() {
     let slow = |scene| with(scene, |it| it.is_slow = true);
-    // The write returns before its repair ends. A load misses it, and a store of the old value is patched away.
+    // The write returns before its repair ends. A load misses the write, and a store of the old value is lost.
     assert_finds(&slow(partial_write()), Broken::StaleValue);
     let restores = scene(2, &[&[Write(1, 2, 7), Store(1, 0)], &[Load(0)]], &[Load(0)]);
     assert_finds(&slow(restores), Broken::StaleValue);
     assert_finds(&slow(split_appends()), Broken::TornAppend);
     // A load sees the kernel's zeros until the repair.
     assert_finds(&zeroed_tail(), Broken::StaleValue);
-    // No invalidation waits for a copy that a truncation holds back.
+    // On Linux 6.1, no invalidation waits for a write-back that a truncation holds back.
     assert_finds(&on(Linux::V6_1, truncation()), Broken::DirtyWithoutEx);
 }

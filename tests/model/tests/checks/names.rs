@@ -1,11 +1,14 @@
-//! Checks the names in two directories under two mounts. Names 0 to 2 are in the first directory.
+//! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. Names 0 to 2 are in one
+//! directory, 3 to 5 in another. A *scene* is the programs to check, and a *sabotage* a deliberate bug in the daemon. A
+//! name's *lifetime* is its entry timeout. Before the kernel uses a name, it asks for the directory's attributes (a
+//! *search*), and that request waits while the daemon drops the stale names (a *sweep*).
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
 use glockwork_model::mount::names::{Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
-/// Makes a scene in which names 0 and 1 exist, and node 0 has cached the first.
+/// Makes a scene with names 0 and 1. Node 0 has cached name 0 and runs the programs `here`. Node 1 runs `there`.
 fn scene(here: &[&[Op]], there: &[Op]) -> Scene {
     let here = here.iter().map(|ops| (0, ops.to_vec()));
     Scene {
@@ -67,7 +70,7 @@ fn no_name_outlives_another_nodes_change() {
 }
 
 #[test]
-fn a_mount_stays_while_another_node_changes_its_directory() {
+fn a_mount_point_stays_mounted_while_another_node_changes_its_directory() {
     assert_clean(&mounted());
     assert_found(mounted(), Sabotage::DropsAll, Fault::DetachedMount);
 }
@@ -86,7 +89,8 @@ fn a_search_ends_although_its_thread_blocks_the_sweep() {
     assert_found(search_under_lock(), Sabotage::NoLifetime, Fault::Deadlock);
 }
 
-/// The sabotage models a daemon that gives a stand-in only to the callers that it can identify.
+/// A rename does nothing if both its lookups find one inode, so the daemon answers with a *stand-in* inode number. The
+/// sabotage does that only for the callers that it can identify by thread ID.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
     for (to, has_id) in [(2, false), (2, true), (3, false), (3, true)] {
@@ -124,7 +128,7 @@ fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
 }
 
 #[test]
-fn a_lifetime_is_followed_through_a_rename() {
+fn a_cached_name_keeps_its_lifetime_through_a_rename() {
     for to in [2, 3].into_iter().chain(is_long().then_some(1)) {
         assert_clean(&renamed(to));
         assert_found(renamed(to), Sabotage::HiddenRename, Fault::StaleName);

@@ -1,4 +1,6 @@
-//! Checks `ordered`: no task deadlocks, every I/O ends within its bound, and no page outlives its lock.
+//! Model-checks `ordered`, Glockwork's locking policy for direct I/O whose buffer is mapped from other files: no task
+//! deadlocks, every I/O ends within its bound on retries, and no page outlives its lock. A *world* is one scenario.
+//! `choices` checks every combination of operations, given a policy and the numbers of nodes and files.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
@@ -17,7 +19,7 @@ const ORDERED: Policy = Policy::Ordered;
 ///
 /// Tasks that request several locks at once weaken this guarantee:
 /// - One such task may time out repeatedly while the others are not scheduled.
-/// - Two can starve a patient newcomer (`a_newcomer_is_kept_out_until_it_loses_its_patience`).
+/// - Two can starve a third node's first request for a lock, unless that node is `impatient` (see the last test).
 /// - Three can each hold a lock that the next needs, for as long as they all back off equally. That is why the backoff
 ///   is random.
 #[track_caller]
@@ -124,7 +126,7 @@ fn any_three_tasks_on_three_files_end() {
 
 /// A long buffer is pinned and submitted in chunks, and the locks are held throughout.
 #[test]
-fn locks_outlive_the_pins_of_a_part() {
+fn io_that_pins_one_page_at_a_time_ends() {
     for name in ["fan", "weak"] {
         let mut setup = named(name, ORDERED, 2);
         setup.pins_max = 1;
@@ -174,7 +176,7 @@ fn a_rename_that_gives_up_too_early_does_no_harm() {
 /// because conversions take priority over new requests. The starvation ends when that node joins the conversion queue
 /// after a timeout.
 #[test]
-fn a_newcomer_is_kept_out_until_it_loses_its_patience() {
+fn a_first_request_starves_until_it_joins_the_conversion_queue() {
     let rename = Work::Rename {
         locks: vec![1, 0],
         order: Order::AtOnce { early: 0 },

@@ -1,5 +1,6 @@
-//! Checks two mounts of one file. The first loses its lease at any moment and pauses, and then resumes or is declared
-//! dead.
+//! Model-checks one file under the FUSE mounts of two nodes, while node 0 *pauses*: its lease runs out, and it waits
+//! until its session resumes or is declared dead. It must drop its kernel's pages (a *sweep*), and lose no data if it
+//! resumes. A *scene* is the programs to check, and a *sabotage* a deliberate bug. Offsets count *cells* (half pages).
 
 use glock_core::State::Df;
 use glockwork_model::mount::Op::{
@@ -13,6 +14,7 @@ use glockwork_testing::effort::{is_long, is_thorough, pick};
 
 use crate::mount::{assert_clean, assert_finds, on, scene, with};
 
+/// Makes a scene with one pause, in which node 0 runs the programs `here` and node 1 runs `there`.
 fn paused(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
     with(scene(size, here, there), |it| it.outages = 1)
 }
@@ -55,7 +57,7 @@ fn assert_all_clean(quick: &[Scene], thorough: &[Scene], long: &[Scene]) {
 }
 
 #[test]
-fn no_store_is_lost_and_no_page_stays() {
+fn a_pause_loses_no_store_and_leaves_no_page_cached() {
     let around_a_read = with(paused(4, &[&[Load(0)]], &[]), |it| {
         it.before = vec![(0, vec![Open, Add(2)])];
     });
@@ -102,7 +104,7 @@ fn a_truncation_fails_only_if_it_holds_up_a_sweep() {
 }
 
 #[test]
-fn direct_io_sees_the_stores_of_a_pause() {
+fn direct_io_sees_stores_that_were_made_around_a_pause() {
     let asynchronous = paused(2, &[&[WriteDirect(1, 2, 7, Df)], &[Add(0)]], &[]);
     let through = paused(2, &[&[WriteThrough(1, 2, 7)], &[Add(0)]], &[]);
     assert_all_clean(&[direct_read()], &[asynchronous, through], &[]);

@@ -1,4 +1,5 @@
-//! Checks directories that another node moves between two parents. Names 0 and 1 are in the first parent.
+//! Model-checks that the dentries of a FUSE mount follow directories that another node moves between two parents. A
+//! *scene* is those moves and this node's programs. Names 0 and 1 are in the first parent, 2 and 3 in the second.
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::places::Op::{Rename, Stat};
@@ -42,6 +43,7 @@ fn the_kernel_follows_moved_directories_through_all_pairs_of_calls() {
     println!("{states} states");
 }
 
+/// Each sabotage removes one rule from the FUSE daemon, and the checker must then find a fault.
 #[test]
 fn each_rule_for_moved_directories_is_needed() {
     let mut beside_a_rename = scene(&[&[Stat(2)], &[Rename(1, 1)]]);

@@ -1,4 +1,6 @@
-//! Checks of the policies that `Ordered` is compared with.
+//! Model-checks the alternatives to `Ordered`, Glockwork's locking policy for direct I/O whose buffer is mapped from
+//! other files. `Block` waits for locks in any order, `Nofault` drops its lock to fault pages in, and `TryCycle`
+//! retries after a failed trylock. A *world* is a scenario, and `src/catalogue.rs` describes the named ones.
 
 use fs_core::direct_io::{Access, Policy};
 use glockwork_model::properties::{ENDS, THROUGH};
@@ -100,8 +102,8 @@ fn try_cycle_without_its_bound_need_not_end() {
     assert!(findings.broken.is_empty(), "{:?}", findings.broken);
 }
 
-/// Shows that without a hold time, nodes take a page from each other before any has stored to it. After a slow fault
-/// the time counts from the page's arrival, or no store would succeed on a slow volume.
+/// Shows that without a minimum hold time, nodes take a page from each other before any has stored to it. After a slow
+/// fault the time counts from the page's arrival, or no store would succeed on a slow volume.
 #[test]
 fn stores_end_only_with_a_minimum_hold_time() {
     for nodes in [2, 3] {

@@ -1,4 +1,5 @@
-//! Deliberate bugs that the model checker must find.
+//! Injects deliberate bugs (*sabotages*) into scenarios (*worlds*) of direct-I/O locking. The model checker must then
+//! report `ENDS` (a deadlock), `PINS` or `PAGES` (a page that is pinned or cached without its lock).
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::properties::{ENDS, PAGES, PINS};
@@ -27,10 +28,10 @@ fn two_nodes() -> Setup {
     Setup::new(Policy::Ordered, 2, 3)
 }
 
-/// A has file 3 pinned and waits for file 1, which B holds; B waits for file 3, whose revocation waits for the
-/// pin.
+/// Node 0 has a page of file 2 pinned and waits for file 0, which node 1 holds. Node 1 waits for file 2, whose
+/// revocation waits for the pin.
 #[test]
-fn pins_that_are_kept_while_locks_are_dropped() {
+fn keeping_pins_while_locks_are_dropped_deadlocks() {
     let setup =
         two_nodes()
             .direct(0, Direction::Read, 1, &[2, 0])
@@ -38,9 +39,9 @@ fn pins_that_are_kept_while_locks_are_dropped() {
     assert_found(setup, Sabotage::PinsKept, &[ENDS, PINS]);
 }
 
-/// Finds the same deadlock with a resident page that was pinned without a hold.
+/// Finds the same deadlock with a cached page that was pinned without holding its lock.
 #[test]
-fn resident_pages_that_are_pinned_without_a_hold() {
+fn pinning_a_cached_page_without_its_lock_deadlocks() {
     let mut setup =
         two_nodes()
             .direct(0, Direction::Read, 0, &[2, 1])
@@ -49,10 +50,10 @@ fn resident_pages_that_are_pinned_without_a_hold() {
     assert_found(setup, Sabotage::PinsUnheld, &[ENDS, PINS]);
 }
 
-/// Finds the deadlock of lock sets that read a page and then want to write it: two wait for each other's hold, or one
-/// for its own.
+/// Finds the deadlock of I/Os that read a page and then convert its lock to write it: two wait for each other's shared
+/// lock, or one for its own.
 #[test]
-fn a_conversion_inside_a_lock_set() {
+fn converting_a_held_lock_deadlocks() {
     let setup = named("weak", Policy::Ordered, 2);
     assert_found(setup, Sabotage::Converts, &[ENDS]);
 }
@@ -60,14 +61,14 @@ fn a_conversion_inside_a_lock_set() {
 /// Finds this deadlock: each node must flush before it releases a lock, and the flush waits for a transaction that
 /// waits for the other node's lock.
 #[test]
-fn a_lock_that_is_waited_for_in_a_transaction() {
+fn waiting_for_a_lock_in_a_transaction_deadlocks() {
     let setup = named("appends", Policy::Ordered, 2);
     assert_found(setup, Sabotage::TransactionWaits, &[ENDS]);
 }
 
 /// Shows that the checker examines cached pages.
 #[test]
-fn a_page_that_outlives_its_lock() {
+fn a_page_that_outlives_its_lock_is_found() {
     let (lock, access) = (0, Access::Write);
     let store = Work::Touch { lock, access };
     let setup = two_nodes().with(0, store.clone()).with(1, store);

@@ -1,4 +1,6 @@
-//! The model's mounts in the simulator: four nodes with the real delays, over real sessions and failing servers.
+//! Checks in the cluster simulator that one file's page caches stay coherent on four nodes while servers and sessions
+//! fail. Each node runs the model checker's `Mount`, a kernel with its FUSE daemon. It *borrows* the file's cluster
+//! lock while it caches pages (the *loan*), until another node *recalls* it. Offsets count *cells* (half pages).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
-//! Checks the kernel's size of one file under two mounts.
+//! Model-checks that no system call uses a stale `i_size`, under the FUSE mounts of two nodes. A *scene* is the
+//! programs to check, and a *sabotage* a deliberate bug. Sizes count *cells*, small parts of a page. The daemon
+//! *corrects* its kernel's size with a notification, or with a system call that takes the inode lock (the *locked
+//! call*). `machine` is the daemon's state machine for that.
 
 use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Timing};
 use glock_core::Tick;
@@ -11,6 +14,7 @@ use glockwork_testing::effort::is_long;
 
 const RECORD: &[Op] = &[Lock, Record, Unlock];
 
+/// Makes a scene in which node 0 runs the programs `here`, and node 1 runs `there`.
 fn scene(size: u8, here: &[&[Op]], there: &[Op]) -> Scene {
     let here = here.iter().map(|ops| (0, ops.to_vec()));
     Scene {
@@ -110,7 +114,7 @@ fn a_caller_that_has_the_file_locked_gets_the_size() {
     ));
 }
 
-/// The daemon's locked call stays behind each `lseek`, so one correction has to cut twice.
+/// The daemon's locked call waits for the inode lock behind each `lseek`, so one correction lowers the size twice.
 #[test]
 fn a_second_truncation_reaches_a_caller_that_has_the_file_locked() {
     assert_clean(&scene(3, &[&[Seek, Seek]], &[Truncate(2), Truncate(1)]));
@@ -167,7 +171,7 @@ fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
 }
 
 #[test]
-fn a_size_that_travels_only_in_answers_is_lost() {
+fn reporting_the_size_only_in_answers_leaves_it_stale() {
     let sabotage = Some(Sabotage::OnlyAnswers);
     assert_found(records(), sabotage, Fault::Overwritten);
     assert_found(reads(), sabotage, Fault::ShortRead);
@@ -180,9 +184,10 @@ fn a_load_without_an_earlier_system_call_uses_the_old_size() {
     assert_found(scene(1, &[&[Load(1)]], &[Write(1)]), None, Fault::Sigbus);
 }
 
-/// The daemon cannot tell a starved thread from an `lseek` that waits for the size. The manual documents this case.
+/// A thread that is not scheduled may apply the answer to its own truncation late. The daemon cannot tell it from an
+/// `lseek` that waits for the size. The manual documents this case.
 #[test]
-fn a_starved_change_can_bring_its_size_back_for_a_moment() {
+fn a_starved_thread_can_briefly_restore_an_outdated_size() {
     let scene = Scene {
         starves_changes: true,
         ..growth_after_truncation()

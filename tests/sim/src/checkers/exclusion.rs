@@ -1,4 +1,4 @@
-//! Checks that no two incompatible locks are held at the same world time.
+//! Checks in the history of a simulated cluster run that no two incompatible locks are held at the same time.
 //!
 //! A session relies on a lock from when it receives the grant until it requests an unlock, loses its lease by its own
 //! clock, or dies. During a conversion it relies only on the mode that it cannot lose: CR in a conversion from PR to

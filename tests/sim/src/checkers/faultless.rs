@@ -1,5 +1,6 @@
-//! Checks that the claims after the loss of a master are consistent, and that sessions and servers agree on sequence
-//! numbers. A cluster survives such conflicts by evicting sessions, but correct processes never cause them.
+//! Checks that in a simulated run the sessions' *claims* (the locks that they report to a new master) are compatible,
+//! and that sessions and servers agree on sequence numbers. A cluster survives such conflicts by evicting sessions, but
+//! correct processes never cause them.
 
 use super::{Fact, History, Violation};
 

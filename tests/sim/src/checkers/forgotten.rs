@@ -1,5 +1,5 @@
-//! Checks that no lock or waiter is forgotten, at the end of a run that had time to settle. Every request of a live
-//! session must have been answered. If the masters' tables were read, they must match the locks of the live sessions.
+//! Checks that no lock or waiter is forgotten at the end of a simulated run. Every request of a live session must have
+//! been answered. If the servers' final lock tables were recorded, they must match the locks of the live sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
-//! The events of a run, in order and stamped with world time.
+//! The history of a simulated cluster run, which the checkers verify. Its events (*facts*) carry *world time*, the
+//! simulator's true time. A *slot* is a hash partition of the resources. If its master is lost, the sessions report
+//! (*claim*) their locks to the next one. A session that may *pause* outlives its lease, and waits for a new one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +53,7 @@ pub enum Want {
     Cancel,
 }
 
-/// A value as it was read or stored.
+/// A lock value block as it was read or stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stored {
     Valid(Vec<u8>),
@@ -161,7 +163,7 @@ pub enum Fact {
     Resumed { client: ClientId },
     /// A server applied the entry that ends a session.
     Declared { session: SessionId },
-    /// A session that may pause ended before its longest pause had passed.
+    /// A session that may pause ended before its time limit for a pause, so it must have heard that it is dead.
     HeardDead { client: ClientId },
     /// A session's process died.
     Died { client: ClientId },
@@ -181,11 +183,11 @@ pub enum Fact {
     Contradicted { server: ServerId, why: String },
     /// A session ended because it disagreed with a server on sequence numbers.
     Miscounted { client: ClientId },
-    /// A server applied an entry.
+    /// A server applied an entry of the replicated log.
     Applied {
         server: ServerId,
         index: LogIndex,
-        /// A digest of the state after it.
+        /// A digest of the server's state after the entry.
         digest: u64,
     },
     /// All faults are over.

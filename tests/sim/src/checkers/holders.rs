@@ -1,5 +1,5 @@
-//! Checks that no two tasks on any nodes hold a glock in incompatible states, and that the later of two incompatible
-//! holders has the larger token.
+//! Checks that in a simulated run no two tasks on any nodes hold a *glock* (a cluster lock that a node caches for its
+//! tasks) in incompatible states, and that the later of two incompatible holders has the larger fencing token.
 //!
 //! A task holds a glock from the grant until it releases it, its node's session ends by the node's clock, or the node
 //! dies. Successive holders on one node share a token for as long as the node keeps the lock.

@@ -1,17 +1,17 @@
-//! The properties that every run must have, one per file, checked against a [`History`] of plain facts.
+//! The properties that every simulated cluster run must have, one per file, checked against its [`History`] of events.
 //!
 //! | file | property |
 //! |---|---|
 //! | `exclusion.rs` | no two incompatible locks are held together |
-//! | `tokens.rs` | a grant's token is larger than that of every earlier grant that it excludes |
-//! | `values.rs` | a value is lost only by the rules |
+//! | `tokens.rs` | a grant's fencing token is larger than that of every earlier grant that it excludes |
+//! | `values.rs` | a read returns the last stored value block, unless a failure or an invalidation explains its loss |
 //! | `forgotten.rs` | no lock and no waiter is forgotten |
 //! | `order.rs` | first come, first served |
 //! | `replays.rs` | a dead session's journal is replayed before its locks go to others, never after |
-//! | `faultless.rs` | the sessions' claims are consistent |
-//! | `holders.rs` | no two tasks hold a glock in states that exclude each other |
-//! | `pauses.rs` | a paused session dies only if the cluster declares it dead, and resumes with all its locks |
-//! | `replicas.rs` | states after the same entry are equal |
+//! | `faultless.rs` | the locks that sessions report to a new master are compatible |
+//! | `holders.rs` | no two tasks hold a glock (a node's cached lock) in states that exclude each other |
+//! | `pauses.rs` | a session that outlives its lease ends only if declared dead, or resumes with all its locks |
+//! | `replicas.rs` | all servers have the same state after the same log entry |
 //! | `progress.rs` | after all faults end, every request is answered within a bound |
 //!
 //! A checker sees only the history, and shares no code with the system under test. Each is tested on histories that it

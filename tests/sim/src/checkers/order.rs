@@ -1,4 +1,5 @@
-//! Checks that requests are served first come, first served, even if the slot moves.
+//! Checks that in a simulated run lock requests are served first come, first served, even if their *slot* (hash
+//! partition) gets a new master, and so a new *epoch*. A request is *plain* if no flag exempts it from queue order.
 //!
 //! Of two plain requests on a resource, A precedes B if A received its queue position before B was made, or if A's
 //! position is smaller. If both are granted, A is granted first, so its token is not larger. The check compares tokens
@@ -10,8 +11,8 @@
 //!
 //! - The slot was recovered in an epoch above that of the smaller token, and not above that of the larger.
 //! - A's mode, or its alternative mode, is compatible with B's, because A was still granted when B was. A session
-//!   cannot release a grant that it has not received: an unlock sent meanwhile is claimed, and the request then does
-//!   not end as granted.
+//!   cannot release a grant that it has not received: it reports an unlock sent meanwhile to the next master, and the
+//!   request then does not end as granted.
 //!
 //! If A's grant arrived before B was made, A came first regardless of tokens. Compatible grants share a token. After
 //! the loss of a master, that is the token of the remaining holders, which may be smaller than a former holder's.

@@ -1,5 +1,5 @@
-//! Checks that a session that may pause ends only if the cluster declares it dead. Translates pauses for other
-//! checkers.
+//! Checks *pauses* in a simulated run, in which a session has outlived its lease and waits for a new one. Before its
+//! time limit, it may end only if the cluster declares it dead. Also rewrites pauses for the other checkers.
 //!
 //! A session that resumes has relied on its locks throughout its pause, so none may have been lost or given away. One
 //! that never resumes has relied on none since its lease ended.
@@ -10,7 +10,7 @@ use super::{Fact, History, Violation};
 
 const PROPERTY: &str = "pauses";
 
-/// Returns the history with a loss at the start of each pause that never ends.
+/// Returns the history with the loss of the session at the start of each pause that never ends.
 #[must_use]
 pub fn with_losses(history: &History) -> History {
     let mut open = BTreeMap::new();

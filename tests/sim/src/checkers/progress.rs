@@ -1,7 +1,7 @@
-//! Checks that after all faults end, every request is answered within a bound, whether it was made before or after.
-//! Sessions that have ended need no answer.
+//! Checks that after all faults of a simulated run end (it is *healed*), every request is answered within a bound,
+//! whether it was made before or after. Sessions that have ended need no answer.
 //!
-//! The bound must allow for the run's hold times, because waiters wait for holders.
+//! The bound must allow for the time that the run's clients hold their locks.
 
 use dlm_core::Tick;
 

@@ -1,5 +1,6 @@
-//! Checks lockspaces that require journal replay. No lock that conflicts with one that a dead session certainly held is
-//! granted before another session reports its journal replayed. No replay begins after such a grant.
+//! Checks journal recovery in the history of a simulated cluster run. If a session dies holding a lock, no conflicting
+//! lock may be granted until another session reports that it has replayed the dead session's journal. No replay may
+//! begin after such a grant. Only locks that the dead session certainly held count.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Checks that the state after a log entry is the same on every server and across restarts.
+//! Checks that in a simulated run the state after a Raft log entry is the same on every server and across restarts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Hand-written histories with one resource, and one lock per session.
+//! A builder of hand-written histories, for the unit tests of the simulator's checkers. A history has one resource, and
+//! one lock per session. The argument `number` identifies both the session and its lock.
 
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, RequestFlags, ResourceName, Status, Tick, Token};
 
@@ -108,6 +109,7 @@ impl Story {
         self.ended(number, ticket, end);
     }
 
+    /// Ends an operation with the lock released.
     pub(super) fn end_without(&mut self, number: u64, ticket: Ticket) {
         let end = End {
             status: Status::Unlocked,

@@ -1,5 +1,5 @@
-//! Checks that a grant's token is larger than that of every earlier incompatible grant, so that its writes can be
-//! distinguished from an earlier holder's late writes.
+//! Checks in the history of a simulated cluster run that a grant's fencing token is larger than that of every earlier
+//! incompatible grant, so that its writes can be distinguished from an earlier holder's late writes.
 //!
 //! The history lists grants in the order in which clients received them. A lock blocks incompatible ones until its
 //! session requests an unlock. So a grant received before its own unlock request was made after all incompatible grants
@@ -15,7 +15,7 @@ use super::{Fact, History, Lock, Violation};
 
 const PROPERTY: &str = "tokens";
 
-/// The scope of a token sequence. It continues if a lockspace ends and is reopened under the same name.
+/// The scope of a token sequence. The sequence continues if a lockspace ends and is reopened under the same name.
 type Named<'a> = (LockspaceBase, &'a ResourceName);
 
 /// Reports the first grant whose token is too small.

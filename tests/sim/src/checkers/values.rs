@@ -1,5 +1,5 @@
-//! Checks that a value is lost only by the rules. A valid read returns the last value stored by a completed or pending
-//! operation, and an invalid read has a reason.
+//! Checks lock value blocks in a simulated run. A valid read returns the last value stored by a completed or pending
+//! operation, and an invalid read needs one of the reasons below. A `place` is an index into the run's history.
 //!
 //! **Writers exclude each other** (only PW and EX store), so stores are ordered by the time of their requests. A store
 //! is *overwritten* for a read if a later store completed before the read was requested.
@@ -8,9 +8,10 @@
 //! lock certainly exists from when its session receives the grant until the session requests an unlock or ends.
 //!
 //! **A value may be invalid** until the next store if a possible writer's session ended, if an operation set
-//! `IVVALBLK`, or if the slot was recovered from claims. A store that was pending when its session claimed is part of
-//! that recovery. Until the servers purge a dead session, its pending requests may still be granted, and its locks in a
-//! recovered slot are unknown.
+//! `IVVALBLK`, or if the resource's *slot* (hash partition) lost its master and was recovered from the locks that the
+//! sessions reported, their *claims*. A store that was pending when its session claimed is part of that recovery. Until
+//! the servers purge a dead session, its pending requests may still be granted, and its locks in a recovered slot are
+//! unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +58,7 @@ impl Value {
         self.stores.iter().rev().find(done)
     }
 
+    /// Returns whether a read requested at `asked` may return `read`. `anew` lists the recoveries of its slot.
     fn allows(&self, read: &Stored, asked: usize, anew: &[(usize, usize)]) -> bool {
         let last = self.settled(asked);
         let settled = last.map(|store| store.asked);
@@ -448,7 +450,7 @@ mod tests {
         assert_eq!(check(&read_only.history), Ok(()));
     }
 
-    /// Checks that the flag applies to the unlock unless another conversion replaces it. A failed try may or may not
+    /// Checks that `IVVALBLK` applies to the unlock unless another conversion replaces it. A failed try may or may not
     /// have set it.
     #[test]
     fn ivvalblk_of_the_last_conversion_applies_to_the_unlock() {

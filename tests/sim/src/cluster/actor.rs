@@ -1,4 +1,5 @@
-//! Chooses a client's next action. There are few resources, so that clients contend.
+//! The random workload of a client in the cluster simulator: its *actor* chooses the next lock operation, based on the
+//! client's record of its locks (the `Book`). There are few resources, so that clients contend.
 
 use dlm_core::cluster::{ClusterOptions, Name};
 use dlm_core::link::{EverywhereKind, OperationKind};
@@ -14,7 +15,7 @@ use crate::checkers::Fact;
 const LOCKSPACES: usize = 2;
 const RESOURCES: u64 = 2;
 
-/// The most locks that a client has or waits for.
+/// The maximum number of locks that a client holds or waits for.
 const LOCKS_MAX: usize = 4;
 
 /// The longest pause between two actions.
@@ -32,7 +33,7 @@ pub enum Taste {
     Converts,
     /// Clients sometimes open and leave an extra lockspace, which ends when the last one leaves.
     Spaces,
-    /// Clients run tasks that hold glocks.
+    /// Clients run tasks that hold glocks, the locks that a node caches for its tasks.
     Glocks,
     /// Lockspaces require journal replay, and clients replay the journals of dead sessions.
     Journals,
@@ -62,11 +63,11 @@ impl Taste {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Actor {
     taste: Taste,
-    /// When it acts next.
+    /// When the client acts next.
     pub(super) next: Tick,
     /// The client is releasing all its locks to close its session.
     leaving: bool,
-    /// The client requests no more locks.
+    /// The run is ending, so the client requests no more locks.
     pub(super) finishing: bool,
     values: u64,
 }

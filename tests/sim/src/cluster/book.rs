@@ -1,4 +1,5 @@
-//! Tracks a client's locks and tickets, and records facts for the checkers.
+//! The bookkeeping of a client in the cluster simulator: its locks and its pending operations, each identified by a
+//! *ticket*. Every request and answer is also recorded as a *fact*, an event in the history that the checkers verify.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +14,13 @@ use crate::checkers::{ClientId, End, Fact, Lock, Resource, Stored, Ticket, Want}
 /// The kind of operation that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
+    /// A request or a conversion.
     Main,
     Cancel,
     Unlock,
 }
 
+/// One of the client's locks, with the tickets of its pending operations.
 #[derive(Clone, Debug)]
 pub(super) struct Mine {
     pub(super) mode: Option<Mode>,

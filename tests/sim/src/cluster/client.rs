@@ -1,6 +1,8 @@
-//! A simulated client: a series of real [`Session`]s, and an actor that chooses their operations.
+//! A client in the cluster simulator. It runs one real [`Session`] after another, and records their events (*facts*)
+//! for the checkers. Its `actor` chooses random operations, `book` tracks them, and `glocks` are its cached locks.
 //!
-//! During a pause the session keeps running. The actor and the glocks do nothing, and get no events until it resumes.
+//! A session may be allowed to *pause*: to outlive its lease and wait for a new one. The session then keeps running.
+//! The actor and the glocks do nothing, and get no events until it resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -43,6 +45,7 @@ pub struct Client {
     book: Book,
     actor: Actor,
     glocks: Glocks,
+    /// Creates a user of the glocks for each session, such as a model of a mount.
     borrowers: Option<Rc<dyn Borrowers>>,
     /// The running journal replays, each with the time at which it ends.
     replays: Vec<(Tick, ReplayOrder)>,
@@ -52,7 +55,8 @@ pub struct Client {
     /// Sent operations, each with the coverage point to count if its first reply is lost, and the ticket of the lock's
     /// pending request or conversion.
     sent: BTreeMap<OpId, (CoveragePoint, Option<Ticket>)>,
-    /// The epoch of the last claims sent for each slot. Messages from older epochs are stale.
+    /// For each slot (hash partition of the resources), the epoch in which the session last *claimed* its locks:
+    /// reported them to a new master. Messages from older epochs are stale.
     floors: BTreeMap<SlotId, Epoch>,
     alarm: Option<Tick>,
     pause_us_max: u64,

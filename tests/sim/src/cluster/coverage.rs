@@ -1,4 +1,6 @@
-//! Counts the situations that runs reach, and sets a minimum for each.
+//! Counts the rare situations that simulated cluster runs reach, and sets a minimum for each, so that tests exercise
+//! them. A *slot* is a hash partition of the resources. If its master is lost, sessions report (*claim*) their locks to
+//! the next one. A *paused* session has outlived its lease, and waits for a new one.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -35,9 +37,9 @@ pub enum CoveragePoint {
     ServerLeaseRanOut,
     /// A server found that it had been declared lost, and started a new incarnation.
     ServerBeganAgain,
-    /// A table arrived at its next master.
+    /// A master handed a slot's lock table over to the next master.
     PlannedMove,
-    /// The same, with waiters in it.
+    /// The same, with waiters in the table.
     PlannedMoveWithWaiters,
     /// A request's reply arrived after its first copy was lost with a stream or a master.
     LostRequestReply,
@@ -63,13 +65,13 @@ pub enum CoveragePoint {
     ValueRead,
     /// A task held a glock.
     GlockHeld,
-    /// A glock was wanted on another node.
+    /// A glock (a node's cached lock) was wanted on another node.
     GlockWanted,
     /// A task did not get a glock: its try failed, it gave up, or its session ended.
     GlockFailed,
     /// A grant in an alternative mode, or after a demotion.
     OtherMode,
-    /// The large session had all its locks.
+    /// The session that takes a very large number of locks got them all.
     Hoarded,
     /// A listing of all locks on a server completed.
     Listed,
@@ -117,10 +119,10 @@ impl CoveragePoint {
     ];
 }
 
-/// Identifies a reply, however often it is sent.
+/// Identifies a reply, however many times it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reply {
-    /// To an operation.
+    /// The reply to an operation on a lock.
     Op(SessionId, OpId),
     Claims(SessionId, SlotId, Epoch),
 }

@@ -1,7 +1,8 @@
-//! A client's glocks: the real machines on the real session, with tasks that hold them for a while.
+//! A simulated client's *glocks*, the cluster locks that a node caches for its tasks (*holders*). The real state
+//! machines run on the real session. Their *hooks*, which write back, invalidate or read data, only take time here.
 //!
-//! A glock's lock operations go through the client's [`Book`], so that the lock checkers see them. Glock holders are
-//! recorded as separate facts.
+//! A glock's lock operations go through the client's [`Book`], which records them in the run's history for the
+//! checkers. Glock holders are recorded as separate events (*facts*).
 //!
 //! A test can put a cache on top of each session. This [`Borrower`] borrows one of the glocks that the tasks use.
 
@@ -28,7 +29,7 @@ const GLOCKS: u64 = 3;
 /// The glock that a borrower gets.
 const LENT: u64 = 0;
 
-/// The most holders of a client.
+/// The maximum number of holders on a client, waiting or granted.
 const HOLDERS_MAX: usize = 6;
 
 /// How long a task holds a glock, how long a hook takes, and how long an impatient task waits.
@@ -201,8 +202,8 @@ impl Glocks {
         self.step(number, enqueue, around);
     }
 
-    /// Briefly uses each idle glock that is cached in `state`, bypassing the glock's state machine. Only a sabotage
-    /// does this.
+    /// Briefly uses each idle glock that is cached in `state`, bypassing the glock's state machine. Only a deliberately
+    /// injected bug does this.
     pub(super) fn use_cached(&self, state: State, around: &mut Around<'_>) {
         for (&number, one) in &self.all {
             let is_asking = self.sent.values().any(|&glock| glock == number);

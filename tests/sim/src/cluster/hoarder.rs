@@ -1,5 +1,5 @@
-//! A client that takes very many locks and then ends. Its locks are not in the history: the run checks that other
-//! processes are unharmed.
+//! The *hoarder*: a client in the cluster simulator that takes very many locks and then ends. The run checks that this
+//! load costs no other process its lease. The hoarder's locks are not recorded for the checkers.
 
 use dlm_core::cluster::{Name, Versions};
 use dlm_core::link::{EverywhereKind, OperationKind};
@@ -13,11 +13,11 @@ use super::super::{Input, Output, ProcessId, StreamKey};
 use super::setup::{Effect, Ending, In, Out};
 use super::{CoveragePoint, Message, Setup, TIMING, Tally, endpoint, place_at};
 
-/// How many locks it takes, and how many it asks for at once.
+/// How many locks the hoarder takes, and how many it asks for at once.
 const LOCKS: u64 = 64_000;
 const WINDOW: u64 = 256;
 
-/// How long after its start it ends.
+/// How long after its start the hoarder ends.
 const LIFE_US: u64 = 10_000_000;
 
 #[derive(Debug)]

@@ -1,5 +1,5 @@
-//! The messages between the cluster's processes, their abbreviated `Debug` output, and the servers'
-//! addresses. Messages to a server's former address are lost.
+//! The messages between the processes of the simulated lock cluster, their abbreviated `Debug` output, and the servers'
+//! addresses. A fault can *move* a server to a new address. Messages to its former address are lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::super::ProcessId;
 use super::super::process::Birth;
 use super::super::random::Digest;
 
-/// The most slots that a map may have for them to be printed individually.
+/// A map from slots (hash partitions of the resources) to servers is printed in full only up to this many slots.
 const SLOTS_PRINTED_MAX: usize = 4;
 
 /// A message of this cluster.
@@ -112,8 +112,8 @@ fn peer(message: &PeerMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-/// The addresses of the servers that have moved. It stands for the network, and for an operator who corrects
-/// a server's settings before starting it.
+/// The addresses of the servers that have moved. All processes share this table. It decides which addresses are
+/// reachable, and gives a starting server its peers' current addresses, as an operator would.
 #[derive(Clone, Debug, Default)]
 pub struct Moved(Rc<RefCell<BTreeMap<ProcessId, Endpoint>>>);
 

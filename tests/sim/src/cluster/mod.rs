@@ -1,4 +1,4 @@
-//! The whole cluster under faults: real servers, real sessions, and actors that request locks.
+//! Simulates the whole lock cluster under faults: real servers, real sessions, and clients that request random locks.
 //!
 //! | file | what |
 //! |---|---|
@@ -7,9 +7,9 @@
 //! | `server.rs` | a server: [`ServerMachine`](dlm_server::machine::ServerMachine) and its disk |
 //! | `client.rs` | a client: one [`Session`](glock_core::session::Session) after the other |
 //! | `hoarder.rs` | a client with very many locks |
-//! | `book.rs` | tracks a client's locks and records facts for the checkers |
-//! | `actor.rs` | what a client does next |
-//! | `glocks.rs` | a client's glocks, the tasks that hold them, and caches that borrow one |
+//! | `book.rs` | tracks a client's locks and records their events for the checkers |
+//! | `actor.rs` | chooses a client's next operation |
+//! | `glocks.rs` | a client's glocks (cached locks), the tasks that hold them, and a test's cache on top of one |
 //! | `coverage.rs` | counts the situations that runs reach |
 //! | `plan.rs` | targeted fault plans |
 //! | `sabotage.rs` | deliberate bugs that the checkers must find |

@@ -1,7 +1,8 @@
-//! Fault plans that each target one situation, as opposed to the random mix. A plan is a series of faults, usually with
-//! healthy periods between them.
+//! Fault plans for the cluster simulator that each target one situation (*course*), as opposed to the random mix. Each
+//! course has a function that adds faults from the time `at` on, and returns the time for the next call.
 //!
-//! Each course has a function that adds faults from the time `at` on, and returns the time for the next call.
+//! A *slot* is a hash partition of the resources. If its master is lost, the next one *recovers* it from the clients'
+//! *claims*, their reports of the locks that they have.
 
 use crate::{Delay, Fault, Faults, Gate, Kind, Plan, ProcessId, Purpose, Random};
 
@@ -16,18 +17,18 @@ pub enum Course {
     Restarts,
     /// A network partition.
     Split,
-    /// Streams break, and answers are lost.
+    /// Connections between clients and servers break, and replies are lost.
     Breaks,
     /// A lost master's messages arrive late.
     Late,
     /// Failures during slot recovery.
     Anew,
-    /// Disks fail or hang, and servers move. Odd seeds add the random mix.
+    /// Disks fail or hang, and servers change their addresses. Odd seeds add the random mix.
     Machines,
     /// A session with very many locks ends, while the servers list all locks continuously. Odd seeds add a
     /// failover; even ones have no fault.
     Large,
-    /// Outages of all servers or links, which outlast a lease and end at once for all.
+    /// Outages of all servers or links, which outlast a lease and end for all processes at the same time.
     Outage,
     /// One client after the other is cut off or suspended, for about a lease.
     Alone,
@@ -325,7 +326,7 @@ fn machines(plan: &mut Troubles<'_>, at: u64) -> u64 {
 
 /// No server has a majority. Sometimes one has died just before, so that its slots still wait for claims.
 fn outage(plan: &mut Troubles<'_>, at: u64) -> u64 {
-    // How long an outage lasts, and the time until the next. That is enough for every session to be renewed.
+    // How long an outage lasts, and the time until the next one, which is enough for every session to be renewed.
     const LASTS_US: (u64, u64) = (2_000_000, 9_000_000);
     const WELL_US: (u64, u64) = (2_500_000, 4_000_000);
     // How long before the outage a server dies.

@@ -1,4 +1,5 @@
-//! Runs one seed: starts servers and clients, injects faults, heals them, and checks the result.
+//! One run of the simulated lock cluster: starts servers and clients, injects the faults that a seed selects, ends
+//! (*heals*) them, and checks the history for safety and progress. The `World` is the simulator with all its processes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,10 +25,10 @@ const SERVERS: u32 = 3;
 
 const CLIENTS: u32 = 4;
 
-/// How long each client may pause after its lease has ended, in a scenario with pauses.
+/// How long each client may *pause* (outlive its lease and wait for a new one), in a scenario with pauses.
 const PAUSES_US_MAX: [u64; CLIENTS as usize] = [u64::MAX, u64::MAX, 2_000_000, 0];
 
-/// The length of the fault phase, and of one with general outages.
+/// The length of the fault phase: normally, and in a run with outages of the whole cluster.
 const PHASE_US: u64 = 8_000_000;
 const OUTAGES_US: u64 = 16_000_000;
 
@@ -117,7 +118,7 @@ pub struct Scenario {
     pub course: Option<Course>,
     /// The clients' mix of operations. `None` derives it from the seed.
     pub taste: Option<Taste>,
-    /// Most clients pause at the end of a lease.
+    /// Whether three of the four clients pause at the end of a lease, instead of losing their sessions.
     pub pauses: bool,
     /// A deliberate bug.
     pub sabotage: Option<Sabotage>,
@@ -192,7 +193,7 @@ pub fn run(seed: u64, scenario: Scenario) -> Verdict {
     run_with(seed, scenario, None)
 }
 
-/// Runs a seed whose clients hold glocks, and lend one of them.
+/// Runs a seed whose clients hold glocks (cached locks). `borrowers` puts a test's cache on top of one of the glocks.
 pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> Verdict {
     let scenario = Scenario {
         taste: Some(Taste::Glocks),
@@ -311,7 +312,8 @@ fn clients(world: &World<Part>) -> impl Iterator<Item = &Client> {
     })
 }
 
-/// Checks that the servers end in the same state, all servers and sessions are live, and every slot is served.
+/// Checks that the servers end in the same state, all servers and sessions are live, and every slot (hash partition of
+/// the resources) has a master that serves it.
 fn converged(world: &World<Part>) -> Result<(), Violation> {
     let not = |text| Err(Violation::new("converged", world.now(), None, text));
     let states: Vec<&ClusterState> = servers(world).map(|server| server.node().state()).collect();

@@ -1,6 +1,7 @@
-//! Deliberate bugs that the checkers must find.
-//!
-//! Each alters the inputs or outputs of a state machine. The machines themselves contain no sabotage code.
+//! Deliberate bugs that the cluster simulator's checkers must find. Each alters the inputs or outputs of the real
+//! server or session, which contain no sabotage code. A *slot* is a hash partition of the resources, and its *epoch*
+//! grows with each new master, to which clients report (*claim*) their locks. A *paused* client has outlived its lease,
+//! and must not use its *glocks* (cached locks).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,27 +23,28 @@ use super::super::process::Birth;
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// Clients do not subtract the margin and the message delay from their leases.
+    /// Clients do not subtract the safety margin and the message delay from their leases.
     LongLease,
-    /// Servers acknowledge renewals at once, without the leader and its quorum. They still forward them.
+    /// Servers acknowledge lease renewals at once, without the leader's round to a quorum. They still forward them.
     NoRound,
-    /// A restarted server keeps its old incarnation.
+    /// A restarted server passes for the same process as before: it keeps its old incarnation.
     SameProcess,
-    /// Clients accept a slot's messages from an older epoch after they have claimed in a newer one.
+    /// Clients have no lower bound (floor) on epochs: they accept a slot's messages from an older epoch after they have
+    /// claimed in a newer one.
     NoFloor,
     /// One client does not claim what it holds.
     ClaimsNothing,
-    /// A request left over from an old stream is applied on the next.
+    /// A request (one frame) left over from an old stream is applied on the next.
     OldFrame,
-    /// A conversion that may have lost its mode (`CONVDEADLK`) is claimed in that mode.
+    /// A conversion that may have lost its mode (`CONVDEADLK`) is claimed in that old mode.
     OldMode,
-    /// Claims omit their queue position.
+    /// Claims omit their place in the queue.
     NoPlace,
-    /// A recreated resource starts at the first token again.
+    /// A recreated resource starts at the first fencing token again.
     TokensAgain,
-    /// A server does all work on many locks in one step.
+    /// A server does all work on many locks in one step, and so renews no lease for a long time.
     LongStep,
-    /// A server lists all its locks in one step.
+    /// A server lists all its locks in one step, with the same effect.
     LongLook,
     /// A paused client writes under the glocks that it has cached.
     WritesInPause,
@@ -71,10 +73,10 @@ impl Sabotage {
     ];
 }
 
-/// The excess lease time: the margin plus a slow message's delay.
+/// The time that `LongLease` adds to a lease: the margin plus a slow message's delay.
 const TOO_LONG_US: u64 = 600_000;
 
-/// The client that does not claim what it holds.
+/// The client that claims no held lock under `ClaimsNothing`.
 const SILENT: ProcessId = ProcessId(3);
 
 /// Applies sabotage to a server.
@@ -279,7 +281,7 @@ const fn without_place(claim: &mut Claim) {
     }
 }
 
-/// The state carried between a session's streams.
+/// The state that `OldFrame` carries from one stream of a session to the next.
 #[derive(Clone, Debug, Default)]
 struct Frame {
     process: Option<Incarnation>,

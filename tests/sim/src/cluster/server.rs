@@ -1,4 +1,5 @@
-//! A simulated server: the real [`ServerMachine`], driven by the world instead of the server's loop.
+//! A lock server in the cluster simulator. It feeds simulated messages, timers and disk completions to the real state
+//! machine, [`ServerMachine`]. It records changes (*facts*) for the checkers, and can inject a bug (`sabotage`).
 
 use std::collections::BTreeMap;
 
@@ -37,16 +38,16 @@ const REPLICA: Config = Config {
 /// The number of log entries between state comparisons.
 const DIGEST_ENTRIES: u64 = 16;
 
-/// How often a server tries to connect to the others.
+/// The interval at which a server tries to connect to the others.
 const GREETING_US: u64 = 200_000;
 
 /// The cost of one unit of [`ServerMachine::work_done`], in nanoseconds.
 const UNIT_NS: u64 = 500;
 
-/// The processor's slowdown in runs with a large session, so that each lock stands for this many.
+/// The processor's slowdown in runs where one session has very many locks, so that each lock stands for this many.
 const LARGE_SCALE: u64 = 16;
 
-/// The pause between two pieces of a listing.
+/// The pause between two pieces of a listing of all locks, which such runs repeat as extra load.
 const LOOK_PAUSE_US: u64 = 30_000;
 
 #[derive(Debug)]
@@ -73,7 +74,7 @@ pub struct Server {
     live: Vec<SessionId>,
     leads: Option<u64>,
     large: bool,
-    /// The units of work of its last step.
+    /// The units of work of the last step.
     work: u64,
     ticks_at: Tick,
     /// Whether the alarm is set for unfinished work rather than for the next tick.
@@ -477,6 +478,7 @@ impl Server {
         self.digest(out);
     }
 
+    /// Counts the planned move of a slot (a hash partition of the resources) to this server.
     fn moved(&self, slot: SlotId) {
         self.tally.saw(CoveragePoint::PlannedMove);
         let master = self.master(slot);

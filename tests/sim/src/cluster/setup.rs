@@ -1,4 +1,4 @@
-//! The settings of the cluster's processes, and the types of their inputs and outputs.
+//! The settings of the simulated lock cluster's processes, and the types of their inputs and outputs.
 
 use std::rc::Rc;
 
@@ -34,9 +34,9 @@ pub struct Setup {
     pub servers: u32,
     /// The clients' mix of operations.
     pub taste: Taste,
-    /// How long a client may pause after its lease has ended.
+    /// How long a client may keep its session after its lease has ended, while it waits for a new lease.
     pub pause_us_max: u64,
-    /// Whether the course is [`Course::Large`](super::Course::Large).
+    /// Whether the run has a client with very many locks ([`Course::Large`](super::Course::Large)).
     pub large: bool,
     /// The coverage counters.
     pub tally: Tally,
@@ -44,6 +44,7 @@ pub struct Setup {
     pub moved: Moved,
     /// A deliberate bug that the checkers must find.
     pub sabotage: Option<Sabotage>,
+    /// A test's caches, one for each session, on top of one of its cached locks.
     pub borrowers: Option<Rc<dyn Borrowers>>,
 }
 

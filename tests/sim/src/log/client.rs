@@ -1,5 +1,5 @@
-//! A client of the log that joins, opens lockspaces, closes its session, and starts over. It uses a stream to one
-//! server, and tries another if that one does not answer.
+//! A client in the simulation that tests the Raft log without locks. It joins the cluster, opens lockspaces, closes its
+//! session, and starts over. It uses a stream to one server, and tries another if that one does not answer.
 
 use dlm_core::cluster::{Command, CommandRefusal, Join, Name, Reply, Versions};
 use dlm_core::{SessionId, Tick};
@@ -10,7 +10,7 @@ use super::super::{Input, Output, ProcessId, Random, StreamKey};
 use super::{Batch, Bytes, Message, place_of};
 use crate::checkers::{ClientId, Fact, Ticket};
 
-/// How long it waits for an answer before it asks another server.
+/// How long the client waits for an answer before it asks another server.
 const PATIENCE_US: u64 = 300_000;
 
 /// The longest pause between two calls.
@@ -19,7 +19,7 @@ const PAUSE_US_MAX: u64 = 700_000;
 /// The longest wait before a retry after a redirect or a closed stream.
 const AGAIN_US_MAX: u64 = 50_000;
 
-/// The lockspaces that clients open; fewer than clients, so that they share them.
+/// The number of lockspaces. There are fewer than clients, so that clients share them.
 const LOCKSPACES: u64 = 3;
 
 /// The session's next command.
@@ -37,7 +37,7 @@ enum Doing {
     Pausing,
     /// It waits for an answer.
     Waiting,
-    /// It waits briefly before it follows a redirect.
+    /// It waits briefly before it repeats the call, possibly turning to another server.
     Turning,
 }
 

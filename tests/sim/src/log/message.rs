@@ -1,4 +1,4 @@
-//! The messages, disk writes and addresses of the log's servers and clients.
+//! The messages, disk writes and process numbers in the simulation that tests the Raft log without locks.
 
 use std::fmt;
 

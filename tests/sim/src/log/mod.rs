@@ -1,5 +1,5 @@
-//! A cluster without locks, which tests the log and the simulator itself. Replicas apply the log to the cluster state,
-//! and clients join, open lockspaces and leave.
+//! A simulated cluster without locks, which tests the replicated Raft log and the simulator itself. Replicas apply the
+//! log to the cluster state, and clients join, open lockspaces and leave.
 //!
 //! | file | what |
 //! |---|---|

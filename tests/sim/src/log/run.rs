@@ -1,4 +1,5 @@
-//! Runs one seed: starts servers and clients, injects faults, heals them, and checks the result.
+//! One run of the simulation that tests the Raft log without locks. It injects the faults that a seed selects, ends
+//! (*heals*) them, and checks that the replicas agree and that every call was answered in time.
 
 use dlm_core::Tick;
 use dlm_core::cluster::ClusterState;
@@ -28,7 +29,7 @@ const ANSWER_US_MAX: u64 = 4_000_000;
 /// The settings of one process.
 #[derive(Clone, Debug)]
 pub enum Setup {
-    /// A server. Server n is process n - 1.
+    /// A server, with the number of servers. Server n is process n - 1.
     Server(Identity, u64),
     /// A client, with the number of servers.
     Client(u32),

@@ -1,4 +1,4 @@
-//! A server of the log: a replica, and the cluster state built from the applied entries.
+//! A server in the simulation of the Raft log: a real replica, and the cluster state built from the applied entries.
 
 use std::collections::BTreeMap;
 
@@ -229,8 +229,8 @@ impl Server {
         self.applied(index, out);
     }
 
-    /// Records a digest of the state every `DIGEST_ENTRIES` entries, because hashing 256 slots costs more than an
-    /// entry. A divergence persists, so a later digest finds it.
+    /// Records a digest of the state every `DIGEST_ENTRIES` entries, because hashing the state costs more than applying
+    /// an entry. A divergence persists, so a later digest finds it.
     fn applied(&self, index: LogIndex, out: &mut Out) {
         if !index.0.is_multiple_of(DIGEST_ENTRIES) {
             return;

@@ -1,4 +1,5 @@
-//! The whole cluster, under faults of all kinds and under none.
+//! Runs the simulated lock cluster with many seeds, with and without faults, and checks exclusion, queue order,
+//! progress, and that no lock or value is lost. A `Course` is a kind of fault plan, and a `Taste` a mix of operations.
 
 mod large;
 mod machines;
@@ -16,6 +17,7 @@ use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, r
 use crate::faults::Coverage;
 use crate::report::{Report, attempt, seeds};
 
+/// The full names of the tests, for the command that a failure prints to repeat a seed.
 const CALM: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
 const LOST: &str = "tests::cluster::nothing_is_lost";
 const JOURNALS: &str =
@@ -94,7 +96,7 @@ const KEPT: [(u64, Course, Taste); 6] = [
     // A grant whose reply is lost with its master is granted again.
     (71, Course::Any, Taste::Any),
     (95, Course::Any, Taste::Any),
-    // An unlock stores a value between the loss of its master and the claim.
+    // An unlock stores a value after the loss of its master, before the client reports its locks to the next master.
     (2, Course::Split, Taste::Any),
     (47, Course::Split, Taste::Any),
     // A down-conversion on a closed resource must not be refused as a deadlock.

@@ -1,4 +1,5 @@
-//! Tests the world's messages, streams, suspensions and crashes, with processes that only log their inputs.
+//! Tests the simulator itself (the `World`): its datagrams, streams, suspensions and crashes. The processes here only
+//! log their inputs, and send what the test orders.
 
 use dlm_core::Tick;
 
@@ -9,8 +10,10 @@ use crate::{Gate, Input, Output, Process, ProcessId, State, StreamKey, World};
 #[derive(Clone, Debug)]
 enum Order {
     Open(ProcessId, u64),
+    /// Send this message over a stream.
     Over(StreamKey, u64),
     Close(StreamKey),
+    /// Send this message as a datagram.
     To(ProcessId, u64),
 }
 

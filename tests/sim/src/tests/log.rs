@@ -1,4 +1,4 @@
-//! Replicas of the log, and clients that join and leave, under faults of all kinds.
+//! Tests the replicated Raft log in the simulator, with clients that join and leave, under faults of all kinds.
 
 use glockwork_testing::effort::pick;
 
@@ -6,9 +6,10 @@ use crate::faults::Coverage;
 use crate::log::{Outcome, run};
 use crate::report::{Report, attempt, seeds};
 
-/// A seed takes about 50 ms in a debug build.
+/// The number of seeds in a thorough run. A seed takes about 50 ms in a debug build.
 const SEEDS: u64 = 200;
 
+/// The test's full name, for the command that a failure prints to repeat a seed.
 const TEST: &str = "tests::log::replicas_agree_and_clients_are_answered";
 
 fn good(seed: u64) -> Outcome {

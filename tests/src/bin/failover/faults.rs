@@ -1,4 +1,5 @@
-//! The faults of the failover table, each with its victim, duration and expected result.
+//! The faults whose cost the `failover` program measures, each with its victim, duration and expected result, and the
+//! code that injects them. A `Stage` is the servers, with client processes (*contenders*) that compete for locks.
 
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ pub(crate) struct Fault {
     pub(crate) victim: Victim,
     pub(crate) ms: u64,
     pub(crate) ends: Ends,
-    /// The target, if any, for the longest gap in grants of the locks that the victim mastered.
+    /// The longest acceptable time without a grant of a lock that the victim mastered, if there is a limit.
     pub(crate) gap_ms_max: Option<u64>,
 }
 

@@ -1,4 +1,6 @@
-//! Counts false failovers, in which no server has failed, while the machine is overloaded.
+//! `failover --load`: overloads this machine, and counts *false failovers*, in which the cluster declares a running
+//! server lost. A `Stage` is the servers together with client processes that compete for locks (*contenders*). Its
+//! *pulse* is the times of their grants, and its *witness* a shared log that is checked for conflicting holders.
 
 use std::time::Duration;
 
@@ -21,9 +23,9 @@ const TASKS: usize = 4;
 enum Load {
     /// Clients that lock and unlock as fast as they can.
     Locks,
-    /// The same, plus one busy-looping process per processor.
+    /// The same clients, plus one busy-looping process per processor.
     Busy,
-    /// The same, with four such processes per processor.
+    /// The same clients, with four busy-looping processes per processor.
     Flooded,
 }
 

@@ -1,8 +1,9 @@
 //! Measures what faults cost a three-server cluster on this machine: real processes, real clients, default settings.
 //!
-//! By default it runs every fault in the table. For each it prints the longest time without a grant of a lock that the
-//! victim mastered, which sessions survived, how many locks those sessions lost (must be none), and how often two
-//! clients held conflicting locks according to an external witness (must be never). It exits with 1 if a check fails.
+//! By default it injects each fault of `faults.rs`, such as a killed server or a cut link. For each it prints the
+//! longest time without a grant of a lock that the victim mastered, which sessions survived, how many locks those
+//! sessions lost (must be none), and whether two clients held conflicting locks according to a log that they share
+//! (must be never). It exits with 1 if a check fails.
 
 mod faults;
 mod load;

@@ -1,4 +1,6 @@
-//! Measures the pause in a lock's grants while its table moves, because a server returns or is removed.
+//! `failover --planned`: measures how long a lock gets no grants while its *slot* (hash partition) moves to another
+//! server, because a server returns or is removed. A `Stage` is the servers with competing clients, and its *pulse* is
+//! the times of their grants.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::time::sleep;
 
 use super::table::progress;
 
-/// How many locks are kept while tables move.
+/// How many locks the clients hold throughout, so that the moving slots are not empty.
 const LOCKS: usize = 10_000;
 
 /// The longest acceptable pause for one move.

@@ -1,4 +1,6 @@
-//! Kills the server that masters a third of many locks, and measures the time until all are served again.
+//! `failover --recover`: kills the server that masters a third of many locks, and measures the time until all are
+//! served again. Its *slots* (hash partitions of the lock names) get new masters, to which the clients *re-assert*
+//! (report) their locks. A `Stage` is the servers together with client processes that compete for locks.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use super::table::progress;
 /// How many clients hold the locks.
 const CLIENTS: usize = 4;
 
-/// How often the surviving servers are asked for their slot maps.
+/// The interval at which the surviving servers are asked for their slot maps.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
 /// The times of a recovery's stages, in microseconds after the kill.

@@ -1,6 +1,7 @@
-//! Runs the maximum number of sessions. They join, idle, lose servers, leave and die, each time all at once.
+//! Stresses a cluster with the maximum number of sessions, which all at once join, idle, lose servers, leave and die.
 //!
-//! Every session has its own connections and holds a lock. A bystander on another thread takes locks meanwhile.
+//! Every session has its own connections and holds a lock. One more session, the *bystander*, keeps taking locks on
+//! another thread, to show how long others must wait meanwhile.
 
 use std::fs;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+/// The interval between two polls of the servers, and between two locks of the bystander.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
@@ -51,9 +53,9 @@ struct Run {
     bystander: Client,
     /// The bystander's longest wait for a lock in this phase.
     longest_us: Arc<AtomicU64>,
-    /// When this phase began, and what the servers and this process had used by then.
+    /// When this phase began, and the processor time that the servers and this process had used by then.
     begun: (Instant, Vec<Duration>),
-    /// How often the cluster has declared a running server lost.
+    /// How many times the cluster has declared a running server lost.
     false_failovers: usize,
     good: bool,
 }
@@ -177,7 +179,7 @@ impl Run {
         }
     }
 
-    /// Waits until all slots are served, evenly by all servers but the one that is down.
+    /// Waits until all slots (hash partitions of the locks) are served, and spread evenly over the servers that are up.
     async fn settled(&self, down: Option<usize>) {
         let up: Vec<_> = self
             .servers

@@ -1,4 +1,5 @@
-//! Runs each fault on a fresh cluster, and prints the results as a table.
+//! The default mode of `failover`: injects each fault into a fresh cluster, and prints its cost as a row of a table. A
+//! `Stage` is the servers with competing clients (*contenders*), and its *pulse* is the times of their grants.
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};

@@ -1,5 +1,7 @@
-//! A node's writers: clerks, which run every file operation on their own files, and a build, which makes and removes
-//! directories.
+//! The writing threads of `spool`, a filesystem node that tests kill to check that no synced data is lost. A *clerk*
+//! runs random operations on its own files, and the *build* makes and removes directories. A `Slot` identifies a file,
+//! a *cell* is one page of it, and its data has a *generation*, which grows with every write. The *board* is a shared
+//! file that has each cell's minimum generation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -97,7 +99,7 @@ impl CurrentFile<'_> {
         emit(&Report::Durable(self.slot, Some(file.clone())));
     }
 
-    /// Runs an operation that removes data or changes the file's name. The board promises nothing meanwhile.
+    /// Runs an operation that removes data or changes the file's name. Readers check nothing meanwhile.
     fn destructive<T>(&self, operation: impl FnOnce() -> T) -> T {
         self.context.board.begin_destructive(self.slot);
         let done = operation();
@@ -366,7 +368,7 @@ impl CurrentFile<'_> {
     }
 }
 
-/// The most files in a directory: more than fit into its inode or its first leaf.
+/// The maximum number of files in the build's directory: more than fit into its inode or its first leaf block.
 const FILES_MAX: u64 = 150;
 
 /// Fills a directory with files, renames it and removes it, again and again.

@@ -1,4 +1,6 @@
-//! The state that all threads of the node share: its directories, the board, and standard output.
+//! The state that all threads share in `spool`, a filesystem node for crash tests that reports on standard output. A
+//! `Slot` identifies a file, a *cell* is one page of it, and its data has a *generation*, which grows with every write.
+//! The *board* is a shared file that has each cell's minimum generation.
 
 use std::io::{Write, stdout};
 use std::path::Path;
@@ -69,7 +71,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns a new, even generation for an atomic write. Add 1 for words that are stored one by one.
+    /// Returns a new, even generation, which marks an atomic write. Add 1 for words that are stored one by one.
     pub(crate) fn next(&self) -> u64 {
         self.generation.fetch_add(2, Ordering::Relaxed) + 2
     }

@@ -1,5 +1,6 @@
-//! One node of the workload [`tests::spool`]. Its clerks write like a mail spool and a build, and its reader checks the
-//! files of all nodes. Tests kill it, and then check that the volume matches its standard output.
+//! A filesystem node that runs the workload [`tests::spool`]. Tests kill it, and check that the volume has all that it
+//! printed as durable. Its *clerk* threads write files like a mail spool, its *build* makes and removes directories,
+//! and its *reader* checks all nodes' files for stale data. Data has a *generation*, which grows with every write.
 
 mod clerk;
 mod context;
@@ -22,7 +23,7 @@ use tracing_subscriber::EnvFilter;
 
 use context::{Context, emit};
 
-/// How often the node checks its replay count and its lease.
+/// The interval at which the node checks its lease, and how many journals it has replayed.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// A node with clerks and readers, which ends on SIGTERM.

@@ -1,4 +1,7 @@
-//! The reader, which keeps reading all files in three ways and must never see stale data.
+//! The reading thread of `spool`, a filesystem node for crash tests. It fails if it sees stale data in any node's file.
+//! A `Slot` identifies a file, a *cell* is one page of it, and its data has a *generation*, which grows with every
+//! write. The *board* is a shared file that has each cell's minimum generation. Its counter `destructions` is odd while
+//! the file loses data or is renamed, and `life` is odd while the writer is dead.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +14,7 @@ use tests::spool::{CELLS, Slot, offset};
 
 use crate::context::{self, Context};
 
+/// The `way` that reads through a mapping. 0 is direct I/O, and the others use the page cache.
 const BY_MAPPING: u64 = 1;
 
 /// For each cell, the file's `destructions` count at the last read, and the newest generation seen under that count.

@@ -1,10 +1,12 @@
-//! A large session ends, or is recovered and moved, while the servers list all locks. Steps cost simulated time.
+//! Tests in the simulator that heavy work, which costs simulated time, makes no session or server lose its lease. One
+//! session (the *hoarder*) takes very many locks and ends, and a server may fail, while all keep listing their locks.
 
 use glockwork_testing::effort::pick;
 
 use super::{all, seeds};
 use crate::cluster::{Course, CoveragePoint, Sabotage, Scenario, run};
 
+/// The test's full name, for the command that a failure prints to repeat a seed.
 const KEPT: &str = "tests::cluster::large::no_lease_is_lost";
 
 fn scenario(sabotage: Option<Sabotage>) -> Scenario {
@@ -29,11 +31,11 @@ fn is_found(sabotage: Sabotage) {
 }
 
 #[test]
-fn a_session_that_ends_in_one_step_is_found() {
+fn releasing_all_locks_of_a_session_in_one_step_loses_a_lease() {
     is_found(Sabotage::LongStep);
 }
 
 #[test]
-fn a_listing_in_one_step_is_found() {
+fn listing_all_locks_in_one_step_loses_a_lease() {
     is_found(Sabotage::LongLook);
 }

@@ -1,4 +1,4 @@
-//! Disks that fail or hang, and servers that move.
+//! Tests that the simulated lock cluster loses no lock or value if disks fail or hang, or servers change address.
 
 use dlm_server::machine::ServerMachine;
 use glockwork_testing::effort::pick;
@@ -7,6 +7,7 @@ use super::{SEEDS_LONG, all, reaches_everything, seeds};
 use crate::cluster::{Course, CoveragePoint, Part, Scenario, Tally, world};
 use crate::{Fault, Kind, ProcessId, World};
 
+/// The first test's full name, for the command that a failure prints to repeat a seed.
 const LOST: &str = "tests::cluster::machines::nothing_is_lost";
 
 const SECOND_US: u64 = 1_000_000;

@@ -1,4 +1,5 @@
-//! Sessions that pause at the end of their leases.
+//! Tests sessions that *pause* in the simulated lock cluster: when their lease ends, they stop using their locks and
+//! wait for a new lease, instead of giving up. A `Course` is a kind of fault plan, and a `Taste` a mix of operations.
 
 use glockwork_testing::effort::pick;
 
@@ -8,12 +9,13 @@ use crate::cluster::{Course, CoveragePoint, Covered, Scenario, TIMING, Tally, Ta
 use crate::report::SEED;
 use crate::{Fault, Gate, Kind, ProcessId};
 
+/// The full names of the tests, for the command that a failure prints to repeat a seed.
 const OUTAGE: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
 const ALONE: &str =
     "tests::cluster::pauses::a_cut_off_client_resumes_or_learns_that_it_was_declared_dead";
 const LOST: &str = "tests::cluster::pauses::nothing_is_lost";
 
-/// Runs `count` seeds with each mix of operations, and checks that they reach these points.
+/// Runs `count` seeds with each mix of operations, and checks that each situation in `points` occurs.
 fn reach(course: Option<Course>, count: u64, test: &'static str, points: &[CoveragePoint]) {
     let mut covered = Covered::default();
     for (round, taste) in (0..).zip([None, Some(Taste::Glocks), Some(Taste::Journals)]) {
@@ -55,14 +57,15 @@ fn a_cut_off_client_resumes_or_learns_that_it_was_declared_dead() {
     );
 }
 
+/// Checks with faults of all kinds that no lock, waiter or value is lost.
 #[test]
 fn nothing_is_lost() {
     let count = pick(2, 12, SEEDS_LONG / 30);
     reach(None, count, LOST, &[CoveragePoint::Paused]);
 }
 
-/// The outage begins just as a master starts to wait for claims, and outlasts its deadline for them. The servers
-/// find each other before the clients find them.
+/// The outage begins just as a new master starts to wait for the clients to report (*claim*) their locks, and outlasts
+/// the deadline for that. The servers find each other before the clients find them.
 #[test]
 fn an_outage_does_not_count_against_the_deadline_for_claims() {
     let scenario = Scenario {

@@ -1,4 +1,5 @@
-//! Tests the checkers: they must find each deliberate bug.
+//! Tests that the simulator's checkers find each deliberate bug, under a suitable fault plan (`Course`) and mix of
+//! operations (`Taste`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its lease.
 
 use crate::cluster::{Course, Sabotage, Scenario, Taste, run};
 use crate::report::seeds;
@@ -9,7 +10,7 @@ const SEEDS_MAX: u64 = 1000;
 /// The properties that a doubly granted or forgotten lock may violate.
 const HELD: [&str; 2] = ["exclusion", "tokens"];
 
-/// Returns the seed to try first, which saves a minute for each rare bug. A stale one only costs that minute again.
+/// Returns the seed to try first, which saves a minute for each rare bug. A stale seed only slows the search.
 const fn likely_seed(sabotage: Sabotage) -> u64 {
     match sabotage {
         Sabotage::NoFloor => 82,
@@ -56,7 +57,7 @@ fn a_lease_that_is_too_long_is_found() {
 }
 
 #[test]
-fn renewals_without_a_round_are_found() {
+fn lease_renewals_without_a_quorum_are_found() {
     found(Sabotage::NoRound, Course::Split, Taste::Any, &HELD);
 }
 
@@ -78,7 +79,7 @@ fn a_session_that_does_not_claim_what_it_holds_is_found() {
 }
 
 #[test]
-fn a_frame_of_an_older_stream_is_found() {
+fn a_request_repeated_from_an_older_stream_is_found() {
     let left = ["forgotten", "progress"];
     found(Sabotage::OldFrame, Course::Breaks, Taste::Any, &left);
 }
@@ -112,6 +113,6 @@ fn a_dead_session_that_resumes_is_found() {
 }
 
 #[test]
-fn tokens_that_begin_again_are_found() {
+fn fencing_tokens_that_restart_are_found() {
     found(Sabotage::TokensAgain, Course::Any, Taste::Any, &["tokens"]);
 }
