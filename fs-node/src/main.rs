@@ -1,4 +1,5 @@
-//! The program: a node, its mount, its workloads, and the demo.
+//! The `fs-node` program: parses the command line, sets up logging, and runs the subcommand. The subcommands create,
+//! inspect and mount a shared gfs2 volume, or run benchmarks and the demo.
 //!
 //! Imports point one way: `commands/` uses `laboratory/`, and both use the library, which is `filesystem/`.
 //!

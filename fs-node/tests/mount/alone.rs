@@ -1,4 +1,5 @@
-//! Mounts without a lock server: `--alone` and `--read-only`.
+//! Tests mounts without a lock server: `--alone`, and `--read-only`, which is used to *rescue* the files of a crashed
+//! or damaged volume. A *stage* is a test cluster.
 
 mod kernel;
 
@@ -91,7 +92,7 @@ fn a_killed_mount_is_rescued_and_then_replayed() {
 }
 
 #[test]
-fn other_programs_of_the_machine_are_kept_out() {
+fn a_volume_is_not_used_both_with_and_without_a_lock_server() {
     let Some(stage) = Stage::new() else { return };
     fs::create_dir(stage.path("two")).unwrap();
     let second = |way| stage.fs_node(&["mount", "--foreground", way, "volume", "two"]);
@@ -116,7 +117,7 @@ fn other_programs_of_the_machine_are_kept_out() {
 }
 
 #[test]
-fn only_a_mounts_own_machine_treats_it_as_dead() {
+fn a_crashed_lone_mount_blocks_only_other_hosts_until_a_replay() {
     const REBOOT: &str = "echo new >boot; mount --bind boot /proc/sys/kernel/random/boot_id";
     const RENAME: &str = "hostname elsewhere";
     let Some(stage) = Stage::new() else { return };
@@ -178,7 +179,7 @@ fn a_rescue_needs_no_superblock() {
     refuses(&mut rescue, "the right device");
 }
 
-/// Runs the lines of docs/damage.md.
+/// Runs the shell commands in docs/damage.md.
 #[test]
 fn the_manual_rescues_a_damaged_volume() {
     let Some(stage) = lone() else { return };

@@ -1,4 +1,5 @@
-//! Handles with `O_APPEND`, which bypass the kernel's cache on a shared volume.
+//! Tests files opened with `O_APPEND`, whose I/O bypasses the kernel's cache on a shared volume. A *site* is one
+//! directory seen through two mounts, and a *side* selects the mount.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, IoSlice, Seek, SeekFrom, Write};
@@ -82,8 +83,9 @@ fn a_read_into_a_shared_mapping_of_the_volume_has_its_bytes_or_is_refused() {
     on_two_mounts(|site| read_beside_mapping(site, libc::O_APPEND));
 }
 
-/// The kernel pins the buffer of a read through a handle with these flags, and a recall would drop those pages with the
-/// data. Side 1 reads into a mapping and into plain memory, first alone, and then while side 0 takes the mapped file.
+/// Reads through a handle opened with `flags`. The kernel pins the buffer of such a read. If the buffer maps a file
+/// that another node then locks, the daemon would drop those pages with the data. Side 1 reads into a mapping and into
+/// plain memory, first alone, and then while side 0 reads the mapped file.
 pub(crate) fn read_beside_mapping(site: &Site<'_>, flags: i32) {
     const LENGTH: usize = 64 * PAGE_BYTES;
     fs::write(site.path(0, "source"), vec![b's'; LENGTH]).unwrap();
@@ -151,8 +153,9 @@ fn a_write_with_rwf_noappend_lands_at_its_offset() {
     });
 }
 
-/// The file position shows where the kernel thinks that the record ended. The kernel raises its size to that before the
-/// daemon can lower it. That is why the checker lets a concurrent read see zeros up to there.
+/// The file position shows where the kernel thinks that the record ended. The kernel raises its cached file size to
+/// that position before the daemon can lower it. That is why the coherence checker lets a concurrent read see zeros up
+/// to there.
 #[test]
 fn an_append_after_a_truncation_elsewhere_lands_at_the_new_end() {
     on_two_mounts(|site| {

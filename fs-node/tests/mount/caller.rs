@@ -1,5 +1,5 @@
-//! Makes system calls in three ways: natively, as a 32-bit program, and through io_uring. A daemon that inspected its
-//! callers' threads could follow only the first.
+//! Lets tests make system calls in three ways: natively, as a 32-bit program, and through io_uring. A FUSE daemon that
+//! inspected its callers' threads would understand only native calls, so all three must be tested.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -28,7 +28,7 @@ pub(crate) enum Caller {
 pub(crate) struct Memory(*mut u8, usize);
 
 impl Memory {
-    /// Maps the start of a file shared, or else plain memory.
+    /// Maps the start of `file` with `MAP_SHARED`, or anonymous memory if there is no file.
     pub(crate) fn new(file: Option<&File>, length: usize) -> Self {
         let (kind, fd) = file.map_or((libc::MAP_PRIVATE | libc::MAP_ANONYMOUS, -1), |file| {
             (libc::MAP_SHARED, file.as_raw_fd())
@@ -71,7 +71,7 @@ impl Drop for Memory {
 }
 
 impl Caller {
-    /// Lists the kinds that this machine has.
+    /// Lists the ways of calling that this host supports.
     pub(crate) fn available() -> &'static [Self] {
         static ALL: LazyLock<Vec<Caller>> = LazyLock::new(|| {
             let all = [
@@ -84,8 +84,8 @@ impl Caller {
         &ALL
     }
 
-    /// Makes a call by its native number, by that on 32-bit x86, or as `entry`. All memory in the arguments must be the
-    /// caller's for that call.
+    /// Makes a system call by its `native` number, by its `compat` number on 32-bit x86, or as the io_uring `entry`.
+    /// The arguments may point only to memory that is reserved for this call.
     fn call(
         self,
         (native, compat): (libc::c_long, u32),

@@ -1,4 +1,5 @@
-//! Changing a file's contents removes its capabilities, for any user and whichever node set them.
+//! Changing a file's contents removes its capabilities, for any user and whichever node set them. A *site* is one
+//! directory seen through two mounts, and a *side* selects the mount.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -70,7 +71,7 @@ fn check_removed(site: &Site<'_>, name: &str) {
 }
 
 #[test]
-fn roots_changes_remove_capabilities_and_keep_the_set_id_bits() {
+fn a_change_by_root_removes_capabilities_and_keeps_the_set_id_bits() {
     if !has_root("only root may set capabilities") {
         return;
     }

@@ -1,4 +1,5 @@
-//! The checker for two mounts: random programs run on both at once, and must see what one local filesystem could show.
+//! The coherence checker for two mounts of one volume: random programs run on both at once, and may see only what one
+//! local filesystem could show. A *stage* is a test cluster.
 //!
 //! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s.
 //!
@@ -6,13 +7,14 @@
 //! Counters outside the volume show which calls had ended before another began. *Starved* rounds stall threads at
 //! random. The checker allows only these deviations, which the kernel forces on a mount:
 //!
-//! - `sendfile`, `splice`, `copy_file_range`, `RWF_APPEND` and mappings send no request. They may use an old size until
-//!   a lock, read, `stat`, `open` or page fault of that file on their mount.
-//! - A change may begin without another node's new size, if no such call came first. Until it returns, a read on its
-//!   mount may see zeros. After a truncation, they lie past the end, and a concurrent page fault does not refresh the
-//!   size. After growth, if the change is a write past the old end, they lie in the old last page and the first one
-//!   written.
-//! - A write that begins without another node's truncation may fail with `EINTR`, or be short. It can be repeated.
+//! - `sendfile`, `splice`, `copy_file_range`, `RWF_APPEND` and mappings send no request to the FUSE daemon. They may
+//!   use an old size until a lock, read, `stat`, `open` or page fault of that file on their mount.
+//! - If none of those calls came first, a change of a file may begin before its kernel knows the size that another node
+//!   has set. Until the change returns, a read on its mount may see zeros. After a truncation, the zeros lie past the
+//!   end, and a concurrent page fault does not refresh the size. After growth, if the change is a write past the old
+//!   end, they lie in the old last page and the first page written.
+//! - A write that begins before its kernel knows of another node's truncation may fail with `EINTR`, or be short. It
+//!   can be retried.
 //! - The file position after an append may be wrong.
 //! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
 //!   after the other. It changes nothing.
@@ -21,7 +23,7 @@
 //! |---|---|
 //! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
 //! | `GLOCKWORK_AGAIN=1` | plays the same round again and again |
-//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a quarter idle, half starved, and a quarter with daemons that see no caller; and ten minutes with `--async-direct-io` |
+//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a quarter idle, half starved, and a quarter with daemons that cannot see their callers' threads; and ten minutes with `--async-direct-io` |
 //! | `GLOCKWORK_SECONDS=100` | runs each test for that long |
 //! | `GLOCKWORK_GAME=Names` | plays only that game |
 //! | `GLOCKWORK_THREADS=30` | gives each reader of the game `Crowd` that many threads, instead of 300 |

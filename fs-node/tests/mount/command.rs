@@ -1,4 +1,5 @@
-//! Tests the commands that mount and unmount, and how the daemon starts and ends.
+//! Tests the commands that mount and unmount a volume, and how the FUSE daemon starts and ends. Most tests are shell
+//! scripts that run on a *stage*: a temporary directory with a lock server and the image file `volume`.
 
 use std::fs;
 use std::io::Write;
@@ -14,8 +15,9 @@ use rustix::process::Signal;
 
 use crate::stage::{Plan, Stage, appender, is_mounted, run};
 
-/// Gives a script its own /dev and /sbin. The copies of other tests' mounts would keep their daemons from ending.
-const MACHINE: &str = r#"
+/// Gives a script its own /dev and /sbin, and drops its copies of other tests' mounts, which would keep their daemons
+/// from ending. `fails STATUS TEXT COMMAND` expects an error, and `says FILE TEXT` waits for a text.
+const PRELUDE: &str = r#"
 grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | xargs -r umount -cinl || true
 mkdir dev bin sbin a b
 mount -nt tmpfs none dev
@@ -43,7 +45,7 @@ set -x
 fn script(stage: &Stage, script: &str) {
     let mut command = stage.command("unshare");
     command.args(["--mount-proc", "--pid", "--kill-child", "sh", "-ec"]);
-    command.args([&format!("{MACHINE}{script}"), "sh"]);
+    command.args([&format!("{PRELUDE}{script}"), "sh"]);
     run(command.arg(program("fs-node").parent().unwrap()));
 }
 
@@ -92,7 +94,7 @@ fn two_mounts_need_no_flags_and_detach_from_their_caller() {
 }
 
 #[test]
-fn mistakes_reach_the_caller() {
+fn mount_errors_reach_the_caller_with_their_exit_status() {
     let Some(stage) = Stage::new() else { return };
     script(
         &stage,
@@ -298,9 +300,9 @@ fn a_mount_waits_for_its_predecessors_fence_and_logs_that() {
     };
     let [one, other] = stage.pair(&["--fenced"]);
     other.kill();
-    // With the session's record, the successor would prove that it has ended, and need no fence.
+    // With the saved session file, the next mount could prove that the old daemon has ended, and need no fence.
     fs::remove_dir_all(stage.path("sessions")).unwrap();
-    // The first takes the last journal and waits for its name. The second waits for a journal.
+    // `again` takes the last journal and waits for the dead node's name. `third` waits for a journal.
     let waiting = [("again", "other"), ("third", "third")].map(|(dir, name)| {
         fs::create_dir(stage.path(dir)).unwrap();
         let flags = ["--fenced", "--name", name, "--wait", "forever"];
@@ -328,7 +330,7 @@ fn a_mount_waits_for_its_predecessors_fence_and_logs_that() {
 }
 
 #[test]
-fn a_signal_saves_open_files() {
+fn sigint_and_sigterm_unmount_and_keep_the_data_of_open_files() {
     let Some(stage) = Stage::new() else { return };
     for signal in [Signal::INT, Signal::TERM] {
         let one = stage.mount("one", &[]);

@@ -1,4 +1,5 @@
-//! Workloads in which two nodes compete for the content of one file.
+//! Test workloads in which two nodes compete for the content of one file; `shared.rs` runs them. A *site* is one
+//! directory seen through two mounts. A *side* is a numbered thread: even sides use one mount, odd sides the other.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,7 +12,7 @@ use crate::page::{PAGE_BYTES, Page};
 use crate::site::{Site, together};
 use crate::stage::appender;
 
-/// How often each thread must see a change by the other node.
+/// How many times each thread must see a change by the other node. Each such change counts as one *turn*.
 const TURNS: u32 = 50;
 
 /// Leaves the processor to the daemons, and spreads a thread's work over many turns.
@@ -45,7 +46,8 @@ pub(crate) fn atomic_additions_all_count(site: &Site<'_>) {
     assert_eq!(word(&site.read("file"), 0), one + other);
 }
 
-/// Writes each word of a page once, so that no later write hides a lost one. The first word takes the stores.
+/// Writes each word of a page once, so that no later write hides a lost one. Meanwhile two other threads increment the
+/// first word through mappings.
 pub(crate) fn writes_and_stores_share_a_page(site: &Site<'_>) {
     let words = 2..PAGE_BYTES / 8;
     fs::write(site.path(0, "file"), [0; PAGE_BYTES]).unwrap();
@@ -68,7 +70,8 @@ pub(crate) fn writes_and_stores_share_a_page(site: &Site<'_>) {
         }
         added
     });
-    // A write that raced with a fault may show late on its own node, but before the glock moves on.
+    // A write that raced with a fault may show late on its own node, but before the file's cluster lock moves to the
+    // other node.
     for side in [0, 1] {
         open(site, side, true).write_all_at(&[1], 8).unwrap();
     }

@@ -1,4 +1,6 @@
-//! The cost per file of common workloads, in counts that do not depend on the machine's speed.
+//! Bounds the cost per file of common workloads, in counts that do not depend on the machine's speed: round trips to
+//! the lock server, journal commits and FUSE requests. A *site* is one directory seen through two mounts, and a *side*
+//! selects the mount.
 //!
 //! The bounds leave room for a node's periodic work.
 
@@ -82,7 +84,7 @@ fn a_new_file_costs_no_round_trip_and_no_commit() {
 }
 
 #[test]
-fn a_long_listing_on_the_other_node_shares_its_round_trips() {
+fn ls_l_on_the_other_node_batches_its_lock_requests() {
     on_metered_mounts(&[], |site, meters| {
         fill(site, 0, "file");
         meters.bound(
@@ -114,7 +116,7 @@ fn a_first_read_on_the_other_node_costs_one_round_trip() {
 }
 
 #[test]
-fn a_plain_listing_takes_no_file_from_the_other_node() {
+fn a_listing_that_stats_few_files_does_not_lock_the_rest() {
     on_metered_mounts(&[], |site, meters| {
         fill(site, 0, "file");
         meters.bound(1, &[("lock_messages_total", FILES / 4)], || {
@@ -126,7 +128,7 @@ fn a_plain_listing_takes_no_file_from_the_other_node() {
 }
 
 #[test]
-fn a_listing_takes_four_files_at_most_for_each_that_it_uses() {
+fn a_listing_prefetches_at_most_four_locks_for_each_file_that_it_stats() {
     on_metered_mounts(&[], |site, _| {
         fill(site, 0, "file");
         let locks = || {
@@ -145,7 +147,7 @@ fn a_listing_takes_four_files_at_most_for_each_that_it_uses() {
 }
 
 #[test]
-fn removals_on_the_other_node_share_their_round_trips() {
+fn removals_on_the_other_node_batch_their_lock_requests() {
     on_metered_mounts(&[], |site, meters| {
         site.sh(0, "mkdir tree");
         fill(site, 0, "tree/file");
@@ -161,7 +163,7 @@ fn removals_on_the_other_node_share_their_round_trips() {
 }
 
 #[test]
-fn two_nodes_that_fill_one_directory_take_turns() {
+fn two_nodes_that_fill_one_directory_do_not_commit_for_every_file() {
     on_metered_mounts(&["--hold-ms", "2000"], |site, meters| {
         meters.bound(0, &[(COMMITS, FILES / 4)], || {
             together::<2, _>(|side, _| fill(site, side, &format!("{side}.")));
@@ -174,7 +176,7 @@ fn two_nodes_that_fill_one_directory_take_turns() {
 }
 
 #[test]
-fn a_first_read_costs_the_writer_no_page() {
+fn a_first_read_on_the_other_node_leaves_the_writers_pages_cached() {
     on_metered_mounts(&[], |site, meters| {
         site.sh(
             0,

@@ -1,4 +1,4 @@
-//! Tests the errors that programs get on a damaged volume, and that the damage does not spread.
+//! Tests the errors that programs get on a mount of a damaged gfs2 volume, and that the damage does not spread.
 
 use std::fs::{self, File};
 use std::io;
@@ -56,7 +56,7 @@ impl Disk {
     }
 }
 
-/// Mounts with an empty log.
+/// Empties the daemon's log file, and mounts.
 fn mount(stage: &Stage) -> Mounted {
     fs::write(stage.path("one.log"), "").unwrap();
     stage.mount("one", &[])
@@ -131,7 +131,7 @@ fn read_kind(dir: &Path, kind: &str) -> io::Result<()> {
 }
 
 #[test]
-fn every_kind_of_damaged_block_gives_eio_and_one_line() {
+fn every_kind_of_damaged_block_gives_eio_and_one_log_line() {
     const WAYS: [&str; 4] = ["zeros", "noise", "other-kind", "same-kind"];
     let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
@@ -150,7 +150,7 @@ fn every_kind_of_damaged_block_gives_eio_and_one_line() {
                 ("zeros", _) => (vec![0; 4096], block),
                 ("noise", _) => (disk.noise(), block),
                 ("other-kind", _) => (disk.read(disk.group_of(block).address), block),
-                // These do not record their owner.
+                // These blocks do not record their owner, so another file's block cannot be detected.
                 (_, "indirect" | "attributes" | "value") => continue,
                 (_, "table") => (disk.read(twin), disk.pointer(twin, 24)),
                 _ => (disk.read(twin), block),
@@ -312,7 +312,7 @@ fn no_block_is_allocated_from_a_damaged_group() {
 }
 
 #[test]
-fn a_block_that_is_freed_twice_closes_only_its_group() {
+fn a_double_free_stops_allocation_only_in_its_resource_group() {
     let Some(stage) = Stage::new() else { return };
     let one = mount(&stage);
     stage.sh(&one.dir, "seq 9999 >first; seq 9999 >second");

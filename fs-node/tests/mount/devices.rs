@@ -1,4 +1,6 @@
 //! Tests that a mount claims its block device (`O_EXCL`) against other programs, and that commands bypass its cache.
+//! The daemons on one host share the claim by passing its descriptor. A *stage* is a test cluster, and its `Device` is
+//! a loop device over the volume's image file. Writes to that file stand for another machine's.
 
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
@@ -126,7 +128,7 @@ fn the_claim_is_passed_only_to_a_process_that_opened_the_device() {
     let asker = UnixDatagram::bind_addr(&address(format!("stranger-{}", one.pid()))).unwrap();
     let holders = address(format!("glockwork-claim-{number}"));
     asker.send_to_addr(&[0], &holders).unwrap();
-    // Requests are taken in order, so the second node gets its copy only after this one was refused.
+    // Requests are taken in order, so the second node gets the descriptor only after this request was refused.
     let two = stage.mount_from("two", &device.path, &[]);
     stage.finish([one, two]);
     let mut space = [MaybeUninit::uninit(); 64];
@@ -188,7 +190,7 @@ fn offline_commands_see_what_another_machine_wrote() {
 }
 
 #[test]
-fn a_rescue_sees_what_another_machine_wrote() {
+fn a_read_only_mount_sees_what_another_machine_wrote() {
     for sector_bytes in ["512", "4096"] {
         let Some((stage, device)) = with_sectors(sector_bytes) else {
             return;

@@ -1,4 +1,6 @@
-//! Direct I/O, mostly on mounts with `--async-direct-io`.
+//! Tests that direct I/O is coherent between two nodes and with their caches, mostly on mounts with
+//! `--async-direct-io`. A *site* is one directory seen through two mounts, and a *side* selects the mount. `Meters`
+//! reads the mounts' metrics.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -98,7 +100,7 @@ fn both_nodes_write_and_verify_at_depth_and_cache_nothing() {
             Some("libaio"),
             has_io_uring(site.stage).then_some("io_uring"),
         ];
-        // The second round of each fills holes.
+        // Each engine runs twice, the second time on a sparse file.
         for (engine, script) in engines
             .into_iter()
             .flatten()
@@ -149,7 +151,7 @@ fn an_asynchronous_read_finds_the_other_nodes_growth_after_fstat() {
 }
 
 #[test]
-fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
+fn a_direct_write_survives_mapped_stores_to_the_same_page() {
     let race = |site: &Site<'_>, writes: u64| {
         site.sh(0, "head -c 4K /dev/zero >file");
         let file = open_direct(site, 0);
@@ -175,8 +177,8 @@ fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
     on_metered_mounts(&[], |site, _| race(site, 1500));
 }
 
-/// Checks that a direct read sees a store, which on old kernels the daemon has to ensure. The page was cached by a
-/// write.
+/// Checks that a direct read sees a store to a mapping, which on old kernels the daemon has to ensure. The page was
+/// cached by a write.
 pub(crate) fn read_past_a_store(site: &Site<'_>) {
     let mut options = File::options();
     let path = site.path(0, "stored");
@@ -204,7 +206,7 @@ fn overwrites_on_both_nodes_need_no_lock_messages() {
     with_a_file(|site, meters| {
         let files = [0, 1].map(|side| open_direct(site, side));
         let given_up = || [0, 1].map(|side| meters.read(side, "glock_demotions_total"));
-        // Once a second, a write needs the file's glock in EX, to set its time.
+        // Once a second, a write needs the file's cluster lock exclusively, to set the mtime.
         until(
             "the nodes write by turns, and neither gives the file up",
             || {
@@ -254,7 +256,7 @@ fn a_direct_read_sees_the_other_nodes_buffered_writes() {
 }
 
 #[test]
-fn an_overwrite_renews_an_old_time_and_heeds_the_files_flags() {
+fn an_overwrite_updates_an_old_mtime_and_respects_the_immutable_flag() {
     with_a_file(|site, _| {
         let (writer, path) = (open_direct(site, 0), site.path(1, "file"));
         site.sh(1, "touch -d @1000 file");

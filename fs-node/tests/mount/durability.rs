@@ -1,4 +1,5 @@
-//! Every way to ask for durability, on every kind of handle. After each call the daemon is killed and the data checked.
+//! Tests every way to ask a mount for durability, on every kind of file handle. After each call the test kills the FUSE
+//! daemon, mounts again, and checks that the data has survived.
 //!
 //! Each case has its own kill, because a commit for one file includes all earlier changes.
 
@@ -289,7 +290,7 @@ const NAMES: [(&str, &str); 9] = [
     ("rmdir d/e", "test ! -e d/e"),
 ];
 
-/// The same for the file `d/f`.
+/// Changes of the file `d/f`, each with a command that checks for it.
 const ATTRIBUTES: [(&str, &str); 4] = [
     ("chmod 700 d/f", "test -x d/f"),
     (": >d/f", "test ! -s d/f"),
@@ -370,7 +371,7 @@ fn unsynced_changes_wait_for_no_commit() {
     let metrics = get(http, "/metrics").unwrap();
     let mut lines = metrics.lines();
     let commits = lines.find_map(|line| line.strip_prefix("glockwork_node_log_flushes_total "));
-    // The node's own commits, one in 5 s, cannot reach this before the stage's watchdog ends the test.
+    // The node's own commits, one in 5 s, cannot reach 100 before the watchdog ends the test.
     assert!(commits.unwrap().parse::<u32>().unwrap() < 100, "{metrics}");
     stage.finish([mount]);
 }

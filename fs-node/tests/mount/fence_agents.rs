@@ -1,4 +1,5 @@
-//! Tests `dlm-server try-fence` and real fencing with the unmodified fence agents of `ClusterLabs`.
+//! Tests `dlm-server try-fence` and real fencing with the unmodified fence agents of `ClusterLabs`. A fence agent is a
+//! program that powers a machine off. `try-fence` checks an agent's settings by asking it for the status.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,7 @@ use glockwork_testing::wait::until;
 use crate::stage::{Plan, Stage, run};
 
 #[test]
-fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
+fn a_dead_mount_gets_its_machine_powered_off_but_a_dead_dlm_lock_command_does_not() {
     if !has("fence-agents", fs::metadata("/usr/sbin/fence_dummy")) {
         return;
     }
@@ -24,7 +25,7 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
         format!("[[fence]]\nmachine = '{name}'\nagent = 'fence_dummy'\naction = 'off'\noptions.status_file = '{file}'\n")
     });
     let config = plug("server.toml").display().to_string();
-    // That pattern fits the name of `dlm lock`.
+    // The first table's pattern also matches the session name of `dlm lock`, whose death must not power `one` off.
     fs::write(&config, tables.join("sessions = ['*:*']\n")).unwrap();
     let Some(stage) = Stage::with(Plan {
         session_lease_ms: 5_000,
@@ -79,8 +80,8 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
     stage.finish([other]);
 }
 
-/// Runs `try-fence` for the first of some tables, each an agent and its options, and returns its status and output.
-/// `TOOL` in them is a script that stands for the agent's own tool, so that nothing is sent anywhere.
+/// Runs `try-fence` for the first of these `[[fence]]` tables, each an agent and its options, and returns its status
+/// and output. `TOOL` in a table becomes the path of the script `tool`, a stand-in for `ipmitool` or the like.
 fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().unwrap();
     let (script, config) = (dir.path().join("tool"), dir.path().join("server.toml"));
@@ -101,21 +102,22 @@ fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
     (output.status.code(), said.unwrap())
 }
 
-const BOARD: &str = "ip = '127.0.0.1', ipmitool_path = 'TOOL'";
+/// Agent options for a mock IPMI controller.
+const IPMI: &str = "ip = '127.0.0.1', ipmitool_path = 'TOOL'";
 const IS_ON: &str = "echo Chassis Power is on";
 
 #[test]
-fn false_turns_an_agents_switch_off() {
+fn a_boolean_agent_option_set_to_false_is_disabled() {
     if !has("fence-agents", fs::metadata("/usr/sbin/fence_ipmilan")) {
         return;
     }
     let tool = format!("case $* in *lanplus*) exit 1;; esac; {IS_ON}");
-    // The second is on by default.
+    // `fence_ilo4` enables `lanplus` by default. The mock tool fails if it is still enabled.
     for switches in [
         "use_sudo = false, lanplus = false",
         "sudo = 'No', lanplus = 0",
     ] {
-        let options = format!("{BOARD}, sudo_path = '/bin/false', {switches}");
+        let options = format!("{IPMI}, sudo_path = '/bin/false', {switches}");
         let (status, said) = trial(&tool, &[("fence_ilo4", &options)]);
         assert_eq!(status, Some(0), "{said}");
     }
@@ -145,16 +147,16 @@ fn try_fence_reports_settings_that_would_break_a_fence() {
     let same = "ipmitool-path = 'TOOL', ipaddr = '127.0.0.1', ipport = 623";
     fails(
         IS_ON,
-        &[("fence_ipmilan", BOARD), ("fence_idrac", same)],
+        &[("fence_ipmilan", IPMI), ("fence_idrac", same)],
         "same machine as those of m2",
     );
-    let absent = BOARD.replace("TOOL", "TOOL.absent");
+    let absent = IPMI.replace("TOOL", "TOOL.absent");
     fails("", &[("fence_ipmilan", &absent)], "pmitool not found");
-    let sudo = format!("{BOARD}, password = 'sesame', use_sudo = true, sudo_path = 'TOOL.absent'");
+    let sudo = format!("{IPMI}, password = 'sesame', use_sudo = true, sudo_path = 'TOOL.absent'");
     fails("", &[("fence_ipmilan", &sudo)], "Unable to run");
     fails(
         "echo Chassis Power is off",
-        &[("fence_ipmilan", BOARD)],
+        &[("fence_ipmilan", IPMI)],
         "says that it is off",
     );
 }

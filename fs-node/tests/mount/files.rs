@@ -1,4 +1,5 @@
-//! File features and attributes, set on one node and checked on the other.
+//! Tests file features (ACLs, extended attributes, holes, flags, times, quotas) on FUSE mounts of a shared volume,
+//! mostly by setting them on one node and checking them on the other. A *stage* is a test cluster.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -208,7 +209,7 @@ fn data_and_holes_are_found_at_any_offset() {
 fn a_removed_files_space_is_reusable_at_once_and_reads_as_zeros() {
     on_pair(|stage, one, other| {
         let free = free_bytes(one);
-        // A process that another test starts would keep a file of this process open for a moment.
+        // A shell does the writing: if this process had the file open, another test's fork could delay its freeing.
         let said = stage.sh(
             &one.dir,
             "export LC_ALL=C; ! yes 2>&1 >big; ! mkdir a b c 2>&1 || exit 1",
@@ -237,7 +238,7 @@ fn a_removed_files_space_is_reusable_at_once_and_reads_as_zeros() {
 }
 
 #[test]
-fn flags_forbid_changes_also_through_open_files() {
+fn immutable_and_append_only_flags_also_bind_files_that_are_already_open() {
     on_pair(|_, one, other| {
         let path = other.path("f");
         fs::write(&path, [7; 9000]).unwrap();
@@ -274,7 +275,7 @@ fn flags_forbid_changes_also_through_open_files() {
 }
 
 #[test]
-fn changes_set_the_times_that_posix_names() {
+fn changes_update_mtime_and_ctime_as_posix_requires() {
     on_pair(|_, one, other| {
         let file = open(one.path("f"));
         let times = || {
@@ -465,7 +466,7 @@ fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
 }
 
 #[test]
-fn rules_that_the_kernel_leaves_to_the_daemon_hold() {
+fn an_append_only_file_refuses_explicit_times_and_fallocate_clears_set_id_bits() {
     let Some(stage) = Stage::new() else { return };
     let one = stage.mount("one", &[]);
     let script = "touch log grant; chattr +a log; touch log; touch -d 2001-01-01 log && exit 1

@@ -1,4 +1,5 @@
-//! Tests `fs-node freeze` and `fs-node thaw`, and copies of a frozen volume.
+//! Tests `fs-node freeze`, which stops all nodes' writes to a volume so that it can be copied, and `fs-node thaw`. The
+//! *freezer* is the process that holds the freeze. A *stage* is a test cluster.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,7 +21,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, is_mounted, run};
 
-/// Creates `frozen` once the freeze has begun, and ends when the test creates `over`.
+/// A script that creates `frozen` once the freeze has begun, and ends when the test creates `over`.
 const WAITS: &str = "touch frozen; until [ -e over ]; do sleep 0.05; done; rm frozen over";
 
 fn short_lease() -> Option<Stage> {
@@ -74,7 +75,7 @@ fn fails(command: &mut Command, words: &str) {
     );
 }
 
-/// Reads the volume from the superblock on. The nodes keep writing their heartbeats before it.
+/// Reads the volume from the superblock on. The nodes keep writing their heartbeats to the sectors in front of it.
 fn contents(stage: &Stage) -> Vec<u8> {
     fs::read(&stage.volume)
         .unwrap()
@@ -85,7 +86,7 @@ fn content(number: usize) -> Vec<u8> {
     vec![number as u8; 1 + number * 2_741 % 9_000]
 }
 
-/// Writes, overwrites and removes files without a sync, and counts those that stay.
+/// Writes, overwrites and removes files without a sync, and counts the files that stay in `written`.
 fn write(mount: &Mounted, name: &str, written: &AtomicUsize, is_over: &AtomicBool) {
     let counter = File::create(mount.path(name)).unwrap();
     counter.write_all_at(&[0; 2 * PAGE_BYTES], 0).unwrap();
@@ -254,7 +255,7 @@ fn a_freeze_that_ends_early_fails_and_thaws() {
 }
 
 #[test]
-fn nodes_thaw_at_the_limit_if_a_dead_freezer_is_never_fenced() {
+fn nodes_thaw_at_the_timeout_if_a_dead_freezer_is_never_fenced() {
     let plan = Plan {
         size: "64m",
         server_flags: &["--fence-command", "false"],
@@ -326,7 +327,7 @@ fn a_freeze_fails_beside_a_node_of_an_older_version() {
 }
 
 #[test]
-fn a_lone_mount_and_a_stopped_node_are_refused() {
+fn a_freeze_fails_with_an_alone_mount_or_a_stopped_node() {
     let Some(stage) = Stage::small() else { return };
     let alone = stage.mount("alone", &["--alone"]);
     fails(&mut on_volume(&stage, &["freeze"]), "mounted with --alone");

@@ -1,4 +1,4 @@
-//! The lock graph names the programs and files behind a mount's waits.
+//! Tests that the graph of lock holders and waiters (`dlm graph`) names a mount's programs and files, safely escaped.
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::stage::{Plan, Stage, run};
 
-/// Contains characters that a terminal, Graphviz or a browser would interpret.
+/// A file name with characters that a terminal, Graphviz or a browser would interpret.
 const ODD: &str = "<b>\"\\\u{1b}[2J\n\u{202e}";
 const ODD_AS_TEXT: &str = "<b>\"\\?[2J?\\u202e";
 

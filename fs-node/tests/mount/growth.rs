@@ -1,4 +1,4 @@
-//! `fs-node grow` and `fs-node add-journals`, on mounted and unmounted volumes.
+//! Tests `fs-node grow` and `fs-node add-journals`, on mounted and unmounted volumes. A *stage* is a test cluster.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -42,7 +42,7 @@ fn size_mib(dir: &Path) -> u64 {
 }
 
 #[test]
-fn a_full_volume_grows_and_takes_a_third_node() {
+fn a_full_volume_grows_and_gets_a_journal_for_a_third_node() {
     let Some(stage) = Stage::short_lease() else {
         return;
     };
@@ -72,7 +72,7 @@ fn a_full_volume_grows_and_takes_a_third_node() {
             let log = fs::read_to_string(stage.path("third.log"));
             log.is_ok_and(|log| log.contains("fs-node add-journals"))
         });
-        // A device stands for its mount on this machine.
+        // Given a device, the command finds its mount on this host.
         let said = run(stage.fs_node(&["add-journals"]).arg(&first.path));
         assert_eq!(said, "the volume has 3 journals now\n");
         mounting.join().unwrap()
@@ -198,7 +198,7 @@ fn crash_everywhere(command: &str, results: [&str; 2]) {
     make_volume(&stage, "1", 32);
     let mut before = fs::read(&stage.volume).unwrap();
     before.truncate(before.iter().rposition(|&byte| byte != 0).unwrap() + 1);
-    // The index then outgrows its inode.
+    // At 11 GiB, the resource group index no longer fits into its inode's block.
     let mib = if command == "grow" { 11 << 10 } else { 32 };
     enlarge(&stage.volume, mib);
     let events = record(&stage, command);

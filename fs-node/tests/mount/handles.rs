@@ -1,4 +1,5 @@
-//! File handles, as an NFS server uses them: `name_to_handle_at` and `open_by_handle_at`.
+//! Tests file handles on two mounts of a volume, as an NFS server uses them. A Python interpreter makes the calls:
+//! `handle_of` is `name_to_handle_at`, and `by_handle` is `open_by_handle_at`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -82,7 +83,7 @@ fn a_handle_is_stale_once_its_file_is_freed() {
     assert_eq!(open(&mut python, &one), ["text", "top/below"]);
     drop(kept);
     fs::remove_dir(other.path("top/below")).unwrap();
-    // Both open until they are freed. The kernel of `one` still knows the directory, so it asks for no lookup.
+    // Both handles work until the inodes are freed. The kernel of `one` has the directory cached, and sends no lookup.
     until("both are freed", || {
         // An open keeps them from being freed, so this must not try all the time.
         thread::sleep(Duration::from_millis(200));
@@ -103,7 +104,7 @@ fn a_handle_is_stale_once_its_file_is_freed() {
 
 /// Tries the superblock, bitmaps, system files of both nodes, data, free blocks, and numbers beyond the volume.
 #[test]
-fn a_handle_of_another_block_is_stale_and_does_no_harm() {
+fn a_handle_with_a_wrong_inode_number_is_stale_and_does_no_harm() {
     let Some(stage) = Stage::new() else { return };
     let [one, other] = stage.pair(&[]);
     let Some(mut python) = start(&stage, &one) else {

@@ -1,4 +1,6 @@
-//! Tests that a volume belongs to one cluster, and a lockspace to one volume. [`fs_core::tenure`] has the protocol.
+//! Tests that a volume belongs to one cluster, and a lockspace to one volume. The volume's first sectors record its
+//! owning cluster, and mounted nodes write *beats* (heartbeats) there. Another cluster may take a volume over after a
+//! lease without beats, unless its nodes need a fence. [`fs_core::tenure`] has the protocol.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -57,7 +59,7 @@ fn owner(stage: &Stage) -> Option<Owner> {
 }
 
 #[test]
-fn a_copy_or_a_namesake_is_refused_beside_the_original_with_advice() {
+fn a_copy_or_a_volume_with_the_same_lockspace_is_refused_while_the_original_is_mounted() {
     let Some(stage) = stage() else { return };
     copy(&stage, "cold");
     let mut mkfs = stage.fs_node(&["mkfs", "-q", "-J", "8", "-t"]);
@@ -205,12 +207,12 @@ fn a_crashed_volume_moves_to_a_new_cluster_and_outlives_a_server_without_data() 
     assert_eq!(stage.sh(&one.dir, "cat *"), "first\nsecond\n");
     one.kill();
     run(&mut stage.fs_node(&["replay", "--no-cluster-check", "volume"]));
-    assert_eq!(owner(&stage), None, "a paused node would go on");
+    assert_eq!(owner(&stage), None, "a paused node could resume");
     stage.fsck();
 }
 
 #[test]
-fn silence_does_not_move_a_volume_that_needs_a_fence() {
+fn missing_beats_allow_no_takeover_of_a_volume_that_needs_a_fence() {
     let (Some(stage), Some(second)) = (stage(), stage()) else {
         return;
     };
@@ -240,7 +242,7 @@ fn silence_does_not_move_a_volume_that_needs_a_fence() {
 }
 
 #[test]
-fn silence_does_not_move_a_volume_whose_node_waits_for_its_disk() {
+fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     let (Some(stage), Some(second), Some(third)) = (stage(), stage(), stage()) else {
         return;
     };

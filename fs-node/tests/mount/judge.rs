@@ -1,8 +1,8 @@
 //! The *judge* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
 //! *ledger* outside the volume records the changes, a *striker* injects the faults, and a *finding* is a violation.
 //!
-//! `GLOCKWORK_LONG=1` strikes 200 times, and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run,
-//! though not its timing.
+//! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
+//! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 
 mod disk;
 mod faults;

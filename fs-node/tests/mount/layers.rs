@@ -1,4 +1,4 @@
-//! Mounts on top of a volume, as containers make them: inside it, and overlays with a layer on it.
+//! Tests that mounts inside a shared volume, and overlays on it, as containers make them, survive other nodes' changes.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use crate::sizes::on_two_mounts;
 use crate::stage::{Stage, run};
 
 /// Drops the copies of other tests' mounts, which would keep their daemons from ending, and defines `disturb`. That
-/// has the node `other` read and change each of the given directories, and the node `one` see it.
+/// function has the node `other` read and change each of the given directories, and the node `one` see it.
 const PRELUDE: &str = r#"
 grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | grep -vF "$PWD/" | xargs -r umount -cinl || true
 disturb() {

@@ -1,4 +1,6 @@
-//! A node writes only under its lease.
+//! Tests that a node writes to its device only while the lease of its lock session is valid, because other nodes replay
+//! its journal afterwards. The daemon checks the lease before each write, and a kernel *timer* kills it if a write is
+//! still pending when the lease ends. The tests delay the writes with strace.
 
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
@@ -12,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::stage::{Device, Mounted, Plan, Stage, run};
 
-/// Each file's inode takes a separate write when the node gives up its glocks.
+/// Each file's inode takes a separate write when the node gives up its glocks (its cached cluster locks).
 const FILES: usize = 60;
 
 /// Two machines, of which `one` has files whose inodes are only in its journal.
@@ -234,7 +236,7 @@ fn an_offline_command_that_is_stopped_past_its_lease_is_ended() {
 }
 
 #[test]
-fn a_mount_of_a_block_device_says_once_if_it_has_no_fence() {
+fn a_mount_of_a_block_device_warns_once_if_it_has_no_fence() {
     for (server_flags, flags, lines) in [
         (&[][..], &[][..], 1),
         (&[], &["--fenced"], 0),

@@ -1,4 +1,7 @@
-//! fcntl(2) and flock(2) between processes on two mounts.
+//! Tests fcntl(2) and flock(2) between processes on two mounts. A `Program` is a child process that takes *orders*:
+//! `set f w 10 5` write-locks 5 bytes of the file `f` from offset 10 (`r` read-locks, `u` unlocks). `wait` blocks,
+//! `get` is `F_GETLK`, `ofd` is `F_OFD_SETLK`, and `f.2` is a second descriptor of `f`. `does` expects success, `gets`
+//! a given answer, and `begins` and `ends` split a blocking call.
 
 mod program;
 
@@ -21,7 +24,7 @@ use rustix::process::Signal;
 use self::program::Program;
 use crate::stage::Stage;
 
-/// The first and the last are on one mount, and the second on the other.
+/// The programs `one`, `far` and `near`. `one` and `near` share a mount, and `far` is on the other.
 type Three = [Program; 3];
 
 /// The cases share their mounts, because mounting takes longer than a case. None may leave a lock behind.
@@ -46,7 +49,7 @@ fn programs_on_two_mounts_lock_as_on_one_machine() {
     stage.finish(mounts);
 }
 
-/// Each case begins with a shared lock that the node has granted under a *delegation*, without telling the lock server.
+/// Each case begins with a shared lock under a *delegation*: a busy node's right to grant it without the lock server.
 #[test]
 fn a_lock_that_a_node_grants_by_itself_holds_like_any_other() {
     let Some(stage) = Stage::new() else { return };
@@ -289,7 +292,7 @@ fn sqlite_is_refused_only_by_a_holder(_: &Stage, [mut one, mut far, mut near]: T
 }
 
 fn too_many_ranges_are_refused(_: &Stage, [mut one, mut far, _]: Three) {
-    // Each range needs some 400 locks.
+    // Each of these unaligned ranges maps to some 400 locks on the server.
     let order = |at: u64| format!("set f w {} {}", (at << 56) + 1, (1_u64 << 56) - 2);
     (1..10).for_each(|at| one.does(&order(at)));
     one.gets(&order(10), ENOLCK);
@@ -357,7 +360,7 @@ fn a_lost_session_fails_waits_and_frees_locks() {
     far.does("flock-wait f w");
     far.does("wait f w 0 0");
     lost.signal(Signal::CONT);
-    // The kernel has killed the daemon if the signal fell into one of its beats.
+    // The kernel has killed the daemon if it was stopped in a heartbeat write, which must not outlast its lease.
     let later = match one.answer("wait f w 1 1").parse() {
         Ok(EIO) => EIO,
         Ok(libc::ECONNABORTED) => libc::ENOTCONN,
@@ -397,6 +400,7 @@ fn until_waiting(stage: &Stage, count: usize) {
     });
 }
 
+/// Lists the server's locks that stand for programs' locks. Their owner numbers begin at 2^52.
 #[tokio::main(flavor = "current_thread")]
 async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
     let listing = inspect::locks(&servers(stage), None).await;

@@ -1,4 +1,4 @@
-//! Tests the data and errors that programs get after a daemon is killed or loses its session.
+//! Tests the data and errors that programs get after a mount's FUSE daemon is killed or loses its lock session.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,7 +22,7 @@ fn content(number: usize) -> Vec<u8> {
     vec![number as u8; 1 + number * 2_741 % 50_000]
 }
 
-/// Counts files that are durable, until the mount fails.
+/// Writes and syncs numbered files until the mount fails, and counts them in `saved`.
 fn save_files(mount: &Mounted, saved: &AtomicUsize) -> io::Result<()> {
     loop {
         let number = saved.load(SeqCst);
@@ -79,7 +79,7 @@ fn a_volume_comes_back_after_its_server_and_all_its_nodes_have_died_together() {
     stage.sh(&one.dir, "echo synced >file; sync file");
     stage.crash_server(0, || one.crash());
     drop(one);
-    // The node joins before the dead session's lease is over, so their lockspaces never end.
+    // The node joins before the dead session's lease is over, so the lockspaces stay in use throughout.
     let other = stage.mount("other", &["--wait", "60"]);
     assert_eq!(fs::read(other.path("file")).unwrap(), b"synced\n");
     stage.finish([other]);

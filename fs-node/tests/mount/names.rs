@@ -1,4 +1,5 @@
-//! Workloads in which one node changes names and attributes that the other has cached.
+//! Test workloads in which one node changes names and attributes that the other has cached; `shared.rs` runs them. A
+//! *site* is one directory seen through two mounts. Even *sides* (threads) use one mount, odd sides the other.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -109,7 +110,7 @@ pub(crate) fn an_unlinked_file_stays_open_elsewhere(site: &Site<'_>) {
     let file = File::options().read(true).write(true).open(&path).unwrap();
     fs::remove_file(site.path(0, "file")).unwrap();
     assert!(!fs::exists(path).unwrap());
-    // These would get its blocks if they were free.
+    // These files would get the unlinked file's blocks if they were free.
     for number in 0..10 {
         fs::write(site.path(0, &number.to_string()), [1; 20_000]).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Tests which users may send commands to a node.
+//! Tests which users may send a node *orders*: `dlm` commands that change it. A *stage* is a test cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -66,7 +66,7 @@ fn another_user_may_look_at_roots_mount_and_change_nothing() {
 fn a_node_obeys_its_own_user_and_root() {
     let Some(stage) = stage() else { return };
     fs::set_permissions(&stage.volume, PermissionsExt::from_mode(0o666)).unwrap();
-    // A mount needs no userfaultfd, but a way to /dev/fuse.
+    // These capabilities let the user open /dev/fuse and mount.
     let mut command = stage.command("setpriv");
     let rights = "+sys_admin,+dac_override";
     command.arg("--reuid=1234");

@@ -1,4 +1,4 @@
-//! A shared mapping of a file's first page.
+//! A shared mapping of a file's first page, through which tests load and store on a mount.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

@@ -1,6 +1,9 @@
-//! Tests paths, open directories and the working directory while names change.
+//! Tests paths, open directories and the working directory while another node, or this one, renames and removes names.
+//! A *site* is one directory seen through two mounts. Even *sides* (threads) use one mount, odd sides the other.
 //!
-//! [`fs_core::kernel_names`] and [`fs_core::kernel_places`] have the daemon's rules, and define *stand-in*.
+//! A *stand-in* is a lookup reply with a moved file's attributes under another inode number. The daemon gives one if
+//! the real inode would mislead the kernel in a concurrent rename. [`fs_core::kernel_names`] and
+//! [`fs_core::kernel_places`] have the daemon's rules.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -188,7 +191,7 @@ fn crawl(directory: &OwnedFd) -> usize {
 }
 
 #[test]
-fn a_crawl_meets_only_missing_names_while_the_other_node_removes_trees() {
+fn a_tree_walk_gets_no_error_but_enoent_while_the_other_node_removes_the_tree() {
     const BUILD: &str = "for dir in tree/1/1 tree/1/2 tree/2/1/1 tree/2/2 tree/3; do
         mkdir -p $dir; echo text >$dir/file; ln -s file $dir/link; mkfifo $dir/pipe
     done";
@@ -252,7 +255,8 @@ fn a_directory_can_be_renamed_after_both_nodes_have_exchanged_it() {
     });
 }
 
-/// One node's exchange falls between the other's lookups and its request, so that kernel moves the wrong directories.
+/// One node's exchange falls between the other's lookups and its request, so the other's kernel moves the wrong
+/// directories in its cache.
 #[test]
 fn both_nodes_exchange_the_same_directories_at_once() {
     on_two_mounts(|site| {
@@ -482,7 +486,7 @@ fn a_rename_that_succeeds_has_moved_its_file() {
     on_two_mounts(pass_back_and_forth);
 }
 
-/// A stand-in in its place would cut the directory off from its path.
+/// If a lookup returned a stand-in, the open directory would lose its path.
 #[test]
 fn an_open_directory_follows_its_renames_on_either_node() {
     on_two_mounts(|site| {

@@ -1,4 +1,5 @@
-//! A mount whose lease runs out pauses until the cluster renews its session or declares it dead.
+//! Tests that a mount whose lease runs out *pauses*: it drops the kernel's caches, writes nothing and blocks its
+//! callers, until the lock servers renew its session or declare it dead. A *stage* is a test cluster.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
@@ -18,7 +19,8 @@ use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{Mounted, Plan, Stage, appender, is_mounted, run};
 
-/// Copies a line. Other programs ask for the attributes first, and would wait even if the page were cached.
+/// Copies a line from standard input, with `read` alone. Other programs ask for the attributes first, and would wait
+/// even if the page were cached.
 const READ_LINE: &str = "sh -c 'read -r line; printf %s \"$line\"'";
 
 /// Returns a stage whose server keeps its sessions through a crash.
@@ -39,7 +41,7 @@ pub(crate) fn await_log(mount: &Mounted, words: &str, count: usize) {
 /// Waits until a mount has paused for the first time, and its kernel has lost its caches.
 pub(crate) fn await_pause(stage: &Stage, mount: &Mounted) {
     await_log(mount, ": paused: ", 1);
-    // The attributes go after the pages.
+    // The daemon drops the cached attributes last, after the pages.
     until("a stat of the root blocks", || {
         let mut stat = stage.command("timeout");
         stat.args(["1", "stat"]).arg(&mount.dir);
@@ -183,7 +185,7 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
     ];
     let read = File::open(read).unwrap();
     stage.crash_server(0, || {
-        // This one needs a server.
+        // This program blocks even before the pause, because it needs the lock server.
         programs.push(start("touch one/late"));
         await_pause(&stage, &one);
         programs.push(start_waiting(&stage, "wc -l", read));
@@ -246,7 +248,7 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
 }
 
 #[test]
-fn a_read_that_hangs_keeps_no_other_request_from_the_daemon() {
+fn a_hung_device_read_does_not_block_other_requests() {
     let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
         return;
     };
@@ -275,7 +277,7 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
     let storer = start_storer(&stage, &other, "mapped");
     fs::write(one.path("unsynced"), "saved in time").unwrap();
     stage.crash_server(0, || {
-        // Its request keeps one of the threads that read requests, even after the program has ended.
+        // The request of `cat` occupies one of the daemon's reading threads, even after `cat` has ended.
         let reader = start_waiting(&stage, "cat one/mapped", Stdio::null());
         await_pause(&stage, &one);
         await_pause(&stage, &other);
@@ -300,7 +302,7 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
 }
 
 #[test]
-fn a_paused_node_withdraws_if_a_command_has_taken_its_silent_volume() {
+fn a_paused_node_withdraws_if_another_machine_has_mounted_its_volume_meanwhile() {
     let Some(stage) = stage() else { return };
     let one = stage.mount("one", &["--rejoin"]);
     stage.sh(&one.dir, "echo old >file; sync file");

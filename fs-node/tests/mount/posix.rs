@@ -1,4 +1,4 @@
-//! The POSIX suite pjdfstest, version 0.2.2.
+//! Runs the POSIX conformance suite pjdfstest, version 0.2.2, on a mount.
 //!
 //! It skips one of its 398 cases, `link::link_count_max`: the C library derives `LINK_MAX` from the filesystem's type,
 //! and knows none for FUSE.
@@ -10,7 +10,7 @@ use glockwork_testing::needs::has_installed;
 
 use crate::stage::{Stage, run};
 
-/// Names users that every Debian has. The nap, in seconds, separates changes whose times must differ.
+/// The suite's settings, with users of every Debian. The nap, in seconds, separates changes whose times must differ.
 const SETTINGS: &str = r#"
 features = { posix_fallocate = {}, rename_ctime = {}, utime_now = {}, utimensat = {} }
 dummy_auth.entries = [["daemon", "daemon"], ["bin", "bin"]]

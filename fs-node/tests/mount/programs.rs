@@ -1,4 +1,5 @@
-//! Workloads of well-known programs, each running on both nodes at once.
+//! Test workloads that run fio, SQLite and git on two nodes at once; `shared.rs` runs them. A *site* is one directory
+//! seen through two mounts, and a *side* selects the mount.
 
 use std::fs;
 
@@ -28,7 +29,7 @@ pub(crate) fn has_io_uring(stage: &Stage) -> bool {
     has("io_uring", works.then_some(()).ok_or("fio cannot use it"))
 }
 
-/// Does direct I/O on one file from a buffer that is mapped from the other node's file.
+/// Does direct I/O *crosswise*: each node writes its own file from a buffer that is mapped from the other node's file.
 fn fio(site: &Site<'_>, engine: &str) {
     if !has_installed("fio", "fio") {
         return;

@@ -1,4 +1,4 @@
-//! A Python process that evaluates the expressions that a test sends it, with the functions of `python.py`.
+//! A Python process that evaluates the expressions that a mount test sends it, with the functions of `python.py`.
 //!
 //! It makes the calls that would need `unsafe` here, and those that may end in `SIGBUS`.
 

@@ -1,4 +1,5 @@
-//! With `--rejoin`, a mount that was declared dead joins again by itself.
+//! Tests that with `--rejoin`, a mount whose session the lock servers have declared dead joins the cluster again by
+//! itself, and what becomes of its open files and locks. A *stage* is a test cluster.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -32,7 +33,7 @@ fn assert_fails<T>(result: io::Result<T>) {
 }
 
 #[test]
-fn a_dead_mount_goes_on_and_only_the_files_that_lost_something_fail() {
+fn after_a_rejoin_only_open_files_that_lost_data_or_were_removed_fail() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     stage.sh(
@@ -118,7 +119,7 @@ fn a_mount_that_was_evicted_or_told_to_withdraw_stays_out() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     let third = stage.mount("third", &[]);
-    // This one learns of its end only after the cluster has forgotten its session.
+    // The node `one` learns of its eviction only after the cluster has forgotten its session.
     lose(&stage, || drop(run(&mut stage.dlm(&["evict", "one"]))));
     run(&mut stage.dlm(&["node", "withdraw", "other"]));
     for mount in [one, other] {

@@ -1,4 +1,6 @@
-//! Tests the setting for persistent reservations on devices that have none. `tests/guest/reservations` tests real ones.
+//! Tests the volume's *setting* that makes nodes use SCSI or NVMe persistent reservations, on devices that have none.
+//! `tests/guest/reservations` tests real ones. Earlier versions kept the setting only in a sector that `fsck.gfs2 -y`
+//! erases, so this version keeps a copy in the `inum` system inode.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -88,7 +90,7 @@ fn the_setting_survives_the_tools_of_gfs2() {
 }
 
 #[test]
-fn a_command_that_writes_keeps_an_earlier_versions_setting_from_fsck() {
+fn an_earlier_versions_setting_survives_fsck_after_a_command_that_writes() {
     let Some(stage) = Stage::small() else { return };
     set_as_older_version(&stage, SETTING_ON);
     run(stage.fs_node(&["quotacheck"]).arg(&stage.volume));
@@ -98,7 +100,7 @@ fn a_command_that_writes_keeps_an_earlier_versions_setting_from_fsck() {
 }
 
 #[test]
-fn each_version_turns_the_setting_off_for_good() {
+fn the_setting_stays_off_whichever_version_turns_it_off() {
     let Some(stage) = Stage::small() else { return };
     let now = || {
         drop(run(stage

@@ -1,5 +1,7 @@
-//! A session needs no fence if it has provably ended, as when a successor on its machine *vouches* for it. Every other
-//! session needs one. All nodes here are fenced by an operator's confirmation, which no test gives while it is needed.
+//! Tests when a dead node's session needs no fence, because it has provably ended. A daemon keeps a *record* of its
+//! session on its local disk. With it, a successor on the same machine *vouches* to the lock servers that the old
+//! daemon is gone. All nodes here could be fenced only by an operator's confirmation, which no test gives while it is
+//! needed. A *stage* is a test cluster.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -40,7 +42,8 @@ fn records(folder: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Starts the node `one` in a mount namespace of its own, with its records in `folder`.
+/// Starts the node `one` in a mount namespace of its own, with its records in `folder`. `hardware` and `boot` fake the
+/// machine's hardware ID and boot ID.
 fn boot(stage: &Stage, hardware: u8, boot: u8, folder: &str) -> Process {
     fs::create_dir_all(stage.path("one")).unwrap();
     let mut command = stage.command("unshare");
@@ -95,7 +98,7 @@ fn a_machine_that_has_booted_vouches_and_its_clone_does_not() {
 }
 
 #[test]
-fn a_machine_vouches_before_its_disk_is_there() {
+fn the_vouch_command_needs_no_volume() {
     let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
@@ -183,7 +186,7 @@ fn a_survivor_finds_the_last_changes_of_a_node_that_was_cut_off() {
 }
 
 #[test]
-fn a_paused_node_stops_reports_its_losses_and_is_vouched_for_in_its_process() {
+fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_without_a_fence() {
     let Some(stage) = stage(SHORT_LEASE_MS) else {
         return;
     };

@@ -1,4 +1,5 @@
-//! Runs the workloads on two mounts: each alone, and all at once while lock servers die.
+//! Runs the test workloads of `contents.rs`, `names.rs` and `programs.rs` on two mounts of one volume: each alone, and
+//! several at once while lock servers die. A *stage* is a test cluster. A *site* is a directory on both mounts.
 
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -11,7 +12,7 @@ use crate::{contents, names, programs};
 
 type Workload = fn(&Site<'_>);
 
-/// Without a hold time, glocks move as often as they can.
+/// Without a minimum hold time, glocks (cached cluster locks) move between the nodes as often as they can.
 const NO_HOLD: &[&str] = &["--hold-ms", "0"];
 
 fn run_alone(workload: Workload, flags: &[&str]) {

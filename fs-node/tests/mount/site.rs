@@ -1,4 +1,5 @@
-//! A *site* is one directory, seen through two mounts. A *side* is a numbered thread that works in it.
+//! Helpers for tests that run threads on two mounts of one volume. A *site* is one directory, seen through both mounts.
+//! A *side* is a numbered thread that works in it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
@@ -39,10 +40,10 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Tells a thread whether to continue. The argument says whether the thread has done its own share.
+/// Tells a thread whether to continue. The argument says whether the thread has done its minimum amount of work.
 type GoesOn<'a> = &'a dyn Fn(bool) -> bool;
 
-/// Runs `work` on a thread for each side. `goes_on` returns true until all have done their share, so that they compete.
+/// Runs `work` on a thread for each side. `goes_on` returns true until all have done their minimum, so they compete.
 pub(crate) fn together<const SIDES: usize, T: Send>(
     work: impl Fn(usize, GoesOn<'_>) -> T + Sync,
 ) -> [T; SIDES] {

@@ -1,5 +1,6 @@
 //! Tests calls on an open file after another node has changed its size. A *silent* call uses the kernel's size without
-//! asking the daemon.
+//! asking the daemon. A *site* is one directory seen through two mounts. Even *sides* (threads) use one mount, odd
+//! sides the other.
 
 use std::fs::{self, File};
 use std::hint::spin_loop;
@@ -21,7 +22,8 @@ use crate::python::Python;
 use crate::site::{Site, together};
 use crate::stage::Stage;
 
-/// Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep the processors busy.
+/// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
+/// the processors busy.
 const CROWD: usize = 8;
 
 /// Runs a workload on two mounts with default options.
@@ -32,7 +34,7 @@ pub(crate) fn on_two_mounts(workload: impl FnOnce(&Site<'_>)) {
     stage.finish(mounts);
 }
 
-/// Runs one of the sides of [`CROWD`] from 2 on.
+/// Runs side 2 or higher of [`CROWD`].
 fn disturb(site: &Site<'_>, side: usize, goes_on: &dyn Fn(bool) -> bool) {
     let file = (side < 4).then(|| File::open(site.path(side, "file")).unwrap());
     while goes_on(true) {
@@ -56,6 +58,7 @@ fn records_at_the_end_under_flock_all_stay() {
     on_two_mounts(|site| records_at_the_end(site, |file, how| flock(file, how).unwrap()));
 }
 
+/// Has both nodes lock, seek to the end and write a record, over and over. No record may be overwritten.
 fn records_at_the_end(site: &Site<'_>, lock: fn(&File, FlockOperation)) {
     const HEADER_BYTES: usize = 2 * PAGE_BYTES;
     fs::write(site.path(0, "file"), [b' '; HEADER_BYTES]).unwrap();
@@ -122,8 +125,8 @@ fn a_read_finds_what_the_other_node_has_appended() {
 /// The size to which [`after_truncations`] cuts its file.
 const CUT: u64 = PAGE_BYTES as u64 + 100;
 
-/// Truncates a file on node 0 again and again, and then calls `check` on node 1. Meanwhile node 0 keeps taking the file
-/// back, and two threads of node 1 read its last page without a lock.
+/// Truncates a file on node 0 again and again, and then calls `check` on node 1. Meanwhile the file *moves*: node 0
+/// keeps taking its cluster lock back, and two threads of node 1 read its last page without a lock.
 pub(crate) fn after_truncations(site: &Site<'_>, check: fn(&File)) {
     fs::write(site.path(0, "file"), letters(CUT as usize)).unwrap();
     let options = File::options().read(true).write(true).clone();
@@ -250,7 +253,7 @@ fn an_lmdb_reader_follows_a_writer_on_the_other_node() {
     });
 }
 
-/// Returns a file's first bytes, which are neither zeros nor capitals.
+/// Returns `count` lowercase letters as a test file's contents, which differ from holes and from the tests' own writes.
 pub(crate) fn letters(count: usize) -> String {
     ('a'..='w').cycle().take(count).collect()
 }
@@ -383,7 +386,7 @@ fn silent_calls_see_the_size_after_a_page_fault() {
     on_two_mounts(|site| silent_calls_follow(site, "load(0)"));
 }
 
-/// The kernel puts up to 256 pages of memory into one request, and counts those of each piece anew.
+/// The kernel puts up to 256 pages of memory into one request, and counts the pages of each iovec separately.
 #[test]
 fn an_appending_writev_of_256_pages_stays_whole() {
     let Some(stage) = Stage::new() else { return };

@@ -1,4 +1,4 @@
-//! Free space and memory after files are removed or a node dies.
+//! Tests that disk space and cluster locks (*glocks*) are released after files are removed or a node dies.
 
 mod leftovers;
 

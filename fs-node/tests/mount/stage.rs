@@ -1,4 +1,5 @@
-//! A test's *stage*: lock servers, a volume and its mounts, each started by the command that a user would type.
+//! The fixture of the mount tests. A *stage* is a test cluster in a temporary directory: lock servers, a volume and its
+//! mounts, each started by the command that a user would type.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,8 +20,9 @@ use tempfile::TempDir;
 
 pub(crate) const LOCKSPACE: &str = "glockwork";
 
-/// Cleans up when its input closes or its time is over. It forces the unmounts, which frees the tasks that no signal
-/// can, and kills the stage's process group. A thread could not do that after a test has crashed.
+/// A script that cleans up when its input closes or its time is over. It forces the unmounts, which frees tasks that
+/// are stuck in uninterruptible FUSE calls, and kills the stage's process group. A thread could not do that after a
+/// test has crashed.
 const WATCHDOG: &str = r#"
 timeout --foreground "$1" cat || echo "the watchdog ends this test after $1 s" >&2
 cut -d' ' -f2 /proc/mounts | grep -F "$2/" | xargs -r umount -c -f -l

@@ -1,4 +1,4 @@
-//! The manual's example for two machines, run as it is written.
+//! Runs the example for two machines in docs/mount.md as it is written, and then kills and fences one of the nodes.
 
 use std::fs;
 

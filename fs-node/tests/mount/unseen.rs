@@ -1,4 +1,5 @@
-//! Tests daemons that lack a privilege, or run in their own PID namespace, where their callers are *unseen*.
+//! Tests FUSE daemons that lack a privilege, or run in their own PID namespace. There they get no thread IDs for their
+//! callers, whose calls are then *unseen*. A *site* is a directory on two mounts, and a *side* selects the mount.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -49,7 +50,7 @@ fn an_unseen_read_into_a_shared_mapping_has_its_bytes_or_is_refused() {
 }
 
 #[test]
-fn an_access_list_of_an_unseen_member_takes_no_setgid_bit_away() {
+fn setfacl_by_an_unseen_group_member_keeps_the_setgid_bit() {
     if !has_installed("acl", "setfacl") {
         return;
     }
@@ -77,7 +78,7 @@ fn a_daemon_without_file_handles_keeps_sizes_right() {
     });
 }
 
-/// The daemon's own name for the file must not keep it in the kernel.
+/// To lower the kernel's size, such a daemon opens the file by a name of its own. That must not pin the inode.
 #[test]
 fn a_daemon_without_file_handles_frees_a_file_whose_size_it_has_lowered() {
     on_mounts(without_handles, |site| {
@@ -97,6 +98,7 @@ fn a_daemon_without_file_handles_frees_a_file_whose_size_it_has_lowered() {
     });
 }
 
+/// The daemon cannot reach its own mount to correct the kernel's size while another mount covers it.
 #[test]
 fn an_open_file_of_a_covered_mount_fails_after_a_truncation_elsewhere() {
     let Some(stage) = has_root("only root may mount").then(Stage::new).flatten() else {

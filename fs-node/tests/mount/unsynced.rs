@@ -1,4 +1,4 @@
-//! Changes that no program syncs reach the device by themselves, and survive a killed daemon.
+//! Tests that a mount writes changes to the device even if no program syncs them, so that they survive a killed daemon.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,8 @@ use glockwork_testing::wait::within;
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{Plan, Stage};
 
-/// The promise is 5 s. This leaves room for a busy machine, and ends before any other timer of the node or the kernel.
+/// The node promises to write within 5 s. This leaves room for a busy machine, and ends before any other timer of the
+/// node or the kernel.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Makes a durable file of one block, and returns that block's byte offset on the volume.
@@ -25,7 +26,7 @@ fn place(stage: &Stage, path: &Path) -> u64 {
 }
 
 /// Changes a file's first word twice, so that the second change meets a page that was written back. Kills the daemon
-/// once the device has that, and reads the file on a new mount.
+/// once the device has the second change, and reads the file on a new mount. `stores` uses a mapping.
 fn survives(flags: &[&str], stores: bool) {
     let plan = Plan {
         size: "64m",

@@ -1,4 +1,5 @@
-//! Tests how status commands, metrics and the web page show a mount that hangs on its disk, is paused, or has failed.
+//! Tests how status commands, metrics and the web page show a mount that hangs on its disk, is paused for lack of a
+//! lock server, or has failed. A *stage* is a test cluster.
 
 use std::fs;
 use std::process::Child;
@@ -105,7 +106,7 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
 }
 
 #[test]
-fn a_paused_mount_shows_although_no_server_answers() {
+fn the_status_shows_a_paused_mount_although_no_server_answers() {
     let Some(stage) = Stage::short_lease() else {
         return;
     };

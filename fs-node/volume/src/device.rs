@@ -1,4 +1,4 @@
-//! A volume's file or device, read and written in blocks.
+//! The image file or block device of a gfs2 volume, read and written in blocks, directly and without cluster locks.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use rustix::fs::OFlags;
 use crate::direct::DirectFile;
 use crate::{Usage, Use, VolumeError};
 
-/// The most blocks in the cache. Directory leaves and an inode's pointer blocks are read repeatedly.
+/// The maximum number of blocks in the cache. Directory leaves and an inode's pointer blocks are read repeatedly.
 const CACHED_MAX: usize = 4096;
 
-/// The most blocks in one read. The kernel does not read ahead for direct I/O.
+/// The maximum number of blocks in one read. The kernel does not read ahead for direct I/O.
 const RUN_MAX: u64 = 256;
 
 /// How a volume is opened.
@@ -225,7 +225,7 @@ impl Blocks for Device {
         if let Some(block) = self.cached.borrow().get(&number) {
             return Ok(Block::clone(block));
         }
-        // Journals and files have a block of pointers between their runs of data.
+        // Read ahead if the reads are sequential. Allow a gap, because a pointer block lies between runs of data.
         let (end, count) = self.last_run.get();
         let follows = (end..end + 2).contains(&number);
         let ahead = follows.then(|| self.read_run(number, (count * 4).clamp(1, RUN_MAX)));

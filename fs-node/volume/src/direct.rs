@@ -51,7 +51,7 @@ impl DirectFile {
         Ok(sectors[skip.min(end)..end].to_vec())
     }
 
-    /// Writes all of `bytes`. The caller is the only writer, because a part of a sector is written as a whole one.
+    /// Writes all of `bytes`. The caller must be the only writer, because a partial sector is read and rewritten whole.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut memory = Vec::new();
         let (skip, sectors) = self.sectors(offset, bytes.len(), &mut memory);

@@ -1,4 +1,4 @@
-//! Volume errors. Each message is one actionable line.
+//! The errors of opening, reading and writing a gfs2 volume. Each message is one actionable line.
 
 use std::path::PathBuf;
 

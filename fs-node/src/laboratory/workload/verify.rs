@@ -1,4 +1,5 @@
-//! Verifies the data of other nodes' tasks by reading it under this node's locks.
+//! Verifies the data that the tasks of a test workload wrote on other nodes, by reading it under this node's locks.
+//! Each task keeps a *ledger* of what it wrote to its *region*, the part of each file that only it writes.
 
 use dlm_admin::nodes::{Errors, Group};
 use fs_node::{AlignedBuf, Node, UserBuf};

@@ -1,4 +1,5 @@
-//! Checks that a reader never sees another writer's region go back in time.
+//! Checks that a reading task of a test workload never sees another task's *region* of a file go back in time. Only the
+//! owner writes a region, and each word is a *stamp* that encodes its writer, position and sequence number.
 //!
 //! A reader does not know how far another task has got. But every word must come from that task, be in the right
 //! position, and be no older than the one this reader last saw there. With a coherent cache, a page may be torn during

@@ -1,7 +1,8 @@
-//! One task of a workload: its state, and how it writes and checks stamps.
+//! One task of a test workload: its state, and how it writes and checks its *region*, the part of each file that only
+//! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task's *ledger*
+//! holds the expected contents, and its *tally* counts operations and errors.
 //!
-//! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`: its checks of
-//! stamps, its I/O calls, and its operations on names, whose state it owns.
+//! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`.
 
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ pub(super) struct Worker {
     pub(super) witness: Witness,
     pub(super) tally: Tally,
     pub(super) names: Names,
-    /// Plain memory for I/O, the size of a region.
+    /// Ordinary memory (not a file mapping) for I/O, the size of a region.
     pub(super) plain: AlignedBuf,
     /// Plain memory for checks, of the same size.
     pub(super) proof: AlignedBuf,
@@ -290,8 +291,8 @@ pub(super) fn load_page(mapping: &Mapping, offset: usize) -> Result<PageWords, B
     Ok(words)
 }
 
-/// Derives a distinct seed for each task and group. It is the same for all policies, so that they are compared on the
-/// same choices.
+/// Derives a distinct seed for each task and group. The seed is the same for all direct-I/O policies, so that they are
+/// compared on the same choices.
 pub(super) fn seed_of(seed: u64, writer: Writer, group: Group) -> u64 {
     let own = u64::from(writer.node) << 16 | u64::from(writer.task) << 8 | group as u64;
     // Any odd constant will do: the generator hashes its seed. This one is 2^64 over the golden ratio.

@@ -1,4 +1,4 @@
-//! Volumes that the kernel's gfs2 wrote have the same contents through a mount as they had in the kernel.
+//! Mounts images that the kernel's gfs2 wrote, and compares their contents with a listing recorded under that kernel.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -30,7 +30,7 @@ fn in_a_cluster() {
     mount_each(&["-o", "noatime"], "d_trunc_1024_1802");
 }
 
-/// Checks the volume `usual`, or all of them in a long run.
+/// Mounts with `flags` and checks the image named `usual`, or every image in a long run.
 fn mount_each(flags: &[&str], usual: &str) {
     let all = recorded::CLEAN.into_iter().chain(recorded::DIRTY);
     for name in all.filter(|&name| is_long() || name == usual) {

@@ -1,4 +1,5 @@
-//! A checker workload in which four programs append records to a log at once, without a lock, and all six read it.
+//! A workload of the coherence checker for two mounts: four of its six programs append records to a log at once,
+//! without a lock, and all six read it. Each program runs `play`, and `judge` checks the log afterwards.
 
 use std::fs;
 use std::io;
@@ -15,7 +16,8 @@ const WRITERS: usize = 4;
 const LOG_BYTES_MAX: usize = 16 << 20;
 const HEAD_BYTES: usize = 16;
 
-// The board's counters: the bytes of all appends that have begun, of those that are done, and each writer's records.
+// Indexes into the `Board`, an array of counters that the programs share outside the volume: the bytes of all appends
+// that have begun, the bytes of those that are done, and the number of records of each writer.
 const BEGUN: usize = 0;
 const DONE: usize = 1;
 const RECORDS: usize = 2;
@@ -32,7 +34,7 @@ fn record(head: [usize; 4]) -> Vec<u8> {
 /// Checks the log from its start, piece by piece.
 #[derive(Default)]
 struct Follower {
-    /// The offset of `rest`, which is less than a record.
+    /// The file offset of `rest`, which holds the bytes of an incomplete record.
     at: usize,
     rest: Vec<u8>,
     records: [usize; WRITERS],
@@ -92,7 +94,7 @@ pub(super) fn play(program: &Program) -> Checked {
     let (board, writes) = (&program.board, program.number < WRITERS);
     let put = program.rule(&[Put::Append, Put::AppendReadable]);
     let length_max = program.rule(&[100, 3000, PIECE_BYTES_MAX]);
-    // The last way, a mapping, does not tell where the log ends.
+    // The last way of reading, a mapping, does not tell where the log ends.
     let gets = program.some(&Get::CACHED[..Get::CACHED.len() - 1]);
     let measures = program.some(&Measure::ALL);
     let opened = Opened::new(program, NAME, writes)?;

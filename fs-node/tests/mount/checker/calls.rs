@@ -1,4 +1,4 @@
-//! Wraps the checker's system calls for which our libraries have no safe form.
+//! Safe wrappers for the system calls that the coherence checker for two mounts needs and that our libraries lack.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -73,7 +73,7 @@ impl Mapping {
             return Ok(result);
         }
         let (flags, fd) = (libc::MAP_SHARED | libc::MAP_FIXED, self.file.as_raw_fd());
-        // SAFETY: this puts the file back in the place that `self` owns.
+        // SAFETY: this maps the file again, over the handler's page of zeros, at the addresses that `self` owns.
         let start =
             unsafe { libc::mmap(self.start.cast(), self.length, self.rights, flags, fd, 0) };
         checked(start as isize)?;

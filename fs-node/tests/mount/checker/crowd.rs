@@ -1,5 +1,5 @@
-//! A checker workload in which hundreds of threads read a file that another program shortens. Meanwhile other programs
-//! run an executable on the volume.
+//! A workload of the coherence checker for two mounts: hundreds of threads read a file that another program shortens,
+//! and must see a current size. Meanwhile other programs run an executable on the volume.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ const NAME: &str = "status";
 const BYTES: usize = 20_000;
 const STEP_BYTES: usize = 7;
 
-// The board's counters of the shortenings that have begun, and of those that are done.
+// Indexes into the `board`, the counters that all programs share: the truncations begun, and the truncations done.
 const BEGUN: usize = 0;
 const DONE: usize = 1;
 

@@ -1,5 +1,6 @@
-//! Runs the checker in an emulated machine with an old kernel, which lacks some of the ways to invalidate its caches.
-//! With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client.
+//! Runs the coherence checker for two mounts in an emulated machine with an old kernel, which lacks some of the ways to
+//! invalidate its caches. With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client. A
+//! *game* is one of the checker's random workloads, and a *stage* is a test cluster.
 
 use std::env;
 use std::path::PathBuf;
@@ -17,9 +18,10 @@ use crate::direct::read_past_a_store;
 use crate::site::Site;
 use crate::stage::{Plan, Stage};
 
+/// Set in the guest, where this same test binary runs again.
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 const WITH_NFS: &str = "GLOCKWORK_TEST_NFS";
-/// How long the programs play all games once. Booting, mounting and starting them take about as long again.
+/// The time for running each workload once. Booting, mounting and starting the programs take about as long again.
 const SECONDS: u64 = 40;
 
 /// The tools that a stage needs, and that busybox lacks or has with other options.
@@ -73,11 +75,11 @@ fn two_mounts_pass_on_an_old_kernel() {
     emulator.run(&files, &script, |_, _| ());
 }
 
-/// Runs in the guest. Starting anything takes seconds there, so it plays few rounds on one stage.
+/// Runs in the guest. Starting anything takes seconds there, so it runs few rounds, all on one cluster.
 fn check_inside() {
     let time = Duration::from_secs(number("GLOCKWORK_SECONDS").expect("the host sets it"));
     let plan = Plan {
-        // With the default, an emulated server is often too late to renew it.
+        // An emulated server often renews the default lease too late.
         server_flags: &["--server-lease-ms", "3000"],
         ..plan(time)
     };

@@ -1,4 +1,6 @@
-//! A checker workload in which all programs make, find, move and remove the same few names in two directories.
+//! A workload of the coherence checker for two mounts: all programs create, look up, rename and remove the same few
+//! names in two directories. Each runs `play` and saves its calls on the `Board`, the state that the programs share
+//! outside the volume. `judge` then checks that the history is linearizable.
 //!
 //! The first name of each directory is only ever replaced, so it always exists.
 
@@ -20,7 +22,7 @@ const LEAVES: [&str; NAMES / 2] = ["always", "x", "y"];
 /// Bounds the time of the search in [`order::check`].
 const STEPS_MAX: usize = 1500;
 
-// The board's counters of visits into directories.
+// Indexes of the shared counters of `Player::visit` calls, which put a temporary file into a directory.
 const VISITS_BEGUN: usize = 0;
 const VISITS_DONE: usize = 1;
 
@@ -66,7 +68,7 @@ fn relative(name: usize) -> PathBuf {
     Path::new(DIRECTORIES[name % 2]).join(LEAVES[name / 2])
 }
 
-/// Makes a file that holds its own inode number, and returns that.
+/// Makes a file that holds its own inode number, and returns the number.
 fn make_signed(path: &Path) -> io::Result<u64> {
     let file = File::create_new(path)?;
     let inode = file.metadata()?.ino();
@@ -127,7 +129,7 @@ pub(super) fn play(program: &Program) -> Checked {
     played
 }
 
-/// Checks the history, with a last look through both mounts at its end.
+/// Checks the history, to which it adds a final `stat` of each name on both mounts.
 pub(super) fn judge(board: &Board, dirs: &[PathBuf; 2]) -> Checked {
     let load = |number| board.load::<Vec<Event>>(&format!("events{number}"));
     let mut events: Vec<Event> = (0..PROGRAMS).flat_map(load).collect();
@@ -267,7 +269,7 @@ impl Player<'_> {
         }
     }
 
-    /// Keeps a file open until the next one, and returns its metadata.
+    /// Keeps a file open until the next file is opened, and returns its metadata.
     fn keep(&mut self, file: io::Result<File>) -> io::Result<fs::Metadata> {
         let file = file?;
         let found = file.metadata()?;

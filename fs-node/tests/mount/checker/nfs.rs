@@ -1,7 +1,7 @@
-//! Runs the kernel's NFS server on one mount, and its client as a further caller. Use it only in a virtual machine,
-//! because it changes the machine's settings.
+//! Adds NFS traffic to the coherence checker for two mounts: the kernel's NFS server exports one mount, and an NFS
+//! client uses a file that the other mount changes. It changes global settings, so use a virtual machine.
 //!
-//! The server's threads hold a file's lock while they ask for its permissions, and they belong to no program.
+//! The server is an unusual FUSE caller: its kernel threads hold an inode's lock while they ask for its permissions.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::stage::{Mounted, Stage};
 
-/// In the order in which they are loaded. A kernel may lack some, or have them built in.
+/// The kernel modules for NFS, in loading order. A kernel may lack some, or have them built in.
 pub(super) const MODULES: [&str; 11] = [
     "sunrpc",
     "auth_rpcgss",

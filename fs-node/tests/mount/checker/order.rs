@@ -1,4 +1,4 @@
-//! Checks that a history of calls on a few names is linearizable: some order of the calls explains their results.
+//! Checks that a history of concurrent filesystem calls on a few names is linearizable: some order explains it.
 //!
 //! Each call must take effect at one moment between its beginning and its end. The search walks through the history,
 //! and keeps every state that the calls so far can have left.
@@ -16,7 +16,7 @@ pub(super) const NAMES: usize = 6;
 pub(super) enum Entry {
     Absent,
     Directory,
-    /// With its inode number.
+    /// A regular file, with its inode number.
     File(u64),
 }
 

@@ -1,5 +1,6 @@
-//! The state of one of the checker's programs: its mount, its random choices, a *diary* of its calls, and the *board*,
-//! which holds the counters that all programs share.
+//! The state of one *program* of the coherence checker for two mounts: a process that makes random calls on one mount
+//! during a *round*, which is one run of a workload. A program logs its calls in a *diary*, and shares counters with
+//! the others on the *board*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -32,7 +33,7 @@ const STEPS_MIN: usize = 5;
 /// A longer wait is not a violation, but is worth investigating.
 const SLOW: Duration = Duration::from_secs(8);
 
-/// Describes a result that no local filesystem could have given.
+/// The error describes a *violation*: a result that no local filesystem could have given.
 pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// Counters in shared memory, and files beside them. None of it is on the volume.
@@ -168,7 +169,7 @@ impl Program {
         *rule.expect("a choice")
     }
 
-    /// Chooses about half of the calls for the whole round. If all were made, one would often hide another's bug.
+    /// Chooses about half of `all`, the same for all programs. One kind of call can hide another's bug.
     pub(super) fn some<T: Copy>(&self, all: &[T]) -> Vec<T> {
         let mut some = vec![self.rule(all)];
         some.extend(all.iter().filter(|_| self.rule(&[true, false])));

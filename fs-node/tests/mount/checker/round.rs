@@ -1,4 +1,6 @@
-//! One round of the checker: six processes run one workload in a new directory, and their history is checked.
+//! One round of the coherence checker for two mounts: six *programs* (processes) run one *game* (a random workload) in
+//! a new directory, and must see only what a local filesystem could show. Each program logs its calls in a *diary*. The
+//! *board* holds the diaries and shared counters, outside the volume.
 
 use std::path::{Path, PathBuf};
 use std::process::{self, Child, Stdio};
@@ -15,12 +17,13 @@ use super::starver::starve;
 use super::{appends, crowd, names, turns, words};
 use crate::stage::Stage;
 
+/// Makes a copy of this test binary act as a program. It holds the round and the program's number, in JSON.
 const VARIABLE: &str = "GLOCKWORK_CHECKED_PROGRAM";
 /// The test that calls [`play_if_asked`].
 const ENTRY: &str = "checker::a_local_directory_passes";
 /// How many of each program's last calls a violation shows.
 const SHOWN: usize = 5;
-/// A call can wait for several stalls of up to 5 s each, and for other programs' turns.
+/// A call can wait for several stalls of up to 5 s each, and for other programs' locks.
 const CALL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,7 +47,7 @@ pub(super) struct Round {
     pub(super) daemons: Vec<u32>,
 }
 
-/// Plays and exits if this process is one of a round's programs.
+/// Runs the workload and exits, if this process is one of a round's programs.
 pub(super) fn play_if_asked() {
     let Ok(order) = env::var(VARIABLE) else {
         return;
@@ -78,7 +81,7 @@ pub(super) fn play_if_asked() {
 }
 
 impl Round {
-    /// Plays for `time`, and returns the diaries. With `starves`, stalls the programs and the daemons.
+    /// Runs the programs for `time`, and returns the diaries. With `starves`, stalls the programs and the daemons.
     pub(super) fn run(&self, stage: &Stage, time: Duration, starves: bool) -> Checked<Vec<Diary>> {
         let _ = fs::remove_dir_all(&self.board);
         fs::create_dir(&self.board).expect("a directory");
@@ -177,7 +180,7 @@ fn show_stacks(process: u32) {
     }
 }
 
-/// Fails with the earliest violation, and the calls before it. Later ones may be mere consequences.
+/// Fails with the earliest violation, and the calls before it. Later violations may be mere consequences.
 fn first_violation(diaries: &[Diary]) -> Checked {
     let violations = diaries.iter().filter_map(|diary| diary.violation.as_ref());
     let Some(first) = violations.min_by_key(|line| line.began) else {

@@ -1,4 +1,6 @@
-//! A series of the checker's rounds on two mounts. It goes on after a violation, so that one run shows several kinds.
+//! Runs the coherence checker for two mounts as a series of *rounds*. In each, several programs run one *game* (a
+//! random workload) on both mounts. A *violation* is a result that no local filesystem could have given. The series
+//! goes on after a violation, so that one run shows several kinds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +24,7 @@ pub(super) struct Series<'a> {
     mounts: [PathBuf; 2],
     daemons: Vec<u32>,
     only: Option<Game>,
-    /// The calls of the rounds without a violation, and the longest wait for one.
+    /// For each game, the number of system calls in its rounds without a violation, and the longest wait for a call.
     calls: BTreeMap<Game, (usize, Duration)>,
     violations: Vec<(u64, Game)>,
     started: Instant,
@@ -37,7 +39,7 @@ pub(super) fn first_seed() -> u64 {
     seeds::one_or(10_000 * u64::from(process::id()))
 }
 
-/// Plans a stage on which programs play for `time`.
+/// Returns the settings of a test cluster whose watchdog lets the rounds run for `time`.
 pub(super) fn plan(time: Duration) -> Plan {
     Plan {
         watchdog_seconds: Plan::default().watchdog_seconds + 3 * time.as_secs(),
@@ -70,7 +72,7 @@ impl<'a> Series<'a> {
         Self::new(stage, dirs, mounts.iter().map(Mounted::inner_pid).collect())
     }
 
-    /// Plays one round. With `starves`, stalls the programs and the daemons.
+    /// Runs one round. With `starves`, stalls the programs and the daemons.
     pub(super) fn play(&mut self, game: Game, time: Duration, starves: bool) {
         let (seed, game) = (self.seed, self.only.unwrap_or(game));
         self.seed += u64::from(env::var_os("GLOCKWORK_AGAIN").is_none());

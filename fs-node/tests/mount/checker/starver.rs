@@ -1,4 +1,4 @@
-//! Stalls programs and daemons at random, to break any rule that relies on timing.
+//! Stalls programs and FUSE daemons at random during the coherence tests, to expose code that relies on timing.
 
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) fn starve(seed: u64, processes: &[u32], goes_on: &(impl Fn() -> bool 
 }
 
 fn stall(process: u32, random: &mut SmallRng) {
-    // Even the longest is far shorter than a lease.
+    // Even the longest stall is far shorter than the lease of a lock session.
     let time_ms_max = match random.random_range(0..100) {
         0 => 2500,
         1..15 => 300,
@@ -67,7 +67,7 @@ fn stall(process: u32, random: &mut SmallRng) {
             });
             tracer.join().expect("no panic");
         }
-        // Only this delays a thread inside the kernel, for example between the daemon's answer and its use.
+        // Only a low priority delays a thread inside the kernel, for example between the daemon's answer and its use.
         _ => {
             some.iter()
                 .for_each(|&thread| _ = schedule(thread, libc::SCHED_IDLE));

@@ -1,4 +1,7 @@
-//! A checker workload in which four programs take turns to change a file in every way, and two read it without a lock.
+//! A workload of the coherence checker for two mounts: four programs take *turns*, under a lock, to change a file in
+//! every way, and two read it without a lock. Each program runs `play`, and compares what it reads with `Versions`, a
+//! model of the file. `judge` checks the final contents. `Get`, `Put` and `Measure` select the system call that reads,
+//! writes, or asks for the size.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,10 +20,10 @@ use crate::page::PAGE_BYTES;
 
 const NAME: &str = "file";
 const WRITERS: usize = 4;
-/// The board's counter of lock holders. A writer counts as `EXCLUSIVE`.
+/// The index of the lock holders' count among the shared counters of the `Board`. A writer counts as `EXCLUSIVE`.
 const HOLDERS: usize = COUNTERS;
 const EXCLUSIVE: usize = 1000;
-/// The counter that is set once a turn has found a violation. The model no longer fits the file then.
+/// The index of the counter that is set once a turn has found a violation. The model no longer fits the file then.
 const BROKEN: usize = COUNTERS + 1;
 
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +64,7 @@ const CHANGES: [Change; 20] = [
 struct Player<'a> {
     program: &'a Program,
     versions: Versions<'a>,
-    /// If `None`, the programs agree on their turns outside the volume, and the mounts see no lock.
+    /// If `None`, the programs lock the file `outside`, which is not on the volume, and the mounts see no lock.
     lock: Option<Lock>,
     outside: File,
     size_max: usize,
@@ -95,7 +98,7 @@ pub(super) fn play(program: &Program, locks: bool) -> Checked {
     // ext4 keeps direct and cached I/O coherent only if they do not overlap.
     if !has_readers && program.rule(&[true, false]) {
         player.changes.push(Change::Put(Put::Direct));
-        // With `--async-direct-io`, a process that has a ring and maps the file may be refused such reads.
+        // With `--async-direct-io`, a process that uses io_uring and maps the file may be refused such reads.
         if program.caller != Caller::Ring {
             player.gets.push(Get::Direct);
         }
@@ -230,7 +233,7 @@ impl Player<'_> {
             Err(error) if error.raw_os_error().is_none() && way == Get::Load => None,
             Err(error) => return Err(format!("{way:?} failed: {error}")),
         };
-        // If the other node has changed the size, it has taken the pages too, so a load that works follows a fault.
+        // If the other node has changed the size, this mount has lost its pages, so a successful load has faulted.
         if way.asks_for_size() {
             self.versions.note_refresh(self.program.side(), before);
         } else if way == Get::Load && got.is_some() {
@@ -272,7 +275,7 @@ impl Player<'_> {
         let ftruncate = |size: usize| opened.file.set_len(size as u64);
         match change {
             Change::Flush(way) => opened.flush(program, way),
-            // Whichever calls the round has, the size must go on changing.
+            // Whichever calls this run has chosen, the size must go on changing.
             _ if size == self.size_max || size < 8 && program.one_in(2) => {
                 self.resize("ftruncate", program.within(0..self.size_max / 2), ftruncate)
             }

@@ -1,5 +1,6 @@
-//! The checker's model of a file that one program at a time changes. It keeps the last versions, and decides what a
-//! concurrent call may see.
+//! The model of a file that one program at a time changes, for the coherence checker for two mounts. It keeps the
+//! file's last versions, and decides what a concurrent call may see. Its state is on the *board*, an array of counters
+//! that all programs share. A *side* is the number of a mount, 0 or 1.
 //!
 //! A call that overlaps no change must see exactly the newest version. Otherwise each byte may come from any version
 //! that it overlaps, as on ext4.
@@ -14,10 +15,10 @@ use super::ways::Get;
 use crate::page::PAGE_BYTES;
 
 pub(super) const FILE_BYTES_MAX: usize = 160 << 10;
-/// A call that overlaps more changes than this goes unchecked.
+/// The number of versions kept. A call that overlaps more changes goes unchecked.
 const KEPT: usize = 256;
 
-// The board's counters.
+// Indexes into the board. The first two hold the newest version whose change has begun, and whose change is done.
 const BEGUN: usize = 0;
 const DONE: usize = 1;
 /// For each mount, the oldest version whose size its kernel may still have.
@@ -35,7 +36,7 @@ pub(super) struct Versions<'a> {
     bytes: File,
 }
 
-/// The newest version before a call, and the oldest whose size the call's mount may have had.
+/// The state before a call: `done` is the newest version, and `known` the oldest whose size the mount may have cached.
 #[derive(Clone, Copy)]
 pub(super) struct Before {
     done: usize,
@@ -43,11 +44,11 @@ pub(super) struct Before {
     side: usize,
 }
 
-/// The write that makes a version. Any other change has zeros.
+/// The write that makes a version. Both fields are 0 if the change is not a write.
 #[derive(Default)]
 pub(super) struct Written {
     pub(super) at: usize,
-    /// Its length, if the kernel picks its offset. The kernel then adds that to its own size, which may be old.
+    /// The length of the write if it is an append. The kernel adds it to its cached size, which may be stale.
     pub(super) appended: usize,
 }
 
@@ -113,8 +114,9 @@ impl<'a> Versions<'a> {
         known.fetch_max(before.done as u64, SeqCst);
     }
 
-    /// Notes that a load has worked. Its fault cannot lower the size during a change that began with a larger one: the
-    /// kernel takes no size then, and the change may be waiting for the page. Later loads find that page cached.
+    /// Notes a successful load from a mapping. Its page fault cannot lower the kernel's size during a change that began
+    /// with a larger size: the kernel accepts no new size then, and the change may be waiting for the page. Later loads
+    /// find that page cached.
     pub(super) fn note_fault(&self, before: Before) {
         let since_known = Before {
             done: before.known,

@@ -1,4 +1,5 @@
-//! The system calls with which the checker reads, writes, measures, flushes and locks one file.
+//! The system calls with which the coherence checker for two mounts reads (`Get`), writes (`Put`), asks for the size of
+//! (`Measure`), flushes and locks one file. Each call is logged by the test `Program` that makes it.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -31,7 +32,7 @@ pub(super) enum Get {
 }
 
 impl Get {
-    /// The ways that may overlap any change. ext4 can fail a direct read that meets a store.
+    /// The reads that may overlap any change. Even on ext4, a direct read can fail during a store to a mapping.
     pub(super) const CACHED: [Self; 6] = [
         Self::Read,
         Self::Pread,
@@ -88,7 +89,7 @@ pub(super) enum Lock {
 }
 
 impl Lock {
-    /// Waits for a lock on the whole file, or gives it up. The kind is one of fcntl's.
+    /// Waits for a lock on the whole file, or gives it up. `kind` is `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub(super) fn set(self, file: &File, kind: i32) -> io::Result<()> {
         let operation = match kind {
             libc::F_RDLCK => FlockOperation::LockShared,
@@ -109,7 +110,7 @@ pub(super) struct Opened {
     pub(super) file: File,
     pub(super) mapping: Mapping,
     direct: File,
-    /// Write-only and readable, if the file is open for writing.
+    /// Two handles with `O_APPEND`, one write-only and one readable. Empty unless the file is open for writing.
     appenders: Vec<File>,
     /// The other end of a copy. `copy_file_range` needs it on the same mount.
     scratch: File,

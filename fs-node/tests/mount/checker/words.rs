@@ -1,5 +1,6 @@
-//! A checker workload in one shared page, without any lock. Each of four programs counts in its own word, and all count
-//! in a common one. Two more programs keep starting write-back, and the file's end may move through the page.
+//! A workload of the coherence checker for two mounts, in one shared page and without any lock. Each of four programs
+//! increments its own 8-byte word, all four increment a common word, and every read must show current counts. Two more
+//! programs keep starting write-back, and the file's end may move through the page.
 
 use std::fs;
 use std::io;
@@ -15,7 +16,7 @@ const WRITERS: usize = 4;
 const COMMON: usize = WRITERS;
 const WORDS: usize = WRITERS + 1;
 
-// The board's counters, for each word.
+// Indexes into the `Board`, the counters that all programs share: for each word, the increments begun and done.
 const BEGUN: usize = 0;
 const DONE: usize = WORDS;
 
@@ -23,7 +24,7 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     fs::write(dir.join(NAME), [0; 8 * WORDS])
 }
 
-/// Plays with stores alone, or with writes and truncations too.
+/// Runs one program, with stores to a mapping alone, or with writes and truncations too.
 pub(super) fn play(program: &Program, only_stores: bool) -> Checked {
     let (puts, gets) = match only_stores {
         true => (vec![Put::Store], vec![Get::Load]),

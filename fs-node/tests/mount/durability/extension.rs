@@ -1,4 +1,5 @@
-//! A crash can leave a lost append's bytes past a file's end. No way to extend the file may expose them.
+//! A crash can leave a lost append's bytes on the disk past a file's end. These tests plant such bytes in files of
+//! several layouts (*shapes*), extend each file in every *way*, and check that the new part reads as zeros.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};

@@ -1,5 +1,7 @@
-//! Simulates a shared disk with a volatile cache. The nodes record the bytes that their writes replace, in the form
-//! that `store/fault_injection/unflushed.rs` describes. A power cut restores some of those bytes.
+//! Simulates a shared disk with a volatile cache, for the power-cut tests. Before each write, a node appends the bytes
+//! that it replaces to a file in `records`, after four numbers: the flushes so far, time, offset and length (see
+//! `store/fault_injection/unflushed.rs`). The size of the file `flushes` counts the flushes. A power cut restores some
+//! of the bytes replaced since the last flush.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};

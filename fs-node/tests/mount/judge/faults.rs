@@ -1,4 +1,6 @@
-//! The faults that the durability test injects into nodes, servers and devices, in an order that a seed chooses.
+//! The faults that the durability test injects into nodes, servers and devices, in an order that a seed chooses. To
+//! *strike* is to inject a fault. Meanwhile writer threads record their changes in the *ledger*, whose *batch* is a set
+//! of small files that can be dirtied at once. A node's *life* is one run of its daemon.
 
 use std::hint::spin_loop;
 use std::num::NonZero;
@@ -29,7 +31,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 enum Kind {
     /// Stops the daemon until another node has replayed its journal and overwritten the files that it was writing back.
     StopInWriteBack,
-    /// The same with an eviction, on a device so slow that the write-back would outlast the lease.
+    /// Like `StopInWriteBack`, but evicts the node's lock session, on a device so slow that the write-back would
+    /// outlast the lease.
     EvictionInWriteBack,
     ShortStop,
     LongStop,
@@ -46,7 +49,7 @@ enum Kind {
     BusyProcessors,
 }
 
-/// Each kind, with the least and the most milliseconds that it lasts.
+/// Each kind, with its minimum and maximum duration in milliseconds.
 const KINDS: [(Kind, u32, u32); 14] = [
     (Kind::StopInWriteBack, 0, 0),
     (Kind::EvictionInWriteBack, 0, 0),
@@ -103,7 +106,7 @@ pub(super) struct Striker<'a> {
     pub(super) ledger: &'a Ledger,
 }
 
-/// A stopped daemon. It continues if the test fails too, or its writers would wait for ever.
+/// A stopped daemon. Dropping this resumes it, even if the test fails, or its writers would wait forever.
 struct Stopped<'a>(&'a Life);
 
 impl<'a> Stopped<'a> {
@@ -248,7 +251,8 @@ impl Striker<'_> {
             let stopped = stops.then(|| Stopped::new(life));
             // On so slow a device the node may have given up first.
             let has_struck = stops || self.dlm(&format!("evict {name}")) || !life.answers();
-            // The second node's reads make the first write in place, so that no journal can repair a late write.
+            // One survivor overwrites the batch. The other's reads force that data to its final blocks, so that no
+            // journal replay can hide a late write by the victim.
             self.on_any(&others, |root| self.ledger.rewrite_batch(root));
             self.on_any(&others[1..], |root| self.ledger.check_batch(root));
             drop(stopped);

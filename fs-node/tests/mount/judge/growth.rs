@@ -1,4 +1,5 @@
-//! The volume gains space and journals under the writers, while the nodes that do the work are killed.
+//! A scenario of the durability test: while threads write on the mounts, the volume gains space and journals, and the
+//! node that does this work is killed. The `Striker` injects the faults, and a node's *life* is one run of its daemon.
 
 use std::io;
 use std::process::Stdio;

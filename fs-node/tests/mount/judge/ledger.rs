@@ -1,4 +1,5 @@
-//! The *ledger*: makes the writers' calls, and records outside the volume which changes were acknowledged.
+//! The *ledger* of the durability tests. It changes files through a mount, records outside the volume which changes
+//! were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
 //!
 //! A file consists of sectors, each filled with a stamp that no other sector has ever had. So a wrong sector tells
 //! which write it came from. The stamp 0 is that of a hole.
@@ -37,7 +38,7 @@ const DATABASE_BLOCKS: usize = 8;
 /// The stamps of the files under a slot's two names.
 type State = [Option<Vec<u64>>; 2];
 
-/// Two names, which any node may change, but only one writer at a time.
+/// Two file names and their expected contents. Any node may change them, but only one writer at a time.
 struct Slot {
     names: [PathBuf; 2],
     acknowledged: State,
@@ -50,9 +51,9 @@ type Log = Mutex<Vec<Range<u64>>>;
 
 pub(super) struct Ledger {
     slots: Vec<Mutex<Slot>>,
-    /// Small files that only [`Self::rewrite_batch`] changes.
+    /// Small files that [`Self::rewrite_batch`] dirties all at once, to cause a long write-back.
     batch: Vec<Mutex<Slot>>,
-    /// Files that only [`Self::extend_ends`] and [`Self::append_to_ends`] change.
+    /// Files that test the bytes past their end, through [`Self::extend_ends`] and [`Self::append_to_ends`].
     ends: Vec<Mutex<Slot>>,
     /// Files that only [`Self::overwrite_database`] changes.
     databases: Vec<Mutex<Slot>>,
@@ -60,7 +61,7 @@ pub(super) struct Ledger {
     stamps: AtomicU64,
     /// How many changes were acknowledged.
     pub(super) changes: AtomicUsize,
-    /// How often the writers got each error.
+    /// How many times the writers got each error.
     pub(super) errors: Mutex<BTreeMap<String, usize>>,
     pub(super) findings: Mutex<Vec<String>>,
 }
@@ -321,7 +322,7 @@ impl Ledger {
     ) -> io::Result<()> {
         self.check(root, slot)?;
         let name = random.random_range(0..2);
-        // Within an inode, within a block or two, and across many.
+        // Sizes that fit within an inode, within a block or two, and across many.
         let most = [4, 4, 16, 16, 200][random.random_range(0..5)];
         let stamps = self.new_stamps(random.random_range(1..=most));
         match (slot.sectors(name), random.random_range(0..9)) {
@@ -338,7 +339,7 @@ impl Ledger {
         }
     }
 
-    /// Moves a file's end over sectors that must then be zeros.
+    /// Extends a file. The sectors of the gap must then read as zeros.
     fn extend(
         &self,
         root: &Path,
@@ -431,7 +432,7 @@ impl Ledger {
         Ok(file)
     }
 
-    /// Checks a database, overwrites one of its blocks through its handle, and syncs that after a while.
+    /// Checks a database, overwrites one of its blocks through its handle, and syncs after `before_sync`.
     pub(super) fn overwrite_database(
         &self,
         root: &Path,

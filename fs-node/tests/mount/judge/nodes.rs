@@ -1,5 +1,5 @@
-//! A node of the durability test. It has its own loop device, and mounts the volume again whenever its mount has
-//! failed.
+//! A node of the durability test, in which three nodes write to one volume during random faults. It has its own loop
+//! device, and mounts the volume again whenever its mount has failed.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 use crate::stage::{Device, Mounted, Stage, is_mounted};
 
-/// Other faults can cost a few attempts in a row, but a sound volume is mounted in the end.
+/// Injected faults can fail a few mount attempts in a row, but a sound volume is mounted in the end.
 const ATTEMPTS_MAX: usize = 20;
 
 pub(super) struct Node<'a> {
@@ -30,7 +30,7 @@ pub(super) struct Node<'a> {
     pub(super) rests: AtomicBool,
     /// Whether [`Self::keep_mounted`] mounts the volume.
     pub(super) is_wanted: AtomicBool,
-    /// Where the daemons record their writes, if the disk can forget them.
+    /// The directory in which the daemons record their writes, so that a simulated power cut can undo unflushed ones.
     pub(super) records: Option<PathBuf>,
 }
 

@@ -1,4 +1,6 @@
-//! Cuts the power of all nodes and their disk at once, repeatedly, and checks the volume after each cut.
+//! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
+//! After each cut the volume must match the *ledger*, the record of acknowledged changes; a mismatch is a *finding*. A
+//! node's *life* is one run of its daemon, and `Disk::forget(n)` undoes n eighths of the unflushed writes.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -66,6 +68,7 @@ fn the_judge_finds_a_disk_that_ignores_flushes() {
     });
 }
 
+/// The test's nodes and ledger (in `striker`), and their disk.
 struct Site<'a> {
     striker: Striker<'a>,
     disk: Disk,
@@ -113,6 +116,7 @@ fn with_site(cuts: u64, test: impl FnOnce(&Site<'_>, &mut StdRng)) {
 }
 
 impl Site<'_> {
+    /// Makes only the first `count` nodes mount from now on.
     fn want(&self, count: usize) {
         for (nth, node) in self.striker.nodes.iter().enumerate() {
             node.is_wanted.store(nth < count, SeqCst);

@@ -1,8 +1,9 @@
 //! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
-//! No program may see an error unless its node was declared dead or its host went down.
+//! No program may see an error unless its node was declared dead or its host went down. A *striker* injects *rounds* of
+//! faults, a *judge* checks each recovery, and the *ledger* records acknowledged writes and violations.
 //!
-//! Together, the three clusters meet each kind of fault once. `GLOCKWORK_LONG=1` strikes each cluster 67 times, and
-//! `GLOCKWORK_STRIKES` as often as it says. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
+//! `GLOCKWORK_STRIKES` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 //! `GLOCKWORK_STRETCH=3` triples the leases and the faults' lengths for a slow machine, but not the time to recover.
 
 mod faults;

@@ -1,5 +1,5 @@
-//! A child process that makes a lock call for each *order*, a line on its input. It is this test program, started
-//! again.
+//! A helper for the tests of file locks: a child process that makes a lock call for each *order*, a line on its input,
+//! and prints the result. It is this test binary, started again.
 //!
 //! | order | call |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! The next mount cleans up after a dead node, whichever program replayed its journal.
+//! Tests that the next mount cleans up after a dead node, whichever program replayed its journal: it frees files that
+//! were removed while open, and adds the node's *unpublished* statfs and quota changes to the volume's totals.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -28,7 +29,7 @@ fn with_a_removed_file(stage: &Stage) -> ([Mounted; 2], File) {
     (mounts, open)
 }
 
-/// Mounts and unmounts. Checks that no removed file or unpublished change is left, and that all journals are settled.
+/// Mounts and unmounts. Checks that no removed file or unpublished change is left, and no journal asks for a cleanup.
 #[track_caller]
 fn assert_cleaned_up(stage: &Stage, volume: &Path, after: &str) {
     stage.mount_from("next", volume, &ALONE).unmount();

@@ -1,4 +1,4 @@
-//! Prints a file's extents and holes.
+//! `fs-node inspect extents`: prints the extents and holes of a file on a gfs2 volume, as a table or as JSON.
 
 use std::io::Write;
 
@@ -71,6 +71,7 @@ pub(super) fn show(
 /// Streams the output, which may not fit into memory.
 struct Lines<'a> {
     json: bool,
+    /// The number of runs printed so far.
     said: u64,
     /// The column widths for block numbers and counts within the file, and for volume addresses.
     widths: [usize; 2],

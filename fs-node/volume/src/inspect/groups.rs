@@ -1,4 +1,4 @@
-//! Prints each resource group's usage as counted in its bitmap, and compares it with the group's header.
+//! `fs-node inspect rgrps`: prints each gfs2 resource group's usage from its bitmap, and compares it with its header.
 
 use std::io::Write;
 

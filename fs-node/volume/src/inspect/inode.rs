@@ -1,4 +1,4 @@
-//! Prints an inode's fields and extended attributes.
+//! `fs-node inspect inode`: prints a gfs2 inode's fields and extended attributes, as text or as JSON.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,7 +12,7 @@ use super::text::{Shown, count, fact, hex, moment, size};
 use super::view::link_target;
 use super::{InspectError, View, Which};
 
-/// Longer values are truncated.
+/// Longer values of extended attributes are truncated in the text output.
 const VALUE_BYTES_SHOWN: usize = 64;
 
 /// Returns the short name of a file type, as used in JSON.

@@ -1,4 +1,4 @@
-//! Prints the state of a volume's journals.
+//! `fs-node inspect journals`: prints the state of a gfs2 volume's journals, and what a replay would do.
 
 use std::io::Write;
 
@@ -46,7 +46,8 @@ struct Log {
 
 #[derive(Debug, Serialize)]
 struct Replayed {
-    /// The counts of flushes, of block copies in them, of revoked copies, and of blocks that a replay would write.
+    /// The counts of log flushes (commits), of block copies in them, of revoked copies, and of blocks that a replay
+    /// would write.
     flushes: u32,
     found: u32,
     revoked: u32,

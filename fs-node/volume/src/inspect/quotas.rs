@@ -1,4 +1,4 @@
-//! Prints the quotas of users and groups: their limits, their actual usage, and their recorded usage.
+//! `fs-node inspect quotas`: prints the limits, actual usage and recorded usage of a gfs2 volume's users and groups.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Prints a summary of a volume.
+//! The default output of `fs-node inspect`: a gfs2 volume's format, size, usage, journals and lock settings.
 
 use std::io::Write;
 

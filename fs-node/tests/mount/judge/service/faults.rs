@@ -1,4 +1,5 @@
-//! The faults of whole hosts and of their network, and the rounds in which a seed makes them strike.
+//! The faults that the availability test injects into a cluster of three hosts, each with a lock server and a mount. To
+//! *strike* is to inject a fault. A *round* is one or more faults, after which the test checks the recovery.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,7 +17,7 @@ use super::network::{Cut, HOSTS, name};
 use super::programs::Programs;
 
 const LEASE_MS: u64 = 3000;
-/// The volume grows from half of this size on.
+/// The device's size. The volume starts at half of it, and grows.
 pub(super) const DEVICE_MIB: u64 = 256;
 const GROWTH_MIB: u64 = 4;
 const FREEZES: usize = 5;
@@ -40,7 +41,7 @@ pub(super) enum Kind {
     SlowDisk,
 }
 
-/// Each kind, its least and most milliseconds, and the clusters (by their fence) that meet it first.
+/// Each kind, its minimum and maximum duration in ms, and the ways of fencing whose test always includes it.
 #[rustfmt::skip]
 const KINDS: [(Kind, u64, u64, &[Fence]); 13] = [
     (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
@@ -106,8 +107,8 @@ pub(super) fn lease() -> Duration {
     stretched(LEASE_MS)
 }
 
-/// Draws `count` faults, or else the cluster's share of all kinds. Within a round, a fault strikes while the cluster
-/// recovers from the last one.
+/// Draws `count` faults, or by default one of each kind that `KINDS` lists for `fence`. Within a round, a fault strikes
+/// while the cluster recovers from the last one.
 pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> Vec<Vec<Fault>> {
     let mut kinds: Vec<_> = KINDS
         .into_iter()
@@ -147,7 +148,7 @@ pub(super) struct Striker<'a> {
 }
 
 impl Striker<'_> {
-    /// Strikes, and returns when the fault is over. The error is that of a command.
+    /// Strikes, and returns when the fault is over. Fails if a command that is part of the fault fails.
     pub(super) fn strike(&self, fault: Fault) -> Result<(), String> {
         let Fault { victim, length, .. } = fault;
         let (cluster, host) = (self.cluster, &self.cluster.hosts[victim]);

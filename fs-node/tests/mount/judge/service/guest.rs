@@ -1,4 +1,5 @@
-//! A virtual machine whose disk is an image on a mount goes through an outage of all hosts.
+//! Tests that a virtual machine whose disk is an image file on a mount sees no I/O error and loses no data while a
+//! network outage cuts all three hosts of the cluster off from each other.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use crate::stage::{Plan, Stage};
 
 const LEASE: Duration = Duration::from_secs(5);
 
-/// In the order in which they need each other.
+/// The guest's kernel modules for its disk, in loading order.
 const MODULES: [&str; 6] = [
     "virtio_ring",
     "virtio",

@@ -1,5 +1,5 @@
-//! Three hosts, each with a lock server and a mount. A host does only what a machine does by itself: it boots if it
-//! has power, and restarts a daemon as our systemd units say.
+//! Simulates the three hosts of the availability test, each with a lock server and a mount. A host does only what a
+//! machine does without an operator: it boots if it has power, and restarts a daemon as our systemd units say.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -21,7 +21,8 @@ use crate::stage::{Device, Stage, appender, is_mounted};
 
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// A fence agent for a power switch. It needs its host's network, and dies with its server.
+/// A fence agent for a power switch. It needs its host's network, and dies with its server. The file `NAME.off` means
+/// that a host's power is off, and `NAME.up` that the host still runs.
 const AGENT: &str = r#"#!/bin/sh
 cd "${0%/*}"
 while IFS== read -r key value; do
@@ -47,7 +48,7 @@ esac
 pub(super) enum Fence {
     None,
     Power,
-    /// The mounts have `--fenced`, and the servers have no fence command.
+    /// The mounts have `--fenced` and the servers no fence command, so a node's death has to be confirmed.
     Confirmation,
 }
 
@@ -78,7 +79,7 @@ pub(super) struct Host {
     pub(super) device: Device,
     pub(super) dir: PathBuf,
     machine: Mutex<Machine>,
-    /// How often its mount's daemon was started.
+    /// How many times its mount's daemon was started.
     pub(super) mounts: AtomicUsize,
     /// Whether it has gone down since the last check.
     pub(super) went_down: AtomicBool,
@@ -93,7 +94,7 @@ pub(super) struct Cluster<'a> {
 }
 
 impl Host {
-    /// Locks the machine. After a panic it still has to be switched off.
+    /// Locks the host's state. Ignores poisoning, because the host must be switched off after a panic too.
     fn machine(&self) -> MutexGuard<'_, Machine> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }

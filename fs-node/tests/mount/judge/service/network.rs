@@ -1,4 +1,5 @@
-//! A network namespace for each host, and one for the switch between them. None is connected to the outside.
+//! The simulated network of the availability test, which can cut hosts off. It has a network namespace for each of
+//! three hosts, and one for the switch between them. None is connected to the outside.
 
 use std::ffi::OsStr;
 use std::fs;

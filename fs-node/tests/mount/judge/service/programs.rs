@@ -1,5 +1,6 @@
-//! Each host's two programs: a writer that shares its files with the other hosts, and a database. They are threads,
-//! because the ledger has to outlive them. If their host goes down, their calls fail and they start anew.
+//! The two programs that each simulated host runs in the availability test: a writer that shares its files with the
+//! other hosts, and a database. They are threads, because the *ledger*, which makes and records their writes, has to
+//! outlive them. If their host goes down, their calls fail and they start anew.
 
 use std::fs::File;
 use std::io;
@@ -31,11 +32,11 @@ pub(super) const PROGRAMS: [Program; 2] = [Program::Writer, Program::Database];
 #[derive(Default)]
 pub(super) struct Programs {
     pub(super) are_wanted: AtomicBool,
-    /// How many have the mount open.
+    /// How many of the programs have the mount open.
     pub(super) running: AtomicUsize,
     /// Whether the database writes all the time.
     pub(super) hurries: AtomicBool,
-    /// How many changes each has had acknowledged.
+    /// The number of acknowledged changes of each program.
     pub(super) changes: [AtomicUsize; 2],
     pub(super) errors: Mutex<Vec<String>>,
 }
@@ -55,7 +56,8 @@ impl Programs {
             let mounts = host.mounts.load(SeqCst);
             let stays =
                 || goes_on() && self.are_wanted.load(SeqCst) && host.mounts.load(SeqCst) == mounts;
-            // Like a working directory, this handle has to outlast a pause and a new session.
+            // Like a working directory, this handle has to stay valid while the mount waits for lock servers or gets a
+            // new session.
             if let Some((_handle, root)) = stays().then(|| open_mount(&host.dir)).flatten() {
                 self.running.fetch_add(1, SeqCst);
                 while stays() {
@@ -109,8 +111,8 @@ fn open_mount(dir: &Path) -> Option<(File, PathBuf)> {
     is_mount.then(|| (handle, path.into()))
 }
 
-/// Gives this thread a table of descriptors of its own, with only the standard streams. Otherwise each process that
-/// the judge starts would close copies of the thread's files, and wait for a paused mount.
+/// Gives this thread a table of descriptors of its own, with only the standard streams. Otherwise each process that the
+/// test starts would close copies of the thread's files, and so block on a mount that waits for its lock servers.
 fn keep_descriptors_private() {
     // SAFETY: the other threads keep their descriptors, and this one uses none of theirs.
     let result = unsafe {

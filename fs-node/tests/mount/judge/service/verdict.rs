@@ -1,4 +1,6 @@
-//! Checks after each round of faults that the cluster has recovered, and that each error and death has a cause.
+//! The checks of the availability test. After each *round* (one or more faults that the `Striker` injects), the three
+//! hosts must recover, and a fault must explain each error of their programs and each *death* of a lock session.
+//! Violations go into the `Ledger`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -129,7 +131,7 @@ impl<'a> Judge<'a> {
                 return Err(format!("{} is off", name(host)));
             }
             for (host, nth) in HOSTS.into_iter().flat_map(|host| [(host, 0), (host, 1)]) {
-                // The first change may have begun before.
+                // Wait for two changes, because the first may have begun before this call.
                 if changes(host)[nth] < before[host][nth] + 2 {
                     let (program, errors) = (PROGRAMS[nth], programs[host].errors.lock().unwrap());
                     let (name, last) = (name(host), errors.last());
