@@ -1,4 +1,5 @@
-//! Lock events as HTML tables: the latest of all servers, and the history of one resource.
+//! Renders lock events as HTML tables for the lock server's status page: the latest events of all servers, and the
+//! history of one resource.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::SystemTime;
@@ -33,7 +34,8 @@ pub(super) struct Recent {
     last: VecDeque<Dated>,
     /// Each server's latest sequence number.
     read: BTreeMap<ServerId, u64>,
-    /// The page's server. Only its events can come twice; another server's numbers repeat if it restarts.
+    /// The server that serves the page. Only its events can arrive twice, so only they are checked for duplicates.
+    /// Another server's sequence numbers repeat if it restarts.
     own: Option<ServerId>,
     missed: u64,
 }
@@ -45,7 +47,7 @@ impl Recent {
         recent
     }
 
-    /// Adds the events that the page's server remembers. A watch may have delivered some, or may repeat them.
+    /// Adds the events that the page's server remembers. The live event stream may deliver them too.
     pub(super) fn catch_up(&mut self, events: Vec<Event>) {
         for event in events {
             self.own = Some(event.server);

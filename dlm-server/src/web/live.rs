@@ -1,4 +1,4 @@
-//! Server-sent events: sends each part of the page to the listening browsers when it changes.
+//! Keeps the lock server's status page current: sends each changed part to the browsers as a server-sent event.
 //!
 //! The server polls its cluster only while there are listeners, and once for all of them. It disconnects a listener
 //! that stops reading, rather than buffer for it.
@@ -32,7 +32,7 @@ const EVENTS_QUEUED_MAX: usize = 16;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The pause is at least this multiple of a poll's duration. A slow poll means many locks, or a session that does not
-/// report its holders.
+/// report which of its tasks hold locks.
 const PAUSE_FACTOR: u32 = 4;
 
 /// How often an unchanged graph is resent to refresh its waiting times.

@@ -1,4 +1,5 @@
-//! Renders the page and its parts. The first load and later events use the same function for a part.
+//! Renders the lock server's HTML status page: cluster status, lock graph and recent events. The first load and the
+//! live updates use the same function for each part.
 
 use glockwork_views::graph::filter::GraphFilter;
 use glockwork_views::graph::part::LeftOut;
@@ -31,7 +32,7 @@ pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String 
         .replace("<!--history-->", history)
 }
 
-/// Fetches and renders the blocked work, the servers, the mounts and the sessions.
+/// Fetches and renders the cluster's status: its problems, servers, mounts and sessions.
 pub(super) async fn cluster<L: Look>(data: &PageData<L>) -> String {
     let seen = data.status().await;
     let found = match &seen {
@@ -82,6 +83,7 @@ fn status(seen: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
     .concat()
 }
 
+/// Lists the reasons why the data covers only a part of the cluster.
 fn lacking(coverage: &Coverage) -> String {
     list("trouble", coverage.complaints())
 }

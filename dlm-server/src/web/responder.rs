@@ -1,7 +1,8 @@
 //! Accepts HTTP connections and limits their number, duration and request size, which `axum::serve` cannot do.
 //!
-//! A connection carries one request and is closed after [`CONNECTION_WAIT_MAX`] at the latest. Event listeners are
-//! exempt, but they can take only a part of the connections and are dropped if they stop reading.
+//! The connections are for the lock server's status page and metrics. Each carries one request and is closed after
+//! [`CONNECTION_WAIT_MAX`] at the latest. Listeners (browsers that receive server-sent events) are exempt, but they can
+//! take only a part of the connections and are dropped if they stop reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +20,17 @@ use super::live::Visit;
 use super::{Site, live, routes};
 use crate::inspect::Look;
 
-/// The most concurrent connections, of all users and hosts. A browser opens six at most, and Prometheus one.
+/// The limit on concurrent connections, in total. A browser opens six at most, and Prometheus one.
 const CONNECTIONS_MAX: u64 = 256;
 
-/// The time limit for a connection other than a listener's. The slowest response is a graph with a server missing.
+/// The time limit for a connection other than a listener's. The slowest response is the lock graph while a server
+/// is unreachable.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The most bytes of a request. The longest path is one with a resource's name in it.
+/// The maximum size of a request. The longest path is one with a resource's name in it.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
-/// The most headers of a request; a browser sends about fifteen.
+/// The maximum number of headers in a request; a browser sends about fifteen.
 const HEADERS_MAX: usize = 64;
 
 /// Serves HTTP until the future is dropped.

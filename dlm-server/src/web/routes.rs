@@ -1,4 +1,4 @@
-//! The routes, their handlers, and the headers that every response has.
+//! The HTTP routes of the lock server's status page and metrics, their handlers, and the headers of every response.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -37,8 +37,8 @@ const SVG: &str = "image/svg+xml; charset=utf-8";
 const JSON: &str = "application/json";
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// The page loads from this server only, so a script injected through a name would not run. No other site may
-/// frame the page or read what it loads.
+/// The security headers. The page loads from this server only, so a script injected through a lock's or session's name
+/// would not run. No other site may frame the page or read what it loads.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         CONTENT_SECURITY_POLICY,

@@ -1,4 +1,4 @@
-//! HTML building blocks. They escape all text, so that names from outside never become markup.
+//! HTML building blocks for the status page. They escape all text, so that names chosen by clients never become markup.
 
 use std::fmt::Write;
 

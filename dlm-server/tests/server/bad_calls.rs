@@ -1,4 +1,5 @@
-//! Tests of invalid calls, and of protocol version negotiation.
+//! Tests of invalid gRPC calls to a lock server, and of protocol version negotiation. A session's nonce is the secret
+//! that its client chose when it joined. `Raw` is a test client that speaks the wire protocol directly.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
 use dlm_core::{LockspaceId, LockspaceOptions, Mode, SessionId};
@@ -151,7 +152,7 @@ async fn invalid_membership_changes_are_refused() {
     assert_eq!(reply.unwrap_err().code(), Code::InvalidArgument);
 }
 
-/// Joins with these versions.
+/// Joins with a range of protocol versions, and returns the negotiated version.
 async fn joins_with(
     client: &mut ClusterClient<Channel>,
     (min, max): (u32, u32),

@@ -1,4 +1,6 @@
-//! Tests of streams with an invalid first frame: each gets the right error, and other sessions are unaffected.
+//! Tests of client streams to a lock server whose first frame, the hello, is invalid: each gets the right error, and
+//! other sessions are unaffected. A hello has the session's id, its secret (the nonce), and a generation, which must
+//! grow with each new stream of the session.
 
 use dlm_core::link::{StreamRefusal, ToServer};
 use dlm_core::{Mode, SessionId, Status};

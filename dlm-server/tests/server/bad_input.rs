@@ -1,5 +1,8 @@
-//! Tests of invalid frames. A stream that breaks a rule ends with a one-line error or a refusal. Its session keeps all
-//! its locks, and other sessions are unaffected.
+//! Tests of invalid frames from a client to a lock server. A stream that breaks a rule ends with a one-line error or a
+//! refusal. Its session keeps all its locks, and other sessions are unaffected.
+//!
+//! Resources are hashed into 256 slots. A slot's epoch grows when it gets a new master, which recovers the slot from
+//! claims: the sessions' reports of their locks. `Raw` is a test client that speaks the wire protocol directly.
 
 use dlm_core::link::{Event, OperationKind, StreamRefusal, ToServer};
 use dlm_core::recovery::{Claim, Stands};
@@ -210,7 +213,7 @@ async fn a_request_for_the_wrong_slot_ends_the_stream() {
     assert_eq!(ended.await.refusal(), StreamRefusal::OtherSlot);
 }
 
-/// Strings where messages belong: the decoder cannot make a frame of them.
+/// Sends a protobuf string in place of a frame.
 #[tokio::test]
 async fn undecodable_bytes_end_the_stream() {
     let server = serve().await;

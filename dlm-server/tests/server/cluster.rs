@@ -1,4 +1,5 @@
-//! Several servers in one process, over real sockets and with their storages in files.
+//! Tests of founding, restarting and extending a cluster of lock servers. The servers run in one process, with real
+//! sockets and Raft logs in files. They share the resources, which are hashed into 256 slots.
 
 use std::time::Duration;
 

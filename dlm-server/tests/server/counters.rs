@@ -1,4 +1,5 @@
-//! Tests the cost of a lock: one frame in each direction, no log entry and no disk write.
+//! Tests the cost of a lock in a cluster of three servers: one frame in each direction, no Raft log entry and no disk
+//! write.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,9 +15,10 @@ use tonic::transport::Channel;
 use crate::cluster::{client, master_of, patient, status};
 use crate::raw::{PATIENCE, Raw, connect};
 
+/// How many times the test locks and unlocks.
 const PAIRS: u64 = 1000;
 
-/// Returns whether all three servers serve their share of the slots.
+/// Returns whether all three servers serve their share of the 256 slots, into which resources are hashed.
 fn is_settled(status: &wire::ClusterStatusReply) -> bool {
     let state = status.state.as_ref().expect("a state");
     let mut shares = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Tests of glock dumps, also with sessions that answer wrongly or not at all.
+//! Tests of glock dumps. A glock is a cluster lock that a client caches, as in gfs2. The server asks each session for
+//! its glocks, page by page, and marks a session as `silent` if it answers wrongly or not at all.
 
 use dlm_core::{Mode, ResourceName};
 use dlm_server::embedded::Server;
@@ -36,6 +37,7 @@ fn glock(name: &str) -> Glock {
     }
 }
 
+/// Answers the server's next query with a page of glocks. Returns the name after which the query asked to start.
 async fn answer(of: &mut Raw, names: &[&str], more: bool) -> Option<ResourceName> {
     let query = of.glocks_query().await;
     let glocks = Some(GlocksReport {
@@ -73,7 +75,7 @@ async fn the_next_page_starts_after_the_last_glock() {
 
 /// If the server accepted repeated glocks, a session could keep a dump running forever.
 #[tokio::test]
-async fn repeating_or_unresponsive_sessions_are_silent_and_ended_ones_are_omitted() {
+async fn a_dump_marks_repeating_or_unresponsive_sessions_as_silent_and_omits_ended_ones() {
     let server = serve().await;
     let mut goes_back = Raw::join(&server, "goes back").await;
     let _deaf = Raw::join(&server, "deaf").await;

@@ -1,4 +1,5 @@
-//! Tests of the HTTP port: the page, the endpoints for programs, refused requests and server-sent events.
+//! Tests of the lock server's HTTP port: the status page, the JSON and metrics endpoints, refused requests and
+//! server-sent events.
 
 use std::net::SocketAddr;
 
@@ -24,6 +25,7 @@ async fn with_page() -> (Server, SocketAddr) {
     (server, at)
 }
 
+/// Sends a raw HTTP request and returns the whole response.
 async fn said(at: SocketAddr, request: &str) -> String {
     let asking = async {
         let mut stream = TcpStream::connect(at).await?;
@@ -43,7 +45,7 @@ fn body(reply: &str) -> &str {
     reply.split_once("\r\n\r\n").expect("a head and a body").1
 }
 
-/// Creates two sessions that wait for each other. Both are raw, so they report no tasks.
+/// Creates two sessions that wait for each other. These test clients do not tell the server which tasks hold locks.
 async fn deadlocked(server: &Server) -> [Raw; 2] {
     let mut a = Raw::join(server, "<b>a</b>").await;
     let mut b = Raw::join(server, "b").await;
@@ -296,7 +298,7 @@ async fn listeners_receive_changes() {
 }
 
 #[tokio::test]
-async fn a_newly_opened_page_has_the_events_from_before() {
+async fn a_newly_opened_page_shows_the_last_50_lock_events() {
     let (server, at) = with_page().await;
     let mut session = Raw::join(&server, "a").await;
     for lock in 1..=500 {

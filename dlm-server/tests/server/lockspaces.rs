@@ -1,4 +1,5 @@
-//! Lockspaces, value blocks, orphans and listings over real streams.
+//! Tests of the lock server's lockspaces, value blocks, orphan locks and lock listings, over real gRPC streams. The
+//! semantics are those of Linux's fs/dlm. `Raw` is a test client with one session.
 
 use dlm_core::cluster::CommandRefusal;
 use dlm_core::link::{Event, EverywhereKind, OperationKind};
@@ -25,7 +26,7 @@ fn options(value_length: usize, breaks_deadlocks: bool) -> LockspaceOptions {
     }
 }
 
-/// Builds a request for `r` with flags, for a task.
+/// Builds a request for the resource `r`. `with` has the flags and the id of the task that owns the lock.
 fn request(of: &Raw, lock: u64, mode: Mode, with: (RequestFlags, u64)) -> OperationKind {
     of.request_with(lock, "r", mode, with)
 }
@@ -84,7 +85,7 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
 }
 
 #[tokio::test]
-async fn a_value_is_not_valid_after_its_writer_was_lost() {
+async fn a_value_block_is_invalid_after_the_session_of_its_ex_holder_ends() {
     let (server, mut a, mut b) = two_sessions().await;
     b.hold(1, "r", Mode::Nl).await;
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
@@ -146,7 +147,7 @@ async fn the_leave_call_alone_releases_the_locks() {
 }
 
 #[tokio::test]
-async fn orphans_are_left_adopted_and_purged() {
+async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_or_purged() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     let persistent = RequestFlags::PERSISTENT;
@@ -192,7 +193,7 @@ async fn orphans_are_left_adopted_and_purged() {
 }
 
 #[tokio::test]
-async fn orphans_go_with_their_session() {
+async fn orphans_are_released_when_their_session_ends() {
     let (_server, mut a, mut b) = two_sessions().await;
     let persistent = RequestFlags::PERSISTENT;
     a.send(request(&a, 1, Mode::Ex, (persistent, 5))).await;
@@ -264,7 +265,7 @@ async fn a_deadlock_is_broken_only_if_the_lockspace_enables_it() {
         b.request(first + 1, "x", Mode::Ex).await;
         assert_eq!(a.received().await, asked);
     }
-    // Neither session reports its holders, so the search must time out on their reports.
+    // Neither session reports which tasks hold its locks, so the deadlock search first waits for a timeout.
     let ended = Received::Done(12, Status::Deadlock, None);
     assert_eq!(b.received().await, ended, "the younger wait ends");
     b.release(11).await;

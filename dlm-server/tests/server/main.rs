@@ -1,5 +1,5 @@
-//! Tests of the server over real gRPC, alone and in a cluster of three. They share one binary, because each binary that
-//! links the server takes as long to build as all tests together.
+//! Tests of the lock server over real gRPC, alone and in a cluster of three. The tests share one binary, because each
+//! binary that links the server takes as long to build as all tests together.
 
 mod bad_calls;
 mod bad_hello;

@@ -1,4 +1,4 @@
-//! Tests of the program's exit codes and output.
+//! Tests of the exit codes and output of `dlm-server`, the lock server's executable.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
@@ -44,7 +44,7 @@ fn a_usage_error_exits_with_2_and_help_with_0() {
 }
 
 #[test]
-fn each_mistake_is_printed_on_its_own_line() {
+fn each_invalid_setting_is_reported_on_its_own_line() {
     let output = program(&["--listen", "here", "--id", "0", "--peer", "2"])
         .env("DLM_SERVER_LOG", "dlm_server=loud")
         .output()

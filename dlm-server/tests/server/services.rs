@@ -1,4 +1,5 @@
-//! Tests of health checks, reflection, status counters and the lock graph.
+//! Tests of the lock server's gRPC services for operators: health checks, reflection, status counters and the wait
+//! graph. The graph lists a session as `silent` if it does not answer the server's query for its lock holders.
 
 use dlm_core::Mode;
 use glockwork_proto::wire::cluster_client::ClusterClient;
@@ -170,7 +171,7 @@ async fn the_graph_finds_a_cycle_of_two_and_lists_silent_sessions() {
 
     b.request(2, "first", Mode::Pw).await;
     assert_eq!(a.received().await, Received::Blocking(1, Mode::Pw));
-    // Only `a` answers. The server queries it twice, once for each sample.
+    // Only `a` answers. The server queries it twice, because it confirms a cycle with a second snapshot.
     let answering = async {
         a.answer_query().await;
         a.answer_query().await;

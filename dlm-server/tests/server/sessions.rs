@@ -1,4 +1,5 @@
-//! Tests of sessions over real streams: their operations, and the effects on other sessions.
+//! Tests of client sessions on a lock server: their operations, and the effects on other sessions. A session holds
+//! locks under a lease and outlives its gRPC streams; each new stream has a higher generation. `Raw` is a test client.
 
 use std::time::{Duration, Instant};
 
@@ -202,7 +203,7 @@ async fn losing_a_stream_does_not_end_the_session() {
 }
 
 #[tokio::test]
-async fn a_goodbye_releases_at_once() {
+async fn ending_a_session_releases_its_locks_at_once() {
     let server = serve().await;
     let mut waiter = Raw::join(&server, "waiter").await;
     let mut holder = Raw::join(&server, "holder").await;
@@ -309,7 +310,7 @@ async fn a_session_that_never_acknowledges_is_refused_and_loses_nothing() {
         }
     }
     sending.await.unwrap();
-    // A server whose lease ran out meanwhile answers some of them later.
+    // There may be fewer replies: if the server's own lease expired meanwhile, it answers some operations later.
     assert!(answered <= EVENTS_KEPT_MAX as u64, "over the limit");
 
     let welcome = a.link_again().await;

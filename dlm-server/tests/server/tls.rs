@@ -1,4 +1,4 @@
-//! Tests of TLS and access rules: which clients can connect, and which calls they may make.
+//! Tests of the lock server's TLS and access rules: which clients can connect, and which calls they may make.
 
 use std::fs;
 use std::net::SocketAddr;

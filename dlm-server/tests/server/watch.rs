@@ -1,4 +1,5 @@
-//! Tests of live lock events and of the lock history, with one server and with three.
+//! Tests of watches (gRPC streams of live lock events and deadlocks) and of the lock history, with one lock server and
+//! with three. A slot is a hash partition of the resources, which one server masters.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,8 +25,10 @@ struct Watcher {
     replies: Streaming<wire::WatchReply>,
     events: Vec<wire::Event>,
     missed: u64,
+    /// The numbers of deadlocks that were reported to have begun (`appeared`) and ended (`gone`).
     appeared: usize,
     gone: usize,
+    /// Which servers the watch reaches.
     coverage: wire::Coverage,
 }
 

@@ -1,4 +1,4 @@
-//! Earlier names of public items.
+//! Re-exports renamed public items under their earlier names, so that code written for an older release compiles.
 
 /// An alias of [`crate::direct_io`].
 pub mod fault {

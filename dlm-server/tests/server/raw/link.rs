@@ -1,4 +1,5 @@
-//! A frame-level stream to a server, and a session's unary calls.
+//! The transport of the lock server's test client: a gRPC stream on which a test sends and reads single frames, and a
+//! session's unary calls.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(crate) fn plain(reply: Result<Response<wire::PlainReply>, Status>) -> Answer
     convert::plain_reply(reply.unwrap().into_inner()).unwrap()
 }
 
-/// Makes calls in a session's name, with a nonce that need not be the session's.
+/// Makes calls in a session's name. The nonce is the session's secret; a test may give a wrong one.
 pub(crate) struct SessionCalls {
     client: ClusterClient<Channel>,
     session: u64,
@@ -100,6 +101,7 @@ impl SessionCalls {
         plain(self.client.leave_lockspace(request).await)
     }
 
+    /// Reports that this session has replayed the journal of the session `dead`.
     pub(crate) async fn replayed(&mut self, dead: u64, lockspace: LockspaceId) -> Answer<()> {
         let request = wire::ReplayedRequest {
             dead,

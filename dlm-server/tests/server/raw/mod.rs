@@ -1,4 +1,5 @@
-//! A minimal test client. It joins with a call, and lets a test open any streams and send any frames.
+//! A minimal client for tests of the lock server. It joins (creates a session) with a unary call, and lets a test open
+//! any streams and send any frames, also invalid ones.
 
 mod link;
 mod receive;
@@ -48,7 +49,7 @@ pub(crate) enum Received {
     Blocking(u64, Mode),
 }
 
-/// Returns a nonce that no other session of the test has.
+/// Returns a nonce, the secret that identifies a session's client. No other session of the test has it.
 pub(crate) fn nonce() -> u128 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed).into()
@@ -73,8 +74,9 @@ pub(crate) struct Raw {
     pub(crate) lockspace: LockspaceId,
     pub(crate) calls: ClusterClient<Channel>,
     pub(crate) link: Link,
-    /// The stream's generation.
+    /// Counts the session's streams. A stream with a higher generation replaces the older one.
     pub(crate) generation: u64,
+    /// Identifies the server's process, and changes if the server restarts.
     pub(crate) incarnation: Incarnation,
     /// The sequence number of the last event received. A test may change it.
     pub(crate) seen: u64,
@@ -82,8 +84,9 @@ pub(crate) struct Raw {
     pub(crate) acknowledges: bool,
     /// The number of the last message sent.
     pub(crate) number: u64,
+    /// The fencing tokens of the completions received.
     pub(crate) tokens: Vec<Token>,
-    /// Each slot's epoch.
+    /// Each slot's epoch. Resources are hashed into slots, and a slot's epoch grows when it gets a new master.
     pub(crate) epochs: BTreeMap<SlotId, Epoch>,
     /// The slot of each lock.
     slots: BTreeMap<u64, SlotId>,

@@ -1,4 +1,4 @@
-//! The raw client's methods for reading its stream.
+//! The methods with which `Raw`, a minimal client for tests of the lock server, reads replies, callbacks and queries.
 
 use dlm_core::link::{Done, Event, FromServer, SlotMap};
 use dlm_core::{Mode, Status};
@@ -42,6 +42,7 @@ impl Raw {
         }
     }
 
+    /// Records the epoch of each slot (a partition of the resources), which operations must carry.
     pub(super) fn learn(&mut self, map: SlotMap) {
         let places = map.slots.into_iter();
         self.epochs.extend(places.map(|it| (it.slot, it.epoch)));
@@ -108,7 +109,7 @@ impl Raw {
         );
     }
 
-    /// Waits for a glocks query.
+    /// Waits until the server asks for the session's glocks (the locks that a client caches).
     pub(crate) async fn glocks_query(&mut self) -> GlocksQuery {
         while self.glocks_queries.is_empty() {
             self.read_frame().await;
@@ -116,7 +117,7 @@ impl Raw {
         self.glocks_queries.pop_front().unwrap()
     }
 
-    /// Waits for a query and answers it as a client without glocks does.
+    /// Waits until the server asks which tasks hold the session's locks, and answers with an empty report.
     pub(crate) async fn answer_query(&mut self) {
         while self.queries.is_empty() {
             self.read_frame().await;

@@ -1,4 +1,5 @@
-//! The raw client's methods for sending on its stream.
+//! The methods with which `Raw`, a minimal client for tests of the lock server, sends lock operations. Each operation
+//! names its slot (the hash partition of its resource) and the slot's epoch, which grows with each new master.
 
 use dlm_core::link::{EverywhereKind, OperationKind, ToServer};
 use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId, Status};
@@ -39,6 +40,7 @@ impl Raw {
         self.send_all(vec![message]).await;
     }
 
+    /// Sends an operation that applies to all slots, such as leaving a lockspace.
     pub(crate) async fn send_everywhere(&mut self, kind: EverywhereKind) {
         self.number += 1;
         self.op += 1;
@@ -62,7 +64,7 @@ impl Raw {
         self.request_with(lock, name, mode, (RequestFlags::empty(), 0))
     }
 
-    /// Builds a request with flags, for a task.
+    /// Builds a request with flags. `owner` is the id of the task that owns the lock.
     pub(crate) fn request_with(
         &self,
         lock: u64,

@@ -1,4 +1,8 @@
 //! The inputs and outputs of a [`LockSet`](super::LockSet), which tracks the cluster locks of one direct I/O.
+//!
+//! The I/O holds the glock (gfs2's cached cluster lock) of its file, the *target*, in DF, the state for direct I/O. It
+//! walks its buffer page by page; a page that is mapped from another file needs that file's glock too. A *cycle* drops
+//! locks and retakes them in lock order, to avoid deadlock. The *driver* is the caller that carries out the actions.
 
 use glock_core::State;
 
@@ -65,9 +69,10 @@ pub struct InodeLock {
 pub enum Why {
     /// The buffer lies in a mapping of the target itself.
     SameMapping,
-    /// The policy reached its limit of rounds without progress. Counts as a fallback.
+    /// The policy reached its limit of retries without progress. Counts as a fallback.
     OutOfRounds,
-    /// A write under `nofault` made no progress, and finishes as buffered I/O as in gfs2. Counts as a fallback.
+    /// A write under the policy `nofault` made no progress, and finishes as buffered I/O as in gfs2. Counts as a
+    /// fallback.
     Buffered,
     /// The target needs EX, but a lock set takes it only in DF. As in gfs2, every policy switches to buffered I/O.
     Exclusive,
@@ -95,7 +100,7 @@ pub enum Event {
     Refused,
     /// The driver submitted and unpinned the pinned pages, which transferred `bytes`.
     Submitted { bytes: usize },
-    /// The driver faulted in `bytes` of the window: zero if the first page failed.
+    /// The driver faulted in `bytes` of the buffer: zero if the first page failed.
     Prefaulted { bytes: usize },
     /// The walk reached its end or the limit of pins, and the driver submitted and unpinned the pages.
     ChunkDone,
@@ -118,7 +123,7 @@ pub enum Action {
     },
     /// Unpin all pages without submitting them, because their locks are about to be released.
     UnpinAll,
-    /// The target was taken: check size and extents, write back and drop its cached pages in the range.
+    /// The target's lock was just taken: check size and extents, write back and drop its cached pages in the range.
     Revalidate,
     /// The lock for the page is held: fault it in and pin it, and go on to the next.
     Pin,
@@ -129,7 +134,7 @@ pub enum Action {
     /// With no lock held, fault in the buffer from the first byte that was not submitted. Answer:
     /// [`Event::Prefaulted`].
     Prefault {
-        /// The size of the window: the most bytes to fault in.
+        /// The maximum number of bytes to fault in.
         bytes: usize,
     },
     /// Everything is released: finish the I/O by another path.

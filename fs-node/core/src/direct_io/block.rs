@@ -1,11 +1,13 @@
 //! The policy `block`: a direct I/O waits for locks in any order. It exists to show the deadlock that the other
-//! policies prevent.
+//! policies prevent. The I/O holds the cluster lock of its file, the target, and also needs the lock of each file from
+//! which a page of its buffer is mapped.
 
 use alloc::vec::Vec;
 
 use super::action::{Action, InodeLock, Why};
 use super::lock_set::{LockSet, Page, Then};
 
+/// Takes the lock that the buffer's next page needs, and pins the page.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     match set.held.get(&page.mapping).copied() {

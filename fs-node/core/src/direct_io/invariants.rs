@@ -1,11 +1,13 @@
-//! The invariants of a lock set, checked after every step.
+//! The invariants of a lock set, checked after every step. A lock set tracks the cluster locks of one direct I/O: that
+//! of its file (the target), and those of the files from which its buffer is mapped (mappings). A cycle drops locks and
+//! retakes them in lock order. `ordered`, `try-cycle` and `nofault` are policies for avoiding deadlock.
 //!
 //! | name | statement | needed for |
 //! |---|---|---|
-//! | waits-in-order | under `ordered` a lock is waited for only if it is above all that is held | freedom from deadlock |
+//! | waits-in-order | under `ordered` a task waits only for a lock above all held locks | freedom from deadlock |
 //! | cycles-bounded | under `ordered` there are at most twice as many cycles as mappings in the set | freedom from livelock |
 //! | pins-under-locks | pages are pinned only while the target is held | revocation, which waits for pins |
-//! | waits-unpinned | `try-cycle` and `nofault` wait for nothing while pages are pinned | their own claim to hold no pins over a wait |
+//! | waits-unpinned | `try-cycle` and `nofault` wait for nothing while pages are pinned | these policies' design |
 //! | over-is-empty | a finished lock set holds nothing | tasks that wait for its locks |
 
 use super::Policy;

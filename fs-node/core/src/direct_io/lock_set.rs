@@ -1,7 +1,11 @@
-//! The state machine for the glocks that a task holds during one I/O.
+//! The state machine for the glocks (gfs2's cached cluster locks) that a task holds during one direct I/O.
 //!
-//! This file, the four policies and `invariants.rs` import each other because they are one machine: `step` hands each
-//! page to a policy, which calls the shared moves defined here. Each policy has a file so that it can be read alone.
+//! The I/O locks its file, the *target*, and walks its buffer page by page. A page that is mapped from another file
+//! needs that file's glock too, which could deadlock. A policy (`block`, `nofault`, `try-cycle` or `ordered`) decides
+//! how to get it; to *cycle* is to drop locks and retake them in lock order.
+//!
+//! This file, the four policies and `invariants.rs` import each other because they are one state machine: `step` hands
+//! each page to a policy, which calls the methods defined here. Each policy has a file so that it can be read alone.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -87,7 +91,7 @@ pub struct LockSet {
     pub(super) rounds_idle: u32,
     /// The limit of `rounds_idle`, if any.
     pub(super) rounds_max: Option<u32>,
-    /// `nofault`: the window is down to one page.
+    /// `nofault`: the next fault-in covers only one page, because a larger one brought no progress.
     pub(super) window_is_page: bool,
     pub(super) stats: Stats,
 }
@@ -114,8 +118,8 @@ impl LockSet {
     }
 
     /// Sets the limit of rounds without progress for `try-cycle` and for reads under `nofault`. `None` removes the
-    /// limit, also for writes under `nofault`. This serves to study the policies, whose originals have no limit or
-    /// started without one.
+    /// limit, also for writes under `nofault`. This serves to study the policies as bcachefs and gfs2 implement them,
+    /// which have no limit or started without one.
     #[must_use]
     pub const fn with_rounds_max(mut self, rounds_max: Option<u32>) -> Self {
         self.rounds_max = rounds_max;
@@ -246,7 +250,8 @@ impl LockSet {
         }
     }
 
-    /// Counts a round without progress. Without a limit the count stops at one, which keeps the states finite.
+    /// Counts a round without progress. Without a limit the count stops at one, so that a model checker sees
+    /// finitely many states.
     pub(super) fn idle_round(&mut self) {
         let most = self.rounds_max.unwrap_or(1).max(1);
         self.rounds_idle = most.min(self.rounds_idle + 1);

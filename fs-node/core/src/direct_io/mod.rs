@@ -1,5 +1,6 @@
 //! The direct-I/O protocol: which glocks a task takes for one I/O on user memory, and in which order.
 //!
+//! A glock is gfs2's cached cluster lock. Its states are SH (shared), DF (shared, for direct I/O) and EX (exclusive).
 //! A direct I/O holds the glock of its target file in DF and needs the pages of its buffer. If a page lies in a mapping
 //! of another file, the I/O also needs that file's glock: SH to read the page, EX to write it. User space chooses both
 //! files, so there is no static lock order, and two nodes that simply wait can deadlock.
@@ -16,7 +17,7 @@
 //! |---|---|
 //! | the target turns out to need EX (a hole, an append) | drop everything: the buffered path |
 //! | M is held, and the held state covers S | go on under that hold |
-//! | M is the target (DF covers neither SH nor EX) | the bounce path |
+//! | M is the target (DF covers neither SH nor EX) | drop everything: copy through a bounce buffer |
 //! | M is held in too weak a state | no conversion: drop M and all above, take them again in order |
 //! | M is above everything held | in order: wait for it |
 //! | M is below something held | trylock; if that fails drop what is above M, wait for M, take the dropped ones back in order, walk the buffer again |

@@ -1,4 +1,7 @@
-//! Runs many lock sets against a minimal lock table, to see which policies deadlock.
+//! A randomized test of which direct-I/O locking policies deadlock, against a minimal model of the cluster's locks.
+//!
+//! A direct I/O locks its file (the target) and each file from which its buffer is mapped. A `LockSet` decides the
+//! order by its policy, and may *cycle*: drop locks and retake them in lock order.
 //!
 //! Every task is a node of its own with one I/O. A seed chooses files, buffers and the schedule.
 
@@ -52,7 +55,7 @@ impl Locks {
             key != held.key || node == task || cached.mode().compatible(mode)
         });
         let cached = self.cached.entry((task, held.key)).or_insert(State::Un);
-        // A weaker state is used under a stronger one that is cached; else the new one replaces it.
+        // Keep the cached state if it covers the granted state.
         if !cached.covers(held.state) {
             *cached = held.state;
         }
@@ -108,9 +111,12 @@ struct Task {
     buffer: Vec<Key>,
     access: Access,
     target: Key,
+    /// The index of the next page to pin.
     at: usize,
+    /// The number of pages submitted.
     done: usize,
     next: Option<Event>,
+    /// `Some` once the I/O has ended, with the reason if it left the direct path.
     over: Option<Option<Why>>,
 }
 
@@ -245,7 +251,7 @@ fn run(policy: Policy, seed: u64) -> Option<Vec<Task>> {
 const SEEDS: u64 = 20_000;
 
 #[test]
-fn ordered_never_deadlocks_and_cycles_at_most_once_a_mapping() {
+fn ordered_never_deadlocks_and_cycles_at_most_once_per_mapped_file() {
     let mut cycled = 0;
     for seed in 0..SEEDS {
         let tasks = run(Policy::Ordered, seed).unwrap_or_else(|| panic!("seed {seed} deadlocks"));

@@ -1,4 +1,6 @@
-//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16.
+//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16. It avoids deadlock between the glock (cluster
+//! lock) of the I/O's file, the target, and those of files from which the buffer is mapped. DF is the glock state in
+//! which the I/O holds the target.
 //!
 //! No page is faulted in while the target is held. A resident page is pinned under the node's cached glock. At a
 //! missing page the I/O submits the pinned pages, drops all locks, faults in a window of the buffer, and retries. Pages

@@ -1,4 +1,7 @@
-//! The default direct-I/O policy, `ordered`. [`crate::direct_io`] has its rules as a table.
+//! The default direct-I/O policy, `ordered`. An I/O holds the cluster lock of its file, the target, and also needs the
+//! lock of each file from which a page of its buffer is mapped. To avoid deadlock, it waits only for a lock whose key
+//! is above all that it holds. It only tries a lower lock, and if that fails it *cycles*: it drops the higher locks and
+//! retakes them in order. [`crate::direct_io`] has the rules as a table.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,8 @@
-//! Feeds scripted events to a lock set, and checks its exact actions.
+//! Tests of the direct-I/O locking policies: feeds scripted events to a `LockSet`, and checks its exact actions.
+//!
+//! The I/O holds the cluster lock of its file, the target (always inode 5), and needs the lock of each file from which
+//! its buffer is mapped. Locks are ordered by inode number; a *cycle* drops locks and retakes them in that order. Test
+//! names start with the policy: `ordered`, `block`, `try_cycle` or `nofault`.
 
 use alloc::vec::Vec;
 
@@ -162,7 +166,7 @@ fn a_buffer_mapped_from_the_target_leaves_the_direct_path() {
 }
 
 #[test]
-fn block_waits_for_anything() {
+fn block_waits_for_locks_in_any_order() {
     let mut script = Script::begun(Policy::Block, Direction::Read);
     assert_eq!(script.page(2, false), [lock(2, State::Ex)]);
     assert_eq!(script.step(Event::Granted), [Action::Pin]);
@@ -194,7 +198,7 @@ fn try_cycle_releases_the_lower_lock_at_once() {
     assert_eq!(
         script.step(Event::ChunkDone),
         [unlock(2, false)],
-        "no pins, no lock"
+        "the lock is released with the pins"
     );
 }
 
@@ -215,7 +219,7 @@ fn try_cycle_submits_before_it_waits() {
 }
 
 #[test]
-fn try_cycle_gives_up_after_its_bound() {
+fn try_cycle_gives_up_after_its_maximum_of_retries() {
     let mut script = Script::begun(Policy::TryCycle, Direction::Write);
     for _ in 0..TRY_CYCLE_ROUNDS_MAX {
         script.page(2, false);
@@ -263,7 +267,7 @@ fn nofault_pins_the_targets_own_page_if_it_is_resident() {
 }
 
 #[test]
-fn nofault_shrinks_its_window_and_ends_a_write_buffered() {
+fn nofault_retries_a_write_with_one_page_and_then_falls_back_to_buffered_io() {
     let mut script = Script::begun(Policy::Nofault, Direction::Write);
     for bytes in [NOFAULT_WINDOW_BYTES, PAGE_BYTES] {
         let out = script.page(5, false);
@@ -278,7 +282,7 @@ fn nofault_shrinks_its_window_and_ends_a_write_buffered() {
 }
 
 #[test]
-fn nofault_bounds_a_read() {
+fn nofault_limits_the_retries_of_a_read() {
     let mut script = Script::begun(Policy::Nofault, Direction::Read);
     for _ in 0..NOFAULT_READ_ROUNDS_MAX {
         script.page(5, false);
@@ -347,7 +351,7 @@ fn a_target_that_needs_ex_leaves_the_direct_path_even_during_a_cycle() {
 }
 
 #[test]
-fn rounds_without_a_limit_are_endless_and_not_counted() {
+fn without_a_limit_try_cycle_retries_forever_in_the_same_state() {
     let mut script = Script::begun(Policy::TryCycle, Direction::Read);
     script.set = script.set.clone().with_rounds_max(None);
     let mut before = None;

@@ -1,7 +1,9 @@
-//! The direct-I/O policy `try-cycle`, after bcachefs. [`Policy::TryCycle`](super::Policy::TryCycle) describes it.
+//! The direct-I/O policy `try-cycle`, after bcachefs. An I/O holds the cluster lock of its file, the target, and also
+//! needs the lock of each file from which its buffer is mapped. It only tries a lock that sorts below the target. If
+//! that fails, it *cycles*: it drops the target, waits for the other lock, releases that at once, and retries.
 //!
-//! It differs from the original in three ways. Locks are ordered by key, not by address. A pin needs a lock, so a
-//! mapping stays locked while its pages are pinned, and pinned pages are submitted before any wait. Rounds without
+//! It differs from bcachefs in three ways. Locks are ordered by key, not by address. A pin needs a lock, so a
+//! mapping stays locked while its pages are pinned, and pinned pages are submitted before any wait. Cycles without
 //! progress are limited.
 
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! A volume's blocks, and the interface for reading them.
+//! The blocks of a gfs2 volume, and the interface for reading them.
 
 use alloc::sync::Arc;
 
@@ -19,7 +19,7 @@ pub trait Blocks {
     /// it.
     fn contains(&self, number: u64) -> bool;
 
-    /// Reads block `number`. The caller holds the glock `under`, which covers the block.
+    /// Reads block `number`. The caller holds the glock (cluster lock) `under`, which covers the block.
     ///
     /// The result always has the volume's block size.
     ///

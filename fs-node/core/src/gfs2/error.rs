@@ -1,4 +1,5 @@
-//! Errors of a volume and of operations on it.
+//! Errors of a gfs2 volume and of operations on it. An operation takes no glocks (cluster locks) itself: if it lacks
+//! one, it fails with a `Need`, and the caller takes the glock and retries.
 
 use core::fmt;
 
@@ -54,7 +55,8 @@ pub enum Error {
 pub enum Need {
     /// The glock of the resource group with this index, in EX.
     Group(usize),
-    /// The glock of this inode, in EX. The name to be changed refers to it instead of the inode that the caller locked.
+    /// The glock of the inode in this block, in EX. The directory entry to be changed refers to this inode, not to the
+    /// one that the caller locked.
     Inode(u64),
     /// A crash interrupted the truncation of the inode in this block. Finish it first, by calling
     /// [`super::file::truncate`] with the inode's size.

@@ -1,4 +1,4 @@
-//! A volume in memory, for tests and for building a new volume before writing it to a device.
+//! A gfs2 volume in memory, for tests and for building a new volume before writing it to a device.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -75,7 +75,7 @@ impl Image {
         }
     }
 
-    /// Runs an operation as if it held all resource groups, and applies its changes if it succeeds.
+    /// Runs an operation as if it held the locks of all resource groups, and applies its changes if it succeeds.
     ///
     /// # Errors
     /// The operation's error. The image is then unchanged.

@@ -3,8 +3,8 @@
 /// The longest name in a directory: `GFS2_FNAMESIZE`.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// The most bits of a name's hash that index a directory's hash table: `GFS2_DIR_MAX_DEPTH`. At this depth the table
-/// has 2¹⁷ pointers and takes 1 MiB. Names that share all these bits overflow into a chain of leaves.
+/// The maximum number of hash bits that index a directory's hash table: `GFS2_DIR_MAX_DEPTH`. At this depth the table
+/// has 2¹⁷ pointers and takes 1 MiB. Names whose hashes share all these bits overflow into a chain of leaf blocks.
 pub const HASH_DEPTH_MAX: u16 = 17;
 
 /// A soft limit on the blocks that one transaction changes: a large operation stops at about this many and continues in
@@ -12,5 +12,5 @@ pub const HASH_DEPTH_MAX: u16 = 17;
 /// an eighth of that, which leaves room for committed blocks that are not yet written in place.
 pub const TRANSACTION_BLOCKS_MAX: usize = 256;
 
-/// The most journals that this code looks for on a volume. No cluster has this many nodes.
+/// The maximum number of journals that this code looks for on a volume. No cluster has this many nodes.
 pub const JOURNALS_MAX: u32 = 1024;

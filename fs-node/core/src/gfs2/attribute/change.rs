@@ -1,4 +1,4 @@
-//! Adding, removing and changing extended attributes.
+//! Adding, removing and changing the extended attributes of a gfs2 inode.
 //!
 //! Placement follows the kernel (`__gfs2_xattr_set`) because it is visible: attributes are listed in on-disk order. A
 //! new value is written to the first place with room, before the old one is removed. An inode keeps an attribute block
@@ -84,6 +84,7 @@ fn check_flags(inode: &Dinode) -> Result<(), Error> {
     }
 }
 
+/// Writes the changed inode with a new ctime, and only then updates the caller's copy.
 fn keep(tx: &mut Transaction<'_>, inode: &mut Dinode, mut changed: Dinode) -> Result<(), Error> {
     changed.changed = tx.now();
     tx.put_inode(&changed)?;

@@ -1,4 +1,4 @@
-//! Parses full attribute names, as programs pass them.
+//! Parses the names of extended attributes, as programs pass them, into gfs2's class (the namespace) and the rest.
 
 use crate::gfs2::Error;
 use crate::gfs2::disk::AttributeClass;

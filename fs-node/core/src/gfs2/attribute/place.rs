@@ -1,4 +1,5 @@
-//! Finds, prepares, writes and frees the space for attribute records.
+//! Finds, prepares, writes and frees the space for a gfs2 inode's extended attributes. Each attribute is a record (a
+//! header, the name, and the value or pointers to its blocks) in one of the inode's attribute blocks.
 
 use alloc::vec::Vec;
 
@@ -26,8 +27,8 @@ pub(super) struct Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     /// Computes the layout. The value is inline if it fits into one block with the name. Otherwise pointers to its
-    /// blocks follow the name, and must fit as well. A 512-byte block has room for 58 beside a short name, which limits
-    /// the size of a value on such a volume.
+    /// blocks follow the name, and must fit as well. A 512-byte block has room for 58 pointers beside a short name,
+    /// which limits the size of a value on such a volume.
     pub(super) fn new(
         geometry: Geometry,
         class: AttributeClass,

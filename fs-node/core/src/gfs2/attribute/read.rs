@@ -1,4 +1,5 @@
-//! Reading extended attributes.
+//! Reads the extended attributes of a gfs2 inode. Each is stored as a record: a header, the name, and the value or
+//! pointers to its blocks.
 
 use alloc::vec::Vec;
 use core::ops::Range;

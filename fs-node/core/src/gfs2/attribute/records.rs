@@ -1,4 +1,5 @@
-//! The records in an attribute block. They fill it without gaps: each record extends to the start of the next.
+//! The records in a gfs2 block of extended attributes. A record has a header, a name, and the value or pointers to its
+//! blocks. The records fill the block without gaps: each extends to the start of the next.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Frees the attribute blocks of a deleted inode.
+//! Frees the blocks that hold the extended attributes of a deleted gfs2 inode.
 
 use glock_core::GlockName;
 
@@ -30,7 +30,7 @@ pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress,
     })
 }
 
-/// Frees one block, or returns false to leave it to the next transaction. That happens if this one has already freed a
+/// Frees one block, or returns false to leave it to the next transaction. That happens if `tx` has already freed a
 /// block, and is full or would need another resource group's glock.
 fn free(tx: &mut Transaction<'_>, inode: &mut Dinode, number: u64) -> Result<bool, Error> {
     let is_begun = !tx.changes.freed.is_empty();

@@ -1,4 +1,5 @@
-//! Grows a directory that has no room for a new entry.
+//! Grows a gfs2 directory that has no room for a new entry, by extendible hashing. A leaf is a block of entries, and a
+//! depth is the number of leading hash bits that select a leaf or index the hash table.
 //!
 //! First the entries move from the dinode's block into a leaf, and a hash table takes their place. After that, a full
 //! leaf is split by the next bit of the hash. If only one pointer leads to the leaf, the table is doubled first. A leaf

@@ -1,4 +1,5 @@
-//! Lists a directory in batches.
+//! Lists a gfs2 directory in batches, for `readdir`. A large directory keeps its entries in blocks called leaves, which
+//! the hash of a name selects.
 //!
 //! Names come in the kernel's order: by position, which is the upper 31 bits of the hash, then by length, then by their
 //! bytes. A cookie holds the position at which a listing resumes, so it stays valid if entries are added or removed.

@@ -1,4 +1,5 @@
-//! Directories. Their entries are stuffed into the dinode's block, or stored in leaves that a hash table points to.
+//! gfs2 directories. A small one keeps its entries in the block of its dinode (on-disk inode). A larger one keeps them
+//! in leaf blocks that a hash table points to.
 
 mod change;
 mod grow;

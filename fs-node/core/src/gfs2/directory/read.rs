@@ -1,4 +1,5 @@
-//! Looks names up in a directory.
+//! Looks names up in a gfs2 directory. Its entries are in the block of its dinode (on-disk inode), or in leaf blocks
+//! that a hash table points to.
 
 use alloc::vec::Vec;
 
@@ -19,8 +20,8 @@ pub struct Found {
 }
 
 impl Found {
-    /// Checks that `inode` is the one that this entry of the directory in block `directory` names. The caller holds
-    /// both glocks.
+    /// Checks that this entry refers to `inode`. `directory` is the address of the entry's directory. The caller holds
+    /// the glocks (cluster locks) of both inodes.
     ///
     /// # Errors
     /// The inode has no links, or the entry has another number or type.

@@ -1,4 +1,5 @@
-//! The directory entries within one block. Their records fill it without gaps: each reaches to the start of the next.
+//! The entries in one block of a gfs2 directory. Each entry has a record, a byte range that reaches to the start of the
+//! next, so the records fill the block without gaps.
 //!
 //! A record is as long as its name needs, plus any unused space after it, such as that of a removed entry. Only a
 //! block's first record can be entirely free.
@@ -17,7 +18,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Returns whether the record is unused. As in the kernel, it is if either the address or the formal number is 0.
+    /// Returns whether the record is unused. As in the kernel, that means that either of its two inode numbers is 0.
     pub(super) fn is_free(&self) -> bool {
         self.entry.inum.address == 0 || self.entry.inum.formal == 0
     }

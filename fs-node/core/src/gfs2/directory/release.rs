@@ -1,4 +1,4 @@
-//! Frees the leaves and the hash table of a removed directory.
+//! Frees the leaves (blocks of entries) and the hash table of a removed gfs2 directory, in steps of one transaction.
 //!
 //! The leaves are freed first, each in the same transaction that removes the pointers to it. Then, as in the kernel,
 //! the inode becomes a regular file whose data is the hash table. After a crash, any node can finish the work by

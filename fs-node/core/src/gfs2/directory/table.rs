@@ -1,7 +1,8 @@
-//! A directory's hash table: pointers to leaves, indexed by the leading bits of a name's hash.
+//! A gfs2 directory's hash table: pointers to leaves (blocks of entries), indexed by the leading bits of a name's hash.
 //!
-//! The table is the directory's data. The smallest one is half a block long, and is stuffed into the dinode's block. A
-//! larger one is reached through a tree of pointers like a file's data, but each of its blocks has a metadata header.
+//! The table is the directory's data. The smallest table is half a block long, and is *stuffed*: stored in the inode's
+//! own block. A larger table is reached through a tree of pointers like a file's data, but each of its blocks has a
+//! metadata header.
 
 use alloc::vec::Vec;
 use core::ops::Range;

@@ -1,4 +1,4 @@
-//! Extended attributes: a list of records in a block.
+//! The on-disk format of gfs2's extended attributes. A block holds a list of records, one for each attribute.
 
 use super::fields::{put_u32, u32_at};
 

@@ -1,4 +1,4 @@
-//! The on-disk inode.
+//! gfs2's on-disk inode, the dinode. Each has a block of its own. An inode is *stuffed* if its data is in that block.
 
 use bitflags::bitflags;
 

@@ -1,4 +1,4 @@
-//! Directory entries and leaf blocks.
+//! The on-disk format of gfs2's directory entries, and of leaves, the blocks that hold a large directory's entries.
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
@@ -31,7 +31,7 @@ pub struct Entry {
     pub name_length: u16,
     /// `de_type`: a [`FileType`]'s number.
     pub kind: u16,
-    /// `de_rahead`.
+    /// `de_rahead`: how many blocks after the inode's own a reader should fetch with it.
     pub read_ahead: u16,
 }
 
@@ -134,12 +134,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_the_usual_crc() {
+    fn the_name_hash_is_crc_32() {
         assert_eq!(name_hash(b"123456789"), 0xcbf4_3926);
     }
 
     #[test]
-    fn an_entry_has_room_for_its_name() {
+    fn an_entrys_length_is_its_header_and_name_rounded_up_to_8_bytes() {
         assert_eq!(Entry::length(1), 48);
         assert_eq!(Entry::length(8), 48);
         assert_eq!(Entry::length(9), 56);

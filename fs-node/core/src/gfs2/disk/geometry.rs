@@ -1,4 +1,5 @@
-//! Sizes derived from a volume's block size.
+//! Sizes derived from a gfs2 volume's block size. Each on-disk inode (dinode) has a block of its own. The rest of that
+//! block holds the top of its tree of block pointers or, if the inode is *stuffed*, its data.
 
 use super::BlockHeader;
 

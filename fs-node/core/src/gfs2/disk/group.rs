@@ -1,4 +1,4 @@
-//! Resource groups: parts of the volume that each have a bitmap of their blocks.
+//! The on-disk format of gfs2's resource groups: parts of the volume that each have a bitmap of their blocks.
 
 use bitflags::bitflags;
 use crc::{CRC_32_ISO_HDLC, Crc};

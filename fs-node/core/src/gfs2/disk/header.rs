@@ -1,4 +1,4 @@
-//! The header of every metadata block.
+//! The header with which every gfs2 metadata block starts on disk.
 
 use super::BlockKind;
 use super::fields::{put_u32, put_u64, u32_at};

@@ -1,4 +1,4 @@
-//! The types of metadata blocks.
+//! The types of gfs2's on-disk metadata blocks.
 
 use core::fmt;
 

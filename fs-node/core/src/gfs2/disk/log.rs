@@ -1,4 +1,5 @@
-//! The journal's on-disk structures: headers, and descriptors of the blocks that follow them.
+//! The on-disk structures of a gfs2 journal. Each node has a journal, and appends to it in flushes. A flush consists of
+//! descriptors, the blocks that they list, and a final log header that commits it.
 
 use bitflags::bitflags;
 use crc::{CRC_32_ISCSI, CRC_32_ISO_HDLC, Crc, Table};
@@ -58,7 +59,7 @@ pub struct LogHeader {
     pub statfs: u64,
     /// The inode of the node's own quota changes.
     pub quota: u64,
-    /// The node's unpublished statfs changes, up to and including this flush.
+    /// The node's statfs changes that are not yet in the volume's shared counts, up to and including this flush.
     pub local: StatfsChange,
 }
 

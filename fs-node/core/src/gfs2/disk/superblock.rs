@@ -1,4 +1,4 @@
-//! The superblock, from which all other structures are reached.
+//! gfs2's on-disk superblock, from which all other structures are reached.
 
 use alloc::string::String;
 

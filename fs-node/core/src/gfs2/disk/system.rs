@@ -1,4 +1,5 @@
-//! The records in the system files, and related lock value blocks.
+//! The on-disk records in gfs2's hidden system files (statfs counts and quotas), and related lock value blocks. A node
+//! collects its changes in files of its own; they are *unpublished* until it adds them to the shared files.
 
 use core::ops::{Add, AddAssign, Neg};
 

@@ -1,4 +1,4 @@
-//! Allocation of a file's data blocks.
+//! Allocation of a gfs2 file's data blocks, from the resource groups (regions of the volume) whose locks are held.
 //!
 //! Data blocks are allocated before their indirect blocks, so that the data stays contiguous even if it needs several
 //! indirect blocks.
@@ -28,11 +28,11 @@ pub struct Allocated {
 }
 
 /// Fills the holes in a range of a file's data blocks. Stops early if the transaction is full
-/// ([`TRANSACTION_BLOCKS_MAX`]) or the held resource groups run out of free blocks. Unstuffs a stuffed file first, and
-/// does not change the file's size.
+/// ([`TRANSACTION_BLOCKS_MAX`]) or the held resource groups run out of free blocks. First moves any data that is
+/// stuffed into the inode's own block to a data block. Does not change the file's size.
 ///
 /// The new blocks contain stale data. Before the commit, the caller must overwrite each completely in place, with zeros
-/// past the end of the file. If the file's data is journaled, they are zeroed instead, and the caller uses
+/// past the end of the file. If the file's data is journaled, this function zeroes them, and the caller uses
 /// [`super::write()`]. The block that receives the stuffed data is already written and is not reported as new.
 ///
 /// # Errors

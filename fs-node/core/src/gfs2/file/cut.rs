@@ -1,4 +1,4 @@
-//! Frees a range of an inode's data blocks, and the indirect blocks that become empty as a result.
+//! Frees a range of a gfs2 inode's data blocks, and the indirect blocks that become empty as a result.
 //!
 //! The kernel keeps an indirect block that it empties from both sides; this code frees that one too. Each
 //! implementation accepts the trees that the other leaves.

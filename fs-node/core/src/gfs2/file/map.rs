@@ -1,4 +1,5 @@
-//! Maps an inode's data blocks to addresses on the volume, and finds data and holes for `SEEK_DATA` and `SEEK_HOLE`.
+//! Maps a gfs2 inode's data blocks to addresses on the volume, and finds data and holes for `SEEK_DATA` and
+//! `SEEK_HOLE`. An inode has a tree of block pointers, unless it is *stuffed*: then its data is in its own block.
 
 use alloc::vec::Vec;
 use core::ops::Range;

@@ -1,10 +1,12 @@
-//! An inode's data: stuffed into its own block, or reached through a tree of pointers.
+//! Reads and changes a gfs2 inode's data. That is stored in the inode's own block (*stuffed*), or reached through a
+//! tree of pointers.
 //!
 //! The page cache writes ordinary file data, into blocks from [`allocate`]. [`write()`] is for journaled data and for
 //! unmounted volumes.
 //!
-//! An inode passed to these functions must match its block. They write it back on success, and leave it unchanged on
-//! failure. Quota changes follow from [`super::disk::Dinode::blocks`]. The caller checks permissions.
+//! An inode passed to these functions must equal the one stored in its block. They write it back on success, and leave
+//! it unchanged on failure. The caller checks permissions, and derives quota changes from the change in
+//! [`super::disk::Dinode::blocks`].
 
 mod allocate;
 mod cut;

@@ -1,5 +1,6 @@
-//! Reads an inode's data block by block. This serves system files, hash tables, symbolic links, stuffed or journaled
-//! files, and unmounted volumes. A mount reads other file data from the device itself.
+//! Reads a gfs2 inode's data, block by block. This serves system files, directory hash tables, symbolic links,
+//! journaled files, stuffed files (whose data is in the inode's own block), and unmounted volumes. A mount reads other
+//! file data from the device itself.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! The limits and checks that all changes of file data share.
+//! The limits and checks shared by all operations that change a gfs2 file's data: writing, allocating and truncating.
 
 use crate::gfs2::disk::{Dinode, DinodeFlags, Geometry, Time};
 use crate::gfs2::{Error, Need};

@@ -1,4 +1,4 @@
-//! Shrinking and growing files, and punching holes.
+//! Shrinking and growing gfs2 files, and punching holes. A file is *stuffed* if its data is in its inode's own block.
 //!
 //! A large truncation takes several transactions. The first sets the new size and [`DinodeFlags::TRUNCATING`], and the
 //! last clears the flag. A crash in between leaves the same state as in the kernel, so either implementation can finish

@@ -1,4 +1,5 @@
-//! Unstuffing: moving data out of the inode's own block.
+//! Unstuffing a gfs2 file. A small file is *stuffed*: its data is in the inode's own block. Unstuffing moves the data
+//! to a block of its own, so that the file can grow.
 
 use glock_core::GlockName;
 

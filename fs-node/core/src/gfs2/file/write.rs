@@ -1,4 +1,5 @@
-//! Writes the data of system files, journaled files and files on unmounted volumes.
+//! Writes the data of gfs2's system files, of journaled files, and of files on unmounted volumes. A file is *stuffed*
+//! if its data is in its inode's own block.
 
 use alloc::vec::Vec;
 use core::ops::Range;

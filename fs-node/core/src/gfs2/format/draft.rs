@@ -1,4 +1,5 @@
-//! Allocates blocks, lowest first, and writes files into them while a new volume is laid out.
+//! The block allocator and file writer of `mkfs`, which lays out a new gfs2 volume in memory. It allocates the lowest
+//! free block first. A `Section` is a resource group: a region of the volume with its own allocation bitmap.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -35,7 +36,7 @@ impl Draft {
         }
     }
 
-    /// Returns the formal number that the next inode gets.
+    /// Returns the next inode's formal number: gfs2's serial number, which is independent of the inode's address.
     pub(super) const fn next_formal(&self) -> u64 {
         self.inodes + 1
     }

@@ -1,4 +1,5 @@
-//! Chooses the addresses and lengths of resource groups.
+//! Chooses the addresses and lengths of a new gfs2 volume's resource groups, as `mkfs.gfs2` does. A resource group
+//! (`Section`) is a region of the volume: a header, an allocation bitmap, and the data blocks that the bitmap covers.
 
 use alloc::vec::Vec;
 
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_share_the_space() {
+    fn ordinary_groups_get_nearly_equal_lengths() {
         // 256 MiB are 65,536 blocks.
         let lengths = lengths(1 << 18, None);
         assert_eq!(lengths[0], 2057);

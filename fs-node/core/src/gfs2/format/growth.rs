@@ -1,4 +1,4 @@
-//! Lays out resource groups after the end of an existing volume.
+//! Grows a gfs2 volume: lays out new resource groups (regions with their own allocation bitmap) after its end.
 //!
 //! Their headers and bitmaps lie outside the volume, so the caller writes them directly. One transaction then adds
 //! their entries to the index, and their blocks to the statfs counts.
@@ -12,10 +12,10 @@ use crate::gfs2::disk::{Geometry, IndexEntry};
 use crate::gfs2::space::Index;
 use crate::gfs2::{Block, Corrupt, Error, Transaction, file, inode};
 
-/// The most groups in one transaction. Their entries take 96 KiB.
+/// The maximum number of groups that one transaction adds. Their entries take 96 KiB.
 const STEP_GROUPS_MAX: usize = 1024;
 
-/// The default of `mkfs.gfs2`.
+/// The usual size of a resource group: the default of `mkfs.gfs2`.
 const USUAL_MIB: u64 = 256;
 
 /// New groups are larger than usual if there would be more than this many.
@@ -29,7 +29,7 @@ pub struct NewGroups {
 }
 
 impl NewGroups {
-    /// Plans the next step of a volume that is to end before block `end`. Returns `None` if less than 1 MiB is left.
+    /// Plans the next step of growing a volume to `end` blocks. Returns `None` if less than 1 MiB is left.
     ///
     /// # Errors
     /// [`FormatError::Groups`].
@@ -72,8 +72,8 @@ impl NewGroups {
         Index::new(index.groups().iter().copied().chain(new).collect())
     }
 
-    /// Appends the groups to the file `rindex`, whose glock the caller holds. The transaction has the index from
-    /// [`Self::after`]. It needs only the first new group, so that a full volume can grow.
+    /// Appends the groups to the file `rindex`, whose glock the caller holds. The transaction must use the index from
+    /// [`Self::after`]. It needs free blocks only from the first new group, so that a full volume can grow.
     ///
     /// # Errors
     /// [`Error::Corrupt`], also if the file does not have exactly the groups before these; [`Error::Io`].

@@ -1,7 +1,7 @@
-//! Generates the blocks of a new journal, each from its offset alone.
+//! Generates the blocks of a journal for a new gfs2 volume. Each is computed from its offset, so none is stored.
 //!
-//! The dinode comes first, then the indirect blocks level by level, and then the log in one extent. Each block of the
-//! log is the header of an empty flush, so that a node finds the journal clean.
+//! A journal is a file. Its dinode (on-disk inode) comes first, then the indirect blocks level by level, and then its
+//! data, the log, in one extent. Each block of the log is the header of an empty commit, so the journal is clean.
 
 use alloc::vec::Vec;
 

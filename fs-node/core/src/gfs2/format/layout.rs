@@ -1,4 +1,4 @@
-//! The layout of a whole new volume.
+//! The layout of a whole new gfs2 volume, for `mkfs`: where each structure goes, and the blocks to write.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! Writes the directories of a new volume, each in one go.
+//! Writes the directories of a new gfs2 volume, for `mkfs`. All entries of a directory are known in advance. They go
+//! into its inode's block if they fit, and otherwise into leaf blocks that a hash table points to.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -154,9 +155,9 @@ mod tests {
     use crate::gfs2::format::section::Section;
     use crate::gfs2::limits::JOURNALS_MAX;
 
-    /// The test's volume has no room for the files of that many nodes. Only the names matter, so they share one file.
+    /// Each node has three system files. The test's volume is too small for them all, so the names share one file.
     #[test]
-    fn the_files_of_any_number_of_nodes_can_be_named() {
+    fn a_directory_holds_the_system_files_of_up_to_the_maximum_number_of_nodes() {
         let group = IndexEntry {
             address: 17,
             length: 1,

@@ -1,4 +1,4 @@
-//! The options for a new volume, and their validation.
+//! The `mkfs` options for a new gfs2 volume, and their validation.
 
 use alloc::string::String;
 use core::fmt;
@@ -16,7 +16,7 @@ pub const GROUP_MIB: RangeInclusive<u32> = 32..=2048;
 /// Valid sizes for a node's quota change file.
 pub const QUOTA_CHANGE_MIB: RangeInclusive<u32> = 1..=64;
 
-/// The maximum lengths of the two names in a lock table.
+/// The maximum lengths of the two parts of a lock table, gfs2's term for a volume's name: `CLUSTER:FILESYSTEM`.
 const CLUSTER_BYTES_MAX: usize = 32;
 const FILESYSTEM_BYTES_MAX: usize = 30;
 
@@ -74,7 +74,7 @@ pub enum FormatError {
     Journals(u32),
     /// The journals would take more than half of the volume.
     TooSmall {
-        /// The number requested.
+        /// The number of journals requested.
         journals: u32,
         /// The smallest volume size at which they fit.
         mib: u64,

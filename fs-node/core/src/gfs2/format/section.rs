@@ -1,4 +1,5 @@
-//! A resource group of a new volume.
+//! Builds the header and allocation bitmap of one resource group, a region of a gfs2 volume that is being formatted or
+//! grown.
 
 use alloc::vec::Vec;
 

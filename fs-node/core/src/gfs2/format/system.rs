@@ -1,4 +1,4 @@
-//! Creates a new volume's system files and root directory, in the same order as `mkfs.gfs2`.
+//! Creates a new gfs2 volume's hidden system files and its root directory, in the same order as `mkfs.gfs2`.
 
 use alloc::format;
 use alloc::vec::Vec;

@@ -1,10 +1,11 @@
-//! Adds a journal to an existing volume.
+//! Adds a journal to an existing gfs2 volume, as `gfs2_jadd` does, so that one more node can mount it. The hidden
+//! master directory has two subdirectories: `jindex` lists the journals, and `per_node` each node's other system files.
 //!
 //! The journal is built as a file without a name, which is freed after a crash. One transaction then publishes it.
 //!
 //! A node that replays that transaction must first find the journals, through directories that the transaction changes
 //! and that may be half written. So the transaction leaves `jindex` and `per_node` alone, and writes larger copies of
-//! them before it commits. The master directory's two entries for them share its first sector, and so change together.
+//! them before it commits. Their two entries share the master directory's first sector, and so change atomically.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -22,9 +23,10 @@ use crate::gfs2::{Block, Blocks, Error, Progress, System, Transaction, directory
 /// The size of `gfs2_inum_range`, which is obsolete.
 pub(in crate::gfs2) const INUM_RANGE_BYTES: usize = 16;
 
-/// The default of `mkfs.gfs2`.
+/// The size of a node's file of quota changes: the default of `mkfs.gfs2`.
 const QUOTA_CHANGE_BYTES: u64 = 1 << 20;
 
+/// The type, permissions and owner of the new system files.
 const FILE: New<'static> = New {
     content: Content::Regular,
     permissions: 0o600,
@@ -86,8 +88,8 @@ pub(in crate::gfs2) fn empty_header(journal: u64, position: u32, address: u64) -
     }
 }
 
-/// Makes the file `journal`, which must be complete and in place, the volume's next journal. Returns the two directories
-/// that lost their names. They must not be freed before the master directory is in place.
+/// Makes the file `journal`, which must be completely on disk, the volume's next journal. Returns the old `jindex` and
+/// `per_node`. They must not be freed before the changed master directory has been written back to its own block.
 ///
 /// The caller holds the glocks of the file, of `master`, and of the two directories in `system`.
 ///
@@ -151,7 +153,7 @@ fn renew(
         if matches!(&listed.name[..], b"." | b"..") {
             continue;
         }
-        // The entry needs only the number and the type, and the real inode may be another node's.
+        // The entry needs only the number and the type. Do not read the real inode, which another node may have locked.
         let named = Dinode {
             inum: listed.found.inum,
             mode: listed.found.kind.mode(),

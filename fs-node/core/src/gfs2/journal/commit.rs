@@ -1,4 +1,4 @@
-//! Commits a single operation on an unmounted volume.
+//! Commits a single operation on an unmounted gfs2 volume through a journal, so that offline tools are crash-safe.
 
 use super::log::Which;
 use super::{Head, Journal, Log, Store};
@@ -6,7 +6,8 @@ use crate::gfs2::Changes;
 use crate::gfs2::disk::{LogFlags, StatfsChange, Time};
 
 /// Commits an operation through a clean journal, writes it in place, and marks the journal clean again. A crash leaves
-/// all of the operation or none. The operation must publish its own statfs changes ([`super::publish_at_once`]).
+/// all of the operation or none. The operation itself must publish its statfs changes, that is, add them to the
+/// volume's shared counts ([`super::publish_at_once`]).
 ///
 /// # Errors
 /// If the store fails.

@@ -1,4 +1,7 @@
-//! A journal's head: its newest log header.
+//! The head of a gfs2 journal: its newest log header, which tells whether the journal needs a replay and from where.
+//!
+//! A journal is *clean* if there is nothing to replay. It is *settled* if, in addition, its node left behind no
+//! unlinked files that another node must find and free.
 
 use super::Journal;
 use crate::gfs2::Block;
@@ -9,7 +12,7 @@ use crate::gfs2::disk::{LogFlags, LogHeader, StatfsChange, Time};
 pub struct Head {
     /// Increases by one with each header.
     pub sequence: u64,
-    /// The session of the node that wrote it ([`LogHeader::session`]).
+    /// The lock-manager session of the node that wrote the header ([`LogHeader::session`]).
     pub session: u64,
     pub position: u32,
     /// Where a replay begins; it ends at this header.
@@ -17,14 +20,13 @@ pub struct Head {
     pub flags: LogFlags,
     /// When it was written. Version 1 headers do not record this.
     pub written: Time,
-    /// The node's unpublished statfs changes. `None` for a version 1 header, or one written by a replay or a tool; then
-    /// the node's own statfs file is authoritative.
+    /// The node's statfs changes that are not yet in the volume's shared counts. `None` for a version 1 header, or one
+    /// written by a replay or a tool; then the node's own statfs file is authoritative.
     pub local: Option<StatfsChange>,
 }
 
 impl Head {
-    /// The flags of a clean header whose node has left no removed file unfreed. No kernel, tool or older version sets
-    /// both.
+    /// The two flags that mark a clean journal as settled. No kernel, tool or older version sets both.
     pub const SETTLED: LogFlags = LogFlags::SHUTDOWN.union(LogFlags::USERSPACE);
 
     /// Returns true if there is nothing to replay.

@@ -1,4 +1,5 @@
-//! The layout of a flush in the journal: descriptors, copies and revokes. The log header follows them.
+//! The layout of one flush (commit) in a gfs2 journal. It has copies of the changed blocks, descriptors that list their
+//! addresses, and revokes: addresses whose older copies must not be replayed. The log header follows them.
 //!
 //! As in the kernel's journals, data comes first, then metadata, then revokes. A descriptor's list of copies fills at
 //! most one block, while a list of revokes may extend into continuation blocks.

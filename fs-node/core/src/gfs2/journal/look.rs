@@ -1,4 +1,5 @@
-//! Finds a journal's newest log header.
+//! Finds the newest log header of a gfs2 journal. Each flush (commit) ends with a header, and the newest one tells
+//! whether the journal needs a replay and where that starts (the tail).
 
 use super::{Head, Journal};
 use crate::gfs2::disk::LogHeader;

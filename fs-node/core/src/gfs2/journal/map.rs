@@ -1,4 +1,4 @@
-//! Maps positions in a journal to blocks of the volume.
+//! Maps positions in a gfs2 journal, which is a file used as a circular log, to blocks of the volume.
 
 use alloc::vec::Vec;
 
@@ -31,10 +31,10 @@ struct Run {
 }
 
 impl Journal {
-    /// Reads a journal's block map from its inode. The caller holds the journal.
+    /// Reads a journal's block map from its inode. The caller holds the journal's lock.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the file has holes, is stuffed or has an invalid size; [`Error::Io`].
+    /// [`Error::Corrupt`] if the file has holes, no data blocks or an invalid size; [`Error::Io`].
     pub fn find(blocks: &dyn Blocks, files: JournalFiles) -> Result<Self, Error> {
         let file = inode(blocks, files.journal)?;
         let geometry = blocks.geometry();

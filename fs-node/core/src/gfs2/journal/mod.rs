@@ -1,4 +1,4 @@
-//! The journal: a node writes each operation here first, atomically, and later writes its blocks in place.
+//! The gfs2 journal: a node writes each operation here first, atomically, and later writes its blocks in place.
 //!
 //! Each node has a journal of its own, which is a system file used as a circular log. The node writes it in *flushes*.
 //! A flush consists of descriptors that list block numbers, copies of those blocks, *revokes* (numbers of blocks whose

@@ -1,8 +1,9 @@
-//! The volume's statfs counts, and each node's unpublished changes to them.
+//! A gfs2 volume's statfs counts (blocks, free blocks, inodes), and each node's changes to them. To *publish* changes
+//! is to add them to the shared counts.
 //!
 //! Each node counts its own changes, so that allocation needs no cluster-wide lock. The node records them in every log
-//! header, and periodically adds them to the shared statfs file ([`publish_own`]). A replay copies the newest header's
-//! counts into the node's own statfs file.
+//! header of its journal, and periodically adds them to the shared statfs file ([`publish_own`]). A replay copies the
+//! newest header's counts into the node's own statfs file.
 
 use glock_core::GlockName;
 

@@ -1,4 +1,5 @@
-//! Recovery: writes a replay's blocks in place and marks the journal clean.
+//! Recovers a dead node's gfs2 journal: writes the blocks that a `Replay` lists to their own addresses on the volume,
+//! and marks the journal clean.
 
 use super::{Head, Replay, Store};
 use crate::gfs2::disk::{LogFlags, Time};
@@ -8,9 +9,9 @@ use crate::gfs2::disk::{LogFlags, Time};
 /// Recovery can be repeated after any interruption, including a crash, because it writes the clean log header only
 /// after all other blocks are durable.
 ///
-/// Afterwards the dead node's unpublished statfs changes are in its own statfs file. The journal's next owner continues
-/// from them, or [`super::publish`] adds them to the volume's counts. Publishing is a separate operation because it
-/// needs the glock of the shared statfs file. If the dead node held that glock, no node gets it until recovery is done.
+/// Afterwards the dead node's changes to the statfs counts are in its own statfs file. The journal's next owner
+/// continues from them, or [`super::publish`] adds them to the volume's counts. That is a separate operation because it
+/// needs the lock of the shared statfs file. If the dead node held that lock, no node gets it until recovery is done.
 ///
 /// # Errors
 /// If the store fails, or a block cannot be read or is damaged. The journal then stays dirty, unless only the write or

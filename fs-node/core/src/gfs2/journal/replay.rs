@@ -1,4 +1,6 @@
-//! Works out which blocks a journal replay must restore, without writing any.
+//! Works out which blocks the replay of a gfs2 journal must restore, without writing any. The journal is a sequence of
+//! flushes (commits). Each has descriptors that list blocks, copies of those blocks, revokes that cancel earlier
+//! copies, and a final log header. The newest header is the head, and names the tail, where the replay starts.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

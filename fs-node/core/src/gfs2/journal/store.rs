@@ -1,4 +1,4 @@
-//! The interface for writing blocks to a volume.
+//! The interface through which a journal's commit and recovery write blocks to a gfs2 volume.
 
 use crate::gfs2::{Block, Blocks, Error};
 

@@ -1,4 +1,5 @@
-//! Ancestry checks, which keep a directory from moving into itself.
+//! Ancestry checks for `rename` on a gfs2 volume, which keep a directory from moving into itself. A directory is
+//! identified by its inode's block number, and a glock is a cluster lock.
 
 use super::RenameMode;
 use super::dentry::Dentry;

@@ -1,4 +1,5 @@
-//! Creates inodes.
+//! Creates inodes on a gfs2 volume: files, directories, symbolic links and special files. Each on-disk inode (dinode)
+//! has a block of its own, whose number identifies it.
 
 use glock_core::GlockName;
 
@@ -56,9 +57,9 @@ pub struct New<'a> {
     pub gid: u32,
 }
 
-/// Returns the allocation goal for a new dinode. The allocator follows it only if the caller holds that resource
-/// group's glock, so a caller that holds none yet should take that one first. The goal is near the parent, but
-/// subdirectories of a [`DinodeFlags::TOP_DIRECTORY`] are spread over the volume.
+/// Returns the block near which to allocate a new dinode. The allocator follows this goal only if the caller holds the
+/// lock of its resource group, so a caller that holds no group yet should lock that group first. The goal is near the
+/// parent, but subdirectories of a [`DinodeFlags::TOP_DIRECTORY`] are spread over the volume.
 #[must_use]
 pub fn goal(index: &Index, parent: &Dinode, name: &[u8], content: &Content<'_>) -> u64 {
     let is_top = parent.flags.contains(DinodeFlags::TOP_DIRECTORY);

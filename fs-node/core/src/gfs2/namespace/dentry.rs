@@ -1,4 +1,5 @@
-//! Looks names up, and checks whether a directory may gain or lose one.
+//! Helpers for create, link, unlink and rename on a gfs2 volume: they look a name up, and check whether a directory may
+//! gain or lose an entry. An inode is identified by its block number.
 
 use crate::gfs2::directory::Found;
 use crate::gfs2::disk::{Dinode, DinodeFlags};

@@ -1,4 +1,4 @@
-//! Adding and removing an inode's names: link, unlink and rmdir.
+//! Adding and removing the names of a gfs2 inode: link, unlink and rmdir. An inode is identified by its block number.
 
 use super::dentry::{Dentry, check_absent, check_arrival, check_departure};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Inum};

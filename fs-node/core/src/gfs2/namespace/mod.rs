@@ -1,4 +1,4 @@
-//! The system calls that change names, each within one transaction.
+//! The system calls that change names on a gfs2 volume (create, link, unlink, rename), each within one transaction.
 //!
 //! The caller holds the glocks of all inodes involved in EX, and locks parents before children. A move to another
 //! directory takes the volume's rename glock first. A name may come to refer to another inode while the caller waits

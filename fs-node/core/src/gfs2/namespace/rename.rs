@@ -1,4 +1,4 @@
-//! Renaming and exchanging names.
+//! Renaming and exchanging directory entries on a gfs2 volume, as `renameat2` does. A glock is a cluster lock.
 
 use super::create::{Content, New, create};
 use super::dentry::{Dentry, check_arrival, check_departure};

@@ -1,4 +1,4 @@
-//! Counts the block usage of users and groups: on the whole volume, and as one operation changes it.
+//! Counts the block usage of users and groups for gfs2's quotas: on the whole volume, and as one operation changes it.
 
 use alloc::collections::BTreeMap;
 

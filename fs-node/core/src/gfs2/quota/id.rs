@@ -1,4 +1,4 @@
-//! The owner of a quota.
+//! Identifies the user or group that a gfs2 disk quota applies to, and maps it to its record and its cluster lock.
 
 use glock_core::{GlockName, GlockType};
 

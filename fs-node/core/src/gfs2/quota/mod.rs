@@ -2,7 +2,7 @@
 //!
 //! As in gfs2, a node records each operation's change in usage ([`used`]) in its own file ([`Pending`]). It does so in
 //! the same transaction, so that a crash loses nothing. Periodically it adds these changes to the shared quota file
-//! ([`publish`]). Until then other nodes do not see them, as with its statfs changes.
+//! ([`publish`]). Until then other nodes do not see them, as with a node's changes to the statfs counts.
 
 mod count;
 mod id;

@@ -1,4 +1,5 @@
-//! A node's quota change file, which holds its unpublished changes.
+//! A node's gfs2 quota change file. It holds the node's changes to the block usage of users and groups while they are
+//! *unpublished*: not yet added to the quota file that all nodes share.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -10,8 +11,8 @@ use crate::gfs2::disk::{BlockHeader, BlockKind, QuotaChange};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction, file, inode};
 
-/// A node's unpublished quota changes, each in its own slot of a system file. The owner of this value holds the file's
-/// glock and the associated journal.
+/// A node's unpublished quota changes, each in its own slot of a system file. The owner of this value holds the cluster
+/// locks of the file and of the associated journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     file: u64,

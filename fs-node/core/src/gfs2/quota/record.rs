@@ -1,4 +1,5 @@
-//! The shared quota file: a system file with one record per user and group, ordered by id.
+//! gfs2's quota file, which all nodes share: a hidden file with the usage and limits of each user and group, one record
+//! each, ordered by id. The parameter `all` is the block number of its inode.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! Block allocation.
+//! Allocates blocks on a gfs2 volume. The volume is divided into resource groups, each with a bitmap and a cluster
+//! lock. A transaction allocates only from the groups that are *held*, which means that its caller has their locks.
 
 use core::ops::Range;
 
@@ -7,7 +8,7 @@ use crate::gfs2::{Blocks, Corrupt, Error, Need, Transaction};
 
 use super::Space;
 
-/// A newly allocated inode's block and generation. The generation is also its formal inode number.
+/// A newly allocated inode's block and generation. The generation is also gfs2's `no_formal_ino`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewDinode {
     pub address: u64,

@@ -1,4 +1,5 @@
-//! The bitmap of a resource group. It has two bits per block, and may span several blocks.
+//! The allocation bitmap of a resource group, a region of a gfs2 volume. It has two bits for the state of each block,
+//! and may span several blocks.
 
 use core::ops::Range;
 
@@ -11,8 +12,9 @@ const PER_BYTE: u32 = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct Bitmap {
     group: IndexEntry,
-    /// The bitmap bytes in the group's first block. `rest` is the same for each later block.
+    /// The number of bitmap bytes in the group's first block.
     head: u32,
+    /// The number of bitmap bytes in each later block.
     rest: u32,
 }
 
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn every_block_of_a_group_has_its_place() {
+    fn the_parts_of_a_bitmap_cover_each_block_of_the_group_once() {
         let mut next = 0;
         for index in 0..bitmap().parts() {
             let part = bitmap().part(index);

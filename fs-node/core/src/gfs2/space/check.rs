@@ -1,4 +1,5 @@
-//! Checks a resource group as a whole. Its bitmap has no checksum, so only the header's counts can expose damage there.
+//! Checks a resource group, a region of a gfs2 volume, for damage. Its allocation bitmap has no checksum, so only the
+//! counts in the group's header can expose damage there.
 
 use crate::gfs2::disk::{BlockState, Group};
 use crate::gfs2::{Blocks, Corrupt, Error};

@@ -1,4 +1,5 @@
-//! Frees blocks, and marks inodes as linked or unlinked in the bitmap.
+//! Frees blocks of a gfs2 volume, and marks inodes as linked or unlinked, in the bitmap of their resource group (a
+//! region of the volume with its own cluster lock). To *revoke* a block is to keep a journal replay from restoring it.
 
 use core::ops::Range;
 
@@ -8,7 +9,7 @@ use crate::gfs2::{Blocks, Corrupt, Error, Flaw, Need, Transaction};
 use super::Bitmap;
 
 impl Transaction<'_> {
-    /// Frees data blocks that were never journaled, and drops this transaction's ordered writes to them.
+    /// Frees data blocks that were never journaled, and drops this transaction's pending data writes to them.
     ///
     /// # Errors
     /// [`Need::Group`] if the caller does not hold their resource group. [`Error::Corrupt`] if they are not in use, or

@@ -1,4 +1,4 @@
-//! The index of a volume's resource groups.
+//! The index of a gfs2 volume's resource groups: regions, each with an allocation bitmap and a glock (cluster lock).
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,4 +1,4 @@
-//! Operations that become durable together.
+//! A batch: the filesystem operations that one flush (commit) of a gfs2 journal makes durable together.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -77,8 +77,10 @@ impl Batch {
 #[derive(Clone, Debug)]
 pub(super) struct Flushing {
     pub(super) batch: Batch,
+    /// The position in the journal of the flush's first block.
     pub(super) first: u32,
+    /// The position in the journal at which a replay starts once this flush is durable.
     pub(super) tail: u32,
-    /// The oldest flush that a replay still reads once this one is durable.
+    /// The sequence number of the oldest flush that a replay still reads once this one is durable.
     pub(super) oldest: u64,
 }

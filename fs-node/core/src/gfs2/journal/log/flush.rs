@@ -1,4 +1,6 @@
-//! Flushing: turns the batch into journal writes, and records when they are durable.
+//! Flushes (commits) a gfs2 journal: turns the batch of pending operations into journal writes, and records when they
+//! are durable. A flush holds copies of the changed blocks, revokes (blocks whose older copies must not be replayed),
+//! and a header. The header records the tail: the position in the circular journal at which a replay starts.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -14,7 +16,7 @@ use crate::gfs2::journal::{Head, Store, layout};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Flush {
-    /// Ordered data to write in place, each block with its volume address.
+    /// File data that bypasses the journal but must be durable before the header, each block with its volume address.
     pub ordered: Vec<(u64, Block)>,
     /// Journal blocks with their volume addresses. These are consecutive, unless the journal's file is fragmented or
     /// the journal wraps around.

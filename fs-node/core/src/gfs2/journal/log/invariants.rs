@@ -1,4 +1,8 @@
-//! The invariants of a log, which hold after every step.
+//! The invariants of `Log`, the state machine that writes a gfs2 journal. They hold after every step.
+//!
+//! Operations collect in the *batch*. A *flush* commits the batch by writing *copies* of its blocks to the circular
+//! journal. *Write-back* later writes the blocks in place, to their own addresses. A replay restores the copies from
+//! the *tail* to the *head*, except those that a later flush *revokes*.
 //!
 //! | name | statement | needed for |
 //! |---|---|---|
@@ -35,7 +39,7 @@ pub fn check(log: &Log) -> Result<(), Violation> {
 
 fn room_for_the_batch(log: &Log) -> bool {
     let usage = log.usage();
-    // A flush that is only a log header may use one reserved block. Once durable, it moves the tail and so returns it.
+    // A flush that is only a log header may use one reserved block. Once durable, it frees space by moving the tail.
     usage.used + usage.batch + RESERVE - 1 <= usage.length
 }
 

@@ -1,4 +1,5 @@
-//! The state machine that writes a journal. It tracks a node's changes until they are written in place.
+//! The state machine that writes a node's gfs2 journal. It tracks changed blocks until they are written in place, that
+//! is, to their own addresses on the volume.
 //!
 //! ```text
 //! add ──► batch ──begin_flush──► flush ──flushed──► committed ──to_write_back──► writing ──written_back──► in place
@@ -11,9 +12,10 @@
 //! A block has at most one version in each stage, and reads see the newest ([`Log::latest`]). An older version may
 //! still be under write-back. The next is then written after it, never concurrently.
 //!
-//! A written-back block may still have copies in the journal, which a replay would restore. So a glock goes to another
-//! node only when its blocks have no copies left, or their revokes are durable ([`Log::before_release`]). A freed block
-//! cannot be reused until the free is durable and no write to it is in flight ([`Log::is_pending`]).
+//! A written-back block may still have copies in the journal, which a replay would restore. A *revoke* is a journal
+//! entry that cancels a block's earlier copies. A glock (cluster lock) goes to another node only when its blocks have
+//! no copies left, or their revokes are durable ([`Log::before_release`]). A freed block cannot be reused until the
+//! free is durable and no write to it is in flight ([`Log::is_pending`]).
 //!
 //! The log's owner does the I/O, in the order that [`Flush::write`] shows.
 
@@ -40,8 +42,8 @@ pub use release::Release;
 /// Journal blocks reserved for three log headers: one moves the tail, one marks the journal clean, one ends a replay.
 const RESERVE: u32 = 3;
 
-/// Limits the ordered data that waits in memory for a flush, since the journal's size does not. A single operation may
-/// exceed it.
+/// Limits the ordered data (file data that is written in place before the commit) that waits in memory for a flush.
+/// The journal's size does not limit it. A single operation may exceed this limit.
 const ORDERED_BYTES_MAX: usize = 32 << 20;
 
 /// A journal that a node writes.
@@ -56,6 +58,7 @@ pub struct Log {
     head: u32,
     /// Where a replay would start. Blocks from here on are not overwritten until a newer header is durable.
     tail: u32,
+    /// This node's statfs changes that are unpublished: not yet added to the volume's shared counts.
     local: StatfsChange,
     batch: Batch,
     flushing: Option<Flushing>,

@@ -1,4 +1,5 @@
-//! A map of blocks that is also indexed by glock.
+//! A map of blocks that is also indexed by the glock (cluster lock) that covers each. The journal uses it to find a
+//! glock's blocks before that glock goes to another node.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Write-back: writing committed blocks in place.
+//! Write-back for a gfs2 journal: writes blocks that are committed to the journal in place, to their own addresses on
+//! the volume. That lets the journal's tail advance past their copies.
 
 use alloc::vec::Vec;
 
@@ -10,7 +11,7 @@ use crate::gfs2::Block;
 /// Selects the blocks to write back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// Those of one glock.
+    /// The blocks that one glock (cluster lock) covers.
     One(GlockName),
     All,
     /// Up to this many of the blocks whose copies are closest to the journal's tail.

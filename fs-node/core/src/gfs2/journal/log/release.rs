@@ -1,4 +1,6 @@
-//! Decides what the log must do before a glock may go to another node.
+//! Decides what a node's gfs2 journal must do before a glock (cluster lock) may go to another node. The glock's changed
+//! blocks must be committed (the *batch* of pending operations is *flushed*) and written in place. Their copies in the
+//! journal must be *revoked*, so that a replay skips them.
 
 use alloc::vec::Vec;
 
