@@ -1,4 +1,4 @@
-//! Access control: maps the names in a peer's certificate to its rights.
+//! The lock server's access control: maps the names in a peer's certificate to its rights.
 //!
 //! Every peer presents a certificate from the configured authority, so its names are trusted. Rules give rights to
 //! names. A peer has the rights of all rules that match it, and none if no rule does. Without TLS, peers are anonymous
@@ -106,7 +106,7 @@ impl Access {
         if let Some(ours) = extensions.get::<ConnectInfo<gate::Caller>>() {
             return self.holder(ours.certificate.as_deref().map(AsRef::as_ref));
         }
-        // A program that embeds these services may leave TLS to tonic, with or without a gate.
+        // A program that embeds these services may leave TLS to tonic, with or without our fault injection (`gate`).
         let gated = extensions.get::<TlsConnectInfo<gate::Caller>>();
         let plain = || extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
         let certificates = match gated {
@@ -232,7 +232,7 @@ impl Caller {
     }
 }
 
-/// Nodes open extra lockspaces, named after their volume's lockspace plus one of these suffixes.
+/// Filesystem nodes open extra lockspaces, named after their volume's lockspace plus one of these suffixes.
 const BESIDE_A_VOLUME: [&str; 2] = [".nodes", ".ranges"];
 
 fn volume_of(lockspace: &str) -> Option<&str> {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_includes_the_lockspaces_beside_it() {
+    fn a_rule_for_a_volume_covers_its_nodes_and_ranges_lockspaces() {
         let node1 = caller("node1.example");
         for name in ["scratch.nodes", "scratch.ranges"] {
             assert_eq!(node1.lockspace(name), Ok(()));

@@ -1,4 +1,4 @@
-//! The thread that runs all inspection requests.
+//! Runs the lock server's inspection requests (status, listings, graphs) on a thread of their own, aside from locking.
 //!
 //! Locks, leases and their connections share another thread. For inspection, that thread only copies bounded pieces out
 //! of its tables and writes encoded bytes to sockets. Sorting, merging, encoding, drawing and freeing happen here.
@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 
-/// The most bytes that a connection gets to encrypt and write at once.
+/// The maximum size of a piece of a reply. The lock thread encrypts and writes one piece at a time.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
 /// How long a reply is kept for a client that does not read: long enough for a person with a pager.
@@ -32,7 +32,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(600);
 /// The same limit for a message of many megabytes, which a client can use only once it has all of it.
 const LARGE_UNREAD_MAX: Duration = Duration::from_secs(10);
 
-/// If processors are scarce, this thread gets a third of the CPU share of the thread that serves locks.
+/// Added to this thread's nice value. If processors are scarce, it gets a third of the lock thread's CPU share.
 const NICER_BY: i32 = 5;
 
 /// Starts the thread if it is not running yet. All servers of a process share it.

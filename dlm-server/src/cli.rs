@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line of `dlm-server`, the lock server: its options, subcommands and help texts.
 
 use std::path::PathBuf;
 

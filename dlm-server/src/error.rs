@@ -1,4 +1,4 @@
-//! Errors of the server, of a session's stream, and of inspection requests.
+//! The lock server's errors: of starting and running it, of a session's stream, and of inspection requests ("looks").
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::replica::ReplicaError;
 use crate::settings::Key;
 use crate::storage::StorageError;
 
-/// Why the loop ended without being stopped.
+/// Why the server's main loop ended without being stopped.
 #[derive(Debug, Error)]
 pub enum EngineError {
     /// A write that must be durable has failed.
@@ -24,7 +24,7 @@ pub enum EngineError {
     Disk(#[from] StorageError),
 }
 
-/// The loop has ended because the server is stopping.
+/// The main loop has ended because the server is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the lock server is stopping; try another one, or try again when it is back")]
 pub(crate) struct Stopping;
@@ -40,7 +40,7 @@ pub enum ServeError {
     /// The address is not local, or binding it is not permitted.
     #[error("cannot listen on {addr}: {source}; give another address with --listen")]
     Listen { addr: SocketAddr, source: io::Error },
-    /// The page or the metrics cannot be served.
+    /// The web page or the metrics cannot be served.
     #[error("cannot listen on {addr} over HTTP: {source}; give another address with --{setting}")]
     Http {
         /// Which setting the address is from.
@@ -48,7 +48,7 @@ pub enum ServeError {
         addr: SocketAddr,
         source: io::Error,
     },
-    /// Spans cannot be exported.
+    /// OpenTelemetry spans cannot be exported.
     #[error("cannot export spans: {0}; give another address with --otlp-endpoint")]
     Export(#[from] opentelemetry_otlp::ExporterBuildError),
     /// The process has too few resources to start.
@@ -155,7 +155,7 @@ pub enum LookError {
         "this server already has {WATCHES_MAX} watchers; try another server, or stop a watcher"
     )]
     Watches,
-    /// The resource's slot has no master, or the queried server is not its master.
+    /// No server has the resource's slot (its shard of the lock table), or the queried server does not.
     #[error("slot {slot} of the resource is not served there now; ask again in a moment")]
     NoMaster { slot: u32 },
     /// The resource's master does not answer.
@@ -168,7 +168,7 @@ pub enum LookError {
         "the graph takes {bytes} bytes; ask for less with dlm graph --lockspace, --resource or --cycles-only"
     )]
     Size { bytes: usize },
-    /// The server cannot carry out the order now.
+    /// The server cannot end the wait or purge the orphans now.
     #[error(transparent)]
     Order(#[from] OrderRefusal),
     /// The request is malformed.

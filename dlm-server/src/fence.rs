@@ -1,4 +1,4 @@
-//! The fence command, which ensures that a dead session can do no more harm.
+//! Runs the lock server's fence command, which ensures that a dead session can do no more harm.
 //!
 //! The operator supplies the program. It might cut a node's power or revoke its disk access. It gets the session's
 //! number and name as its last two arguments, and in `GLOCKWORK_SESSION` and `GLOCKWORK_NAME`. Further details are in
@@ -36,7 +36,8 @@ use crate::machine::SessionAge;
 /// The default time limit of a fence command.
 pub const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// How much of the end of each output is kept: enough for an agent's metadata, which has up to 12 KiB in version 4.12.
+/// How much of the end of each output is kept: enough for a fence agent's metadata, which has up to 12 KiB in
+/// fence-agents 4.12.
 const TAIL_BYTES_MAX: usize = 64 << 10;
 
 /// How long to wait for the rest of standard error after the command has ended and its group is killed. Only a process
@@ -60,7 +61,7 @@ pub struct DeadSession {
 pub struct FenceCommand {
     /// Looked up in `PATH` if it contains no slash.
     pub program: PathBuf,
-    /// Its first arguments.
+    /// The arguments that precede the session's number and name.
     pub args: Vec<String>,
     /// After this time the command is killed and counts as failed.
     pub time_limit: Duration,

@@ -1,10 +1,11 @@
-//! Limits on how much a client can make the server store, and on how long the server waits for a client.
+//! Limits on how much a client can make the lock server store, and on how long the server waits for a client.
 //!
-//! The lock table's own limits are in [`dlm_core::Limits`].
+//! A *graph* is a wait-for graph of sessions and locks. A *slot* is a shard of the resources. A *watcher* is a client
+//! that follows the lock events as they happen. The lock table's own limits are in [`dlm_core::Limits`].
 
 use std::time::Duration;
 
-/// The most concurrent streams: one for each possible session, and briefly a second.
+/// The maximum number of open streams: one for each possible session, and briefly a second while it reconnects.
 pub const STREAMS_MAX: usize = 2 * dlm_core::cluster::limits::SESSIONS_MAX;
 
 /// The most frames that were read and not yet handled, over all sessions. It is small because a frame can be large.
@@ -15,11 +16,12 @@ pub const FRAMES_QUEUED_MAX: usize = 64;
 /// they are acknowledged. The server stops reading from the client long before this limit.
 pub const OUTPUTS_QUEUED_MAX: usize = 1 << 18;
 
-/// The most concurrent counts, histories and short listings. This limit and those for graphs and long listings apply
-/// separately to operators, other clients, other servers, and the web page.
+/// The maximum number of concurrent small inspection requests ("looks"): lock counts, a resource's history, and short
+/// listings. This limit and those for graphs and long listings apply separately to operators, other clients, other
+/// servers, and the web page.
 pub const LOOKS_MAX: usize = 16;
 
-/// The most concurrent graphs. The largest takes a few hundred megabytes.
+/// The maximum number of graphs that are built at once. The largest graph takes a few hundred megabytes.
 pub const GRAPHS_MAX: usize = 4;
 
 /// The most concurrent long listings and glock dumps. A listing keeps the names of its resources.
@@ -38,7 +40,7 @@ pub const GRAPH_LOCKS_MAX: usize = 1 << 18;
 /// the others.
 pub const GRAPH_HOLDERS_MAX: usize = 2 * GRAPH_IDLE_LOCKS_MAX;
 
-/// The most edges in a graph. A queue in which every session waits uses a quarter of them.
+/// The most edges in a graph. A queue in which every session waits uses a quarter of this limit.
 pub const GRAPH_EDGES_MAX: usize = 1 << 17;
 
 /// The longest pattern for resource names: twice the length of a name with all its bytes escaped.
@@ -55,7 +57,7 @@ pub const REPORT_WAIT_MAX: Duration = Duration::from_millis(500);
 /// are shorter, and the delay costs a deadlocked task little.
 pub const WAIT_SEARCHED_AFTER: Duration = Duration::from_millis(100);
 
-/// A background deadlock search pauses for this multiple of its cost, so that it takes at most a twentieth of the
+/// A background deadlock search pauses for this multiple of its run time, so that it takes at most a twentieth of the
 /// server's time. The pause is capped at 10 s.
 pub const SEARCH_PAUSE_FACTOR: u32 = 20;
 
@@ -63,7 +65,7 @@ pub const SEARCH_PAUSE_FACTOR: u32 = 20;
 /// seen at different moments, is gone after a few round trips.
 pub const SECOND_LOOK_AFTER: Duration = Duration::from_millis(50);
 
-/// The most bytes in a graph's reply.
+/// The maximum size of a reply that carries a graph.
 pub const GRAPH_BYTES_MAX: usize = glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
 
 /// How often an idle connection is probed, and how long the answer may take. A client that vanished without closing its
@@ -116,5 +118,5 @@ pub const WATCH_PULSE: Duration = Duration::from_secs(1);
 /// See [`WATCH_PULSE`].
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// How long a lock waits before a search reports its deadlock to watchers, and how often that search runs.
+/// How long a lock waits before a search for cycles reports its deadlock to watchers, and the interval of that search.
 pub const CYCLES_EVERY: Duration = Duration::from_secs(1);

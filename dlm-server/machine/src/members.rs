@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 use dlm_core::ServerId;
 use thiserror::Error;
 
-/// The most members, learners included. Each costs the leader a heartbeat.
+/// The maximum number of members, learners included. Each costs the leader a heartbeat.
 pub const MEMBERS_MAX: usize = 64;
 
-/// The most voters. A commit waits for a majority of them, and seven survive the loss of three.
+/// The maximum number of voters. A commit waits for a majority of them, and seven survive the loss of three.
 pub const VOTERS_MAX: usize = 7;
 
 /// The random number that a server's storage was given when it was created.

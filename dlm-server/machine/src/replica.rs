@@ -1,4 +1,4 @@
-//! This server's replica of the cluster's log: the `raft` crate, wrapped as a state machine without I/O.
+//! A lock server's replica of the cluster's Raft log: the `raft` crate, wrapped as a state machine without I/O.
 //!
 //! ```text
 //!   time, messages, proposals ──► step ──► persist, send, apply, read, role
@@ -20,7 +20,7 @@
 //! 5. `replica/log_view.rs`: the in-memory log that `raft` reads. Frequent snapshots keep it short, so it is read
 //!    from the disk only at startup.
 //! 6. `replica/election.rs`: election timeouts, Raft's only randomness, from our own seeded generator.
-//! 7. `replica/slow_disk.rs`: a server whose disk hangs steps aside.
+//! 7. `replica/slow_disk.rs`: a server whose disk hangs gives up its work.
 //! 8. `replica/last_round.rs`: what a new leader knows about the leases of earlier ones.
 //!
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
@@ -205,7 +205,7 @@ impl Replica {
         self.step_all(now, [event], out);
     }
 
-    /// Handles a batch of events with one write, and one message to each other server. A move of all slots takes
+    /// Handles a batch of events with one write, and one message to each other server. Moving all lock tables takes
     /// hundreds of entries, and a synchronous write for each would outlast the leases.
     pub fn step_all(
         &mut self,
@@ -314,7 +314,8 @@ impl Replica {
         Some(self.ticked.plus(ticks as u64 * self.config.tick_us))
     }
 
-    /// Returns a little more than a heartbeat's interval, so that the next heartbeat wakes a resting follower first.
+    /// Returns a little more than a heartbeat's interval, so that the next heartbeat wakes an idle follower before its
+    /// timer.
     const fn catch_up_ticks_max(&self) -> usize {
         self.config.heartbeat_ticks + 3
     }

@@ -1,4 +1,4 @@
-//! A server's persistent state: its identity and its copy of the cluster's log.
+//! A lock server's persistent state: its identity and its copy of the cluster's Raft log.
 //!
 //! [`Replica`](crate::replica::Replica) produces one [`Write`] after another, and a [`Storage`] stores them:
 //! `dlm-server`'s in files, [`MemoryStorage`] in memory with simulated disk faults. The storage is read only once, when

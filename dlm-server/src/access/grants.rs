@@ -1,4 +1,5 @@
-//! Checks a caller's rights to have sessions, give orders, fence and look at the cluster.
+//! Checks the rights that the lock server's access rules give to a caller: to have sessions, to inspect ("look at") the
+//! cluster, to request a fence, and to give *orders*, which are administrative commands to a volume's filesystem nodes.
 
 use tonic::Status;
 
@@ -31,8 +32,8 @@ impl Caller {
         })
     }
 
-    /// Checks that the caller may order a fence. A lone server needs no `servers`, so the names in its `own`
-    /// certificate count, too.
+    /// Checks that the caller may order a fence. A lone server needs no setting `servers`, so the names in the server's
+    /// `own` certificate count, too.
     pub(crate) fn fence(&self, own: &[String]) -> Result<(), Status> {
         if self.has(|known| !own.is_empty() && known.names == own) {
             return Ok(());

@@ -1,9 +1,9 @@
 //! Tracks which certificate owns each session, to enforce the limit on sessions per certificate.
 //!
-//! The cluster state has only a digest of nonce and name, and its format must stay readable for older servers. So each
-//! server records the owners of the joins and keepalives that it sees succeed, and asks the other servers about the
-//! rest. A live session presents its certificate to some server once per lease, so a leader waits at most that long for
-//! an unknown owner.
+//! The lock servers' replicated state has only a digest of a session's secret nonce and its certificate's name, and its
+//! format must stay readable for older servers. So each server records the owners of the joins and keepalives that it
+//! sees succeed, and asks the other servers about the rest. A live session presents its certificate to some server once
+//! per lease, so a leader waits at most that long for an unknown owner.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -22,6 +22,7 @@ pub(crate) struct Owners {
     unknown: HashMap<u128, Tick>,
 }
 
+/// Whether a certificate's limit leaves room for another session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
     Reserved,
@@ -61,7 +62,8 @@ impl Owners {
         self.unknown.keys().copied().collect()
     }
 
-    /// Reserves a place for a join, unless its owner has `max` sessions. Dead sessions count until they are purged.
+    /// Reserves a place for a join, unless its owner has `max` sessions. Dead sessions count until they are purged. A
+    /// reservation lasts for `patience_us`, and a session with an unknown owner may count as this owner's for as long.
     pub(crate) fn reserve(
         &mut self,
         (nonce, owner, max): (u128, &str, usize),

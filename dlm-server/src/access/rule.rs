@@ -1,4 +1,4 @@
-//! An access rule, as the settings file gives it.
+//! An access rule of the lock server, which gives rights to the holders of certificates with matching names.
 
 use dlm_core::cluster::limits::SESSIONS_MAX;
 use wildmatch::WildMatch;
@@ -12,8 +12,8 @@ pub const SESSIONS_DEFAULT: usize = SESSIONS_MAX / 4 * 3;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pattern {
     text: WildMatch,
-    /// In a rule's `name`, holds that rule's extra rights. A new field in [`Rule`] would break programs that construct
-    /// one.
+    /// If this pattern is a rule's `name`, that rule's extra rights. They are kept here because a new field in [`Rule`]
+    /// would break programs that construct one.
     grants: Grants,
 }
 
@@ -45,7 +45,7 @@ impl Pattern {
 pub struct Rule {
     /// Matched against a certificate's common name and its alternative names.
     pub name: Pattern,
-    /// Holders may lock in these lockspaces, and in those that nodes keep beside them.
+    /// Holders may lock in these lockspaces, and in the auxiliary lockspaces of the volumes with these names.
     pub lockspaces: Vec<Pattern>,
     /// Holders may change the cluster: evict sessions, add and remove servers, inject faults.
     pub admin: bool,
@@ -72,7 +72,7 @@ impl Rule {
 pub struct Grants {
     /// Holders may inspect these lockspaces, except for their value blocks.
     pub look: Vec<Pattern>,
-    /// Holders may give orders to the nodes of the volumes with these lockspaces.
+    /// Holders may send administrative commands to the filesystem nodes of the volumes with these lockspaces.
     pub orders: Vec<Pattern>,
     /// Holders own these session names, in addition to the names in their certificates.
     pub sessions: Vec<Pattern>,

@@ -1,4 +1,5 @@
-//! Which names a certificate's sessions may have.
+//! Decides the name under which the lock server lets a certificate's session join. If a fence command is configured, a
+//! name that may be another machine's gets the prefix `CERTIFICATE~`. A name that the rules forbid is refused.
 //!
 //! The fence command stops the machine that a dead session is named after, so a session must not be able to take
 //! another machine's name. The name is decided once, at the join, and only from the rules. It does not depend on other
@@ -11,8 +12,8 @@ use tonic::Status;
 
 use super::{Access, Caller, Known, Pattern, any_matches};
 
-/// The most characters of a certificate's name in the prefix of a session name that the certificate does not own. This
-/// leaves half of the bytes for the requested name.
+/// The maximum length of the certificate's name in the prefix. This leaves half of a session name's bytes for the
+/// requested name.
 const PREFIX_CHARS_MAX: usize = 31;
 
 impl Access {
@@ -113,7 +114,8 @@ fn host_of_process(name: &str) -> Option<&str> {
     (is_host(host) && pid.parse::<u32>().is_ok()).then_some(host)
 }
 
-/// Recognizes `offline-UUID`. Nodes look for this exact name before they mount, and it names no machine.
+/// Recognizes `offline-UUID`, the session of a tool that works on an unmounted volume. Filesystem nodes look for this
+/// exact name before they mount, and it names no machine.
 fn is_offline(name: &str) -> bool {
     let uuid = name.strip_prefix("offline-").unwrap_or_default();
     uuid.len() == 36 && uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_names_are_reserved_for_their_rule_and_restrict_it() {
+    fn a_rule_that_lists_session_names_reserves_them_and_allows_no_other_host_names() {
         for (certificate, name) in [
             ("app", "blade1"),
             ("blade1.other", "blade1"),

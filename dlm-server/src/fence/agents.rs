@@ -1,4 +1,6 @@
-//! Fences machines with `ClusterLabs`' fence agents, by the `[[fence]]` tables of the settings file.
+//! Fences the machine of a dead session: the lock servers' leader switches it off or reboots it with one of
+//! `ClusterLabs`' fence agents. The settings file has one `[[fence]]` table for each machine, with its agent and
+//! options.
 //!
 //! An agent reads `name=value` lines from its standard input, and exits with 0 once it has seen the machine off. It
 //! knows machines, not sessions. So it runs only for a session that may write to storage, which is one with a `fenced`
@@ -25,8 +27,8 @@ use super::options::{Checked, Metadata};
 use super::servers::{Servers, is_same_host, own_host};
 use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
 
-/// The program of the [`FenceCommand`] that stands for a table. A new field in the settings would break programs that
-/// construct them, so the table travels as that command's arguments.
+/// The program name that marks a [`FenceCommand`] as carrying the `[[fence]]` tables, as JSON in its argument. They are
+/// passed this way because a new field in the settings would break programs that construct them.
 const TABLE: &str = "[[fence]]";
 
 /// How an agent's warning about an option begins. The option's line follows in quotes.
@@ -36,9 +38,9 @@ const UNKNOWN_OPTION: &str = "Ignoring unknown option '";
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     pub(crate) name: String,
-    /// Patterns for the names of its sessions, beside its own name.
+    /// Patterns for the names of the machine's sessions. A session with the machine's own name matches too.
     pub(crate) sessions: Vec<String>,
-    /// The lock server that it runs, or 0 for none. Without this, the names decide.
+    /// The id of the lock server on this machine, or 0 for none. If unset, `name` is compared with the servers' hosts.
     pub(crate) server: Option<u64>,
     pub(crate) agent: PathBuf,
     /// `reboot` or `off`.
@@ -66,8 +68,8 @@ impl Machine {
             || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
     }
 
-    /// Asks the agent for its metadata, which does not affect the machine. This also detects an unknown option, which
-    /// would otherwise cause a reboot at every attempt.
+    /// Asks the agent for its metadata, which does not affect the machine. This also detects an unknown option. Such an
+    /// option fails the fence, so each retry would otherwise reboot the machine again.
     async fn check(&self, limit: Duration) -> Result<(Metadata, Checked), String> {
         let ended = self.ask("metadata", &self.options, limit).await?;
         let metadata = Metadata::parse(&ended.output.text());
@@ -187,7 +189,8 @@ impl Fencer {
         self.command.as_ref()
     }
 
-    /// Returns whether a session belongs to a node or an agent, whose machine may keep writing after the lease expires.
+    /// Returns whether a session has a `fenced` or `replayed` lockspace open, so that its machine may keep writing
+    /// after the lease expires.
     pub(crate) fn may_write(state: &ClusterState, session: SessionId) -> bool {
         let mut open = state.lockspaces_of(session);
         open.any(|id| {
@@ -288,7 +291,8 @@ impl Fencer {
         }
         let mut turn = self.take_turn(at, dead.session, servers).await?;
         let (_, checked) = machine.check(self.time_limit).await?;
-        // During the waits, the machine may have vouched for the session, or another server may have taken the lead.
+        // During the waits, the restarted machine may have attested that the session is gone, or another server may
+        // have taken the lead.
         servers.leader_for(dead.session).await?;
         let began = Instant::now();
         tracing::info!(session = dead.session.0, "{}: {machine:?}", machine.action);
@@ -519,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_matched_by_its_key_or_else_by_a_peers_name() {
+    fn a_servers_machine_is_found_by_the_server_key_or_else_by_its_host_name() {
         let (mut fencer, _dir) = fencer("", None);
         let peers = |at| BTreeMap::from([(ServerId(2), Endpoint::lossy(at))]);
         let layout = |fencer: &Fencer, at| fencer.layout(ServerId(1), &peers(at));
@@ -559,7 +563,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_agent_runs_for_a_mere_lock_holder_or_an_unclear_name() {
+    async fn no_agent_runs_unless_the_session_may_write_and_matches_exactly_one_table() {
         let (fencer, dir) = fencer("", None);
         assert_eq!(fence(&fencer, "one", 0, false).await, None);
         for (name, why) in [("one:77", "no [[fence]] table"), ("both", "both fit")] {

@@ -1,4 +1,5 @@
-//! Extracts the cause of an agent's failure from its standard error, and hides passwords in it.
+//! Extracts the cause of a fence agent's failure from its standard error, and hides passwords in it. The agents are
+//! `ClusterLabs`' Python programs that switch machines off. Most of them share one library.
 
 /// Parts of the names of options whose values are secret.
 const SECRET: [&str; 7] = [
@@ -11,7 +12,8 @@ const SECRET: [&str; 7] = [
     "_kg",
 ];
 
-/// A shorter secret is hidden only if it is a whole word, because it may also occur inside other words.
+/// The minimum length at which a secret, or a piece of one, is hidden wherever it occurs. A shorter secret is hidden
+/// only as a whole word, because it may also occur inside other words.
 const PIECE_BYTES_MIN: usize = 4;
 
 const HIDDEN: &str = "(hidden)";

@@ -1,5 +1,5 @@
-//! Decides whether the leader may switch a machine off. **No server switches off its own machine, and no fence costs
-//! the majority that has to record it.**
+//! Decides whether the lock servers' Raft leader may fence (switch off) a machine, which may itself run a lock server.
+//! **No server switches off its own machine, and no fence costs the majority that has to record it.**
 //!
 //! | the machine runs | then |
 //! |---|---|
@@ -27,17 +27,19 @@ pub(super) struct Voter {
     pub(super) server: ServerId,
     /// Whether it has just answered.
     pub(super) runs: bool,
-    /// The index of its machine's table.
+    /// The index of its machine among the `[[fence]]` tables of the settings, if the machine is known.
     pub(super) machine: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
+    /// Fence, concurrently with any other fences.
     Go,
     /// Fence, but not concurrently with another fence that may take down a server.
     GoAlone,
+    /// Transfer the leadership to this server, which then fences.
     HandOver(ServerId),
-    /// The reason, for the operator.
+    /// Do not fence now. Holds the reason, for the operator.
     Wait(String),
 }
 

@@ -1,7 +1,8 @@
-//! Checks a `[[fence]]` table against its agent's *metadata*, the XML that the action `metadata` prints.
+//! Checks the options of a `[[fence]]` table in the lock server's settings against the *metadata* of its fence agent:
+//! the XML that the agent prints for the action `metadata`. A *switch* is a boolean option.
 //!
-//! **An agent's switch is off only if it is left out.** Since version 4.7, `ClusterLabs`' library stores `name=0` like
-//! `name=1`, and nearly all agents only ask whether a switch is stored.
+//! **An agent's switch is off only if it is left out.** Since version 4.7, the library that `ClusterLabs`' agents share
+//! stores `name=0` like `name=1`, and nearly all agents only ask whether a switch is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ const HARMFUL: [&str; 2] = ["ssl_insecure", "missing_as_off"];
 /// Further switches that the library's agents never turn off if they are on by default.
 const STUCK: [&str; 3] = ["ssl", "ssh", "instance_filtering"];
 
-/// With any of these, an agent exits with 0 and leaves the machine on.
+/// With any of these options, an agent exits with 0 and leaves the machine on.
 const NO_FENCE: [&str; 4] = ["action", "option", "help", "version"];
 
 /// Parts of the names of options that do not select a machine.
@@ -43,13 +44,14 @@ struct Parameter {
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) options: Vec<(String, String)>,
-    /// Mistakes that fail only `try-fence`. The metadata may be incomplete, and that must not block a working fence.
+    /// Mistakes that fail only the command `dlm-server try-fence`. The metadata may be incomplete, and that must not
+    /// block a working fence.
     pub(super) doubts: Vec<String>,
 }
 
 impl Metadata {
     pub(super) fn parse(text: &str) -> Self {
-        // A wrapper may print lines of its own around it.
+        // A wrapper script may print lines of its own around the XML.
         let (start, end) = (
             text.find("<resource-agent"),
             text.rfind("</resource-agent>"),
@@ -110,7 +112,7 @@ impl Metadata {
             let value = match switch {
                 Some(false) if !parameter.is_some_and(Parameter::is_on_by_default) => continue,
                 Some(false) => {
-                    // Only the library has this action.
+                    // Only agents that use the library have this action.
                     if self.actions.contains("manpage") {
                         let why =
                             format!("cannot turn `{name}` off; remove it, or use another agent");

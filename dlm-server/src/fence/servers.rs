@@ -1,4 +1,5 @@
-//! The operations that a fence needs from the lock servers: finding their machines, and handing over the lead.
+//! The interface through which fencing asks the cluster of lock servers which machines they run on, and hands over the
+//! Raft leadership. Fencing needs both, so that it switches off neither the leader nor the majority.
 
 use std::fmt;
 use std::net::IpAddr;

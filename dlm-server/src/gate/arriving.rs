@@ -1,4 +1,5 @@
-//! The read side of a gate. Depending on the faults, incoming bytes pass, stay unread, are delayed or are dropped.
+//! The read side of a *gate*, the wrapper around a lock server's socket that injects network faults for tests.
+//! Depending on the active faults, incoming bytes pass, stay unread, are delayed or are dropped.
 
 use std::io;
 use std::pin::{Pin, pin};

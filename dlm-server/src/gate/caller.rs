@@ -1,4 +1,5 @@
-//! Identifies the peer of an accepted connection.
+//! Lets a gRPC service of the lock server say who is at the other end of an accepted connection, so that the network
+//! faults injected for that peer apply to the connection. A *member* is a server or a session.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,8 +61,8 @@ impl Caller {
 
     /// Identifies the peer. From now on, faults between that member and this server apply to the connection.
     ///
-    /// A service calls this as soon as it has read the name, and before it acts on the message. The call waits while a
-    /// fault would have blocked that message.
+    /// A service calls this as soon as it has read the peer's name from a message, and before it acts on the message.
+    /// The call waits while a fault would have blocked that message.
     ///
     /// # Errors
     /// [`CallerLost`] if a fault would have dropped the message.

@@ -1,4 +1,5 @@
-//! Puts dialled and accepted connections behind a gate.
+//! Wraps the lock server's dialled and accepted connections in *gates*: socket wrappers that block, delay or drop bytes
+//! while a network fault is injected.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,5 @@
-//! A queue of delayed bytes. Each chunk has a due time, and chunks stay in order.
+//! A queue for the bytes that an injected network fault delays on a connection. Each chunk has a due time, and chunks
+//! stay in order.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! One connection's view of the fault table: its two ends, and the faults that currently apply.
+//! Network fault injection, as one connection of a lock server sees it: which two *members* (servers or sessions) it
+//! joins, and which of the injected faults apply to it now.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -76,12 +77,12 @@ impl Link {
         lost && self.outgoing() != Passage::Lost && self.arriving() != Passage::Lost
     }
 
-    /// Returns a stream of changes to the faults. It ends when the gates are dropped.
+    /// Returns a stream of changes to the faults. It ends when the server drops its fault table.
     pub(super) fn changes(&self) -> WatchStream<Faults> {
         WatchStream::from_changes(self.faults.clone())
     }
 
-    /// Waits until `is_so` holds, rechecking whenever the faults change. Waits forever if the gates are dropped first.
+    /// Waits until `is_so` holds, rechecking whenever the faults change. Waits forever if the table is dropped first.
     pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
         let mut faults = self.faults.clone();
         loop {
@@ -95,7 +96,7 @@ impl Link {
         }
     }
 
-    /// Tries to get a permit to keep the socket open until the peer may see the close.
+    /// Tries to get a permit to keep a dropped socket open, for as long as a fault must hide the close from the peer.
     pub(super) fn leave(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.left).try_acquire_owned().ok()
     }

@@ -1,10 +1,11 @@
-//! Network fault injection: a gate in every connection, below HTTP/2 and TLS.
+//! Network fault injection for testing a cluster of lock servers. Every connection gets a *gate*: a wrapper around its
+//! socket, below HTTP/2 and TLS, that applies the faults which an operator has injected.
 //!
 //! Like a real cut, an injected one causes silence and does not close the connection. The protocols above get no
 //! notice. Their bytes are blocked, delayed or dropped (`gated.rs`, `outgoing.rs`, `arriving.rs`), as a pure table
 //! decides (`table.rs`). Each end of a link enforces a fault independently: for traffic from A to B, A does not write
-//! and B does not read. Between servers, both ends do this. A session has no gate, and the server's is enough. Only one
-//! end adds a delay: the sender between servers, and the server on a session's link.
+//! and B does not read. Between servers, both ends do this. A client has no gate, so the server's gate does it all.
+//! Only one end adds a delay: the sender between servers, and the server on a session's link.
 //!
 //! The peer of an outgoing connection is the server that was dialled. An accepted connection is anonymous until its
 //! peer identifies itself (`Caller::is` in `caller.rs`), and the first identification is final. No fault applies before
@@ -92,7 +93,7 @@ impl Gates {
         self.0.is_some()
     }
 
-    /// Injects a fault on this server only, ignoring `here_only`. Does nothing without gates.
+    /// Injects a fault on this server only, even if `here_only` is false. Does nothing without gates.
     pub fn inject(&self, injection: Injection) -> Result<(), FaultsFull> {
         let outputs = self.step(FaultInput::Inject(injection));
         let mut refused = outputs.iter().filter_map(|output| match output {

@@ -1,5 +1,5 @@
-//! The write side of a gate. Without a fault, bytes go straight to the socket. Otherwise they go into a queue, which a
-//! separate task, the pump, drains.
+//! The write side of a *gate*, the wrapper around a lock server's socket that injects network faults for tests. Without
+//! a fault, bytes go straight to the socket. Otherwise they go into a queue, which a separate task, the pump, drains.
 
 use std::future::poll_fn;
 use std::io;

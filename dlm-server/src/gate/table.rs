@@ -1,4 +1,5 @@
-//! A pure table of which links are cut, delayed or lossy, and until when. Each step is given the time.
+//! The table of the network faults that are injected into a lock server: which links between servers and sessions are
+//! cut, delayed or lossy, and until when. It does no I/O, and each step is given the time.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,8 @@ use dlm_core::Tick;
 use glockwork_proto::fault_injection::{ActiveFault, Fault, FaultKind, Healing, Injection, Member};
 use thiserror::Error;
 
-/// The most faults at a time, counting each direction separately. They are scanned for every chunk of bytes. Splitting
-/// the largest cluster in half needs a few hundred.
+/// The maximum number of active faults, counting each direction separately. They are scanned for every chunk of bytes.
+/// Splitting the largest cluster in half needs a few hundred.
 pub const FAULTS_MAX: usize = 1024;
 
 /// The injection would exceed [`FAULTS_MAX`].

@@ -1,11 +1,12 @@
-//! The ages of sessions, as the leader counts them. A fence needs them to tell a dead session's process from a
-//! later one of the same name.
+//! The ages of sessions, as the lock servers' leader counts them. A fence command that kills a dead session's process
+//! needs the age, to tell that process from a later one of the same name.
 
 use std::collections::BTreeMap;
 
 use dlm_core::cluster::{ClusterState, Death, SessionPhase, Timing};
 use dlm_core::{SessionId, Tick};
 
+/// The times that a fence command is given about a dead session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionAge {
     /// A lower bound on the time since the session joined. A younger process is not the session's.
@@ -22,12 +23,12 @@ pub(super) struct Ages(BTreeMap<SessionId, Known>);
 struct Known {
     /// When this leader first saw the session.
     seen: Tick,
-    /// Its known age at that time.
+    /// A lower bound on the session's age at the time `seen`.
     before_us: u64,
     lease_us: u64,
     /// When this leader first saw that it was dead.
     dead: Option<Tick>,
-    /// Whether its lease had run out then.
+    /// Whether it died because its lease expired, and not for another reason, such as an eviction.
     ran_out: bool,
 }
 

@@ -1,9 +1,10 @@
-//! The masters' run queues, and the budget of one step.
+//! The queues of lock work that a server has put off, and the budget of one step of its state machine. A *slot* is a
+//! shard of the resources, and a *master* is the lock table of one slot on this server, with its own run queue.
 //!
 //! **Nothing is served or granted while the server's own lease does not hold, and no step is long enough to cost
 //! a lease.** All work for masters passes here, first in, first out for each slot. It waits while the lease does
 //! not hold, after the step has used its budget, and while its master has work on many locks left that could
-//! change the answer. So no client sees a half-ended session: a request for one of its locks waits for that
+//! change the answer. So no client sees a half-ended session: a request for a lock of that session waits for the lock's
 //! slot, which then goes before the others.
 //!
 //! Session events concern every master. They are stored once, and each master counts how many it has taken.
@@ -32,7 +33,7 @@ pub(super) struct Backlog {
     forgotten: usize,
     /// Masters whose memory has to be freed.
     dropped: Vec<SlotMaster>,
-    /// False only if nothing at all waits.
+    /// Whether any work may be pending. If false, none is.
     pub(super) any: bool,
     /// The last master to have a turn: among those with queued work, and among all.
     turns: [Option<Key>; 2],
@@ -45,9 +46,9 @@ pub(super) struct Backlog {
 /// Work that only waits for the lease or for its turn.
 #[derive(Debug)]
 pub(super) struct RunQueue {
-    /// Includes the events from before the master began.
+    /// How many session events the master has taken. Those from before it began count as taken.
     events_taken: usize,
-    /// Each with the number of events that came before it.
+    /// The queued work, each item with the number of session events that came before it.
     pub(super) works: VecDeque<(usize, Work)>,
 }
 
@@ -179,7 +180,7 @@ impl ServerMachine {
         backlog.any = !backlog.dropped.is_empty() || !all.values().all(|it| backlog.is_idle(it));
     }
 
-    /// Runs the masters round robin. With `awaited`, only those that have queued work.
+    /// Runs the masters round robin. If `awaited` is set, runs only the masters that have queued work.
     fn take_turns(&mut self, awaited: bool, until: u64, out: &mut Vec<Output>) {
         let turn = usize::from(!awaited);
         let behind = self.masters.all.iter().filter(|(_, it)| {

@@ -1,7 +1,8 @@
-//! Clients' calls to the cluster.
+//! Handles clients' calls to the cluster of lock servers: joining, keepalives, opening lockspaces, administration, and
+//! fetching the slot map, which says which server masters each slot (a shard of the resources).
 //!
-//! The leader appends them to the log and answers when they are applied. Other servers redirect to the leader.
-//! They relay keepalives, because a client may be unable to reach the leader.
+//! The leader appends most calls to the Raft log and answers when they are applied. Other servers redirect to the
+//! leader. They relay keepalives to it, because a client may be unable to reach the leader.
 
 use dlm_core::Tick;
 use dlm_core::call::{Call, CallAnswer, CallId};
@@ -22,7 +23,7 @@ pub(super) enum ReplyTo {
     Client(CallId),
     /// A client that called another server.
     Relay(ServerId, CallId),
-    /// A server that renewed its lease, and when it sent that.
+    /// A server that renewed its lease, and the time at which it sent the renewal.
     Server(ServerId, Tick),
 }
 
@@ -91,7 +92,7 @@ impl ServerMachine {
     ///
     /// A wrong nonce is wrong on every server. An unknown session is refused only by a leader that has applied
     /// all entries of earlier leaders, because no client learns a session id before its entry is applied. Until
-    /// then the client retries. A keepalive is checked again after its round.
+    /// then the client retries. A keepalive is checked again after the quorum round that confirms the leader.
     fn refuses(&self, asked: &Call) -> Option<CallAnswer> {
         let (session, nonce) = asked.says_to_be()?;
         match self.state.sessions().get(&session) {
@@ -145,7 +146,7 @@ impl ServerMachine {
         }
     }
 
-    /// Returns where clients find the leader.
+    /// Returns the leader's address for clients.
     #[must_use]
     pub fn leaders_endpoint(&self) -> Option<Endpoint> {
         let leader = self.state.servers().get(&self.leader?)?;
@@ -223,8 +224,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the minimum log index of a session's slot map. If this were the last log entry, every join would make
-    /// all sessions fetch the map.
+    /// Returns the log index that a session's copy of the slot map must have reached to be current. If this were the
+    /// index of the last entry, every join would make all sessions fetch the map.
     fn map_index(&self, session: SessionId) -> LogIndex {
         match (&self.coordinator, self.state.sessions().get(&session)) {
             (Some(coordinator), Some(known)) => coordinator.map_index.max(known.joined),

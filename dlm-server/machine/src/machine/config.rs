@@ -1,4 +1,5 @@
-//! The machine's configuration and limits.
+//! The configuration and limits of one lock server's state machine. A *slot* is a shard of the resources. It has its
+//! own lock table, and can move to another server.
 
 use dlm_core::cluster::{Endpoint, Timing};
 use dlm_core::{Limits, ServerId};
@@ -18,12 +19,14 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// Whether a fence command is configured.
     pub fence_command: bool,
-    /// Seeds the tables' hashes and the nonces of later incarnations.
+    /// Seeds the lock tables' hashes, and the nonces with which the process announces itself again after it was
+    /// declared lost.
     pub seed: u64,
 }
 
-/// The limit on a session's unacknowledged events plus its waiting operations and claims. A client acknowledges
-/// a few times a second, and a node that drops its whole cache gets this many replies at once.
+/// The limit on a session's unacknowledged events plus its waiting operations and claims (locks that it reports to
+/// rebuild a lost table). A client acknowledges a few times a second, and a node that drops its whole cache gets this
+/// many replies at once.
 pub const EVENTS_KEPT_MAX: usize = 1 << 16;
 
 /// The limit on a session's operations that wait for one slot to be served. The server never accepts more from a

@@ -1,9 +1,11 @@
-//! The leader's duties beside replication: it times all leases, and starts fences, replays and moves.
+//! The duties of the lock servers' Raft leader beside replication: it times all leases, and starts the fences of dead
+//! sessions, the replays of their journals, and the moves of slots (shards of the resources) between servers. A *quorum
+//! round* is Raft's read-index check that this server still leads.
 //!
 //! The leader acknowledges a renewal, even its own, only after a quorum round that began after the renewal
 //! arrived. So a deposed leader, or one that resumes after a pause, renews nothing. A round covers all renewals
 //! since the previous one began. Rounds travel with Raft's heartbeats, because every frame wakes a server. Only a
-//! server's first or repeated renewal starts one at the next tick.
+//! server's first or repeated renewal starts a round at the next tick.
 //!
 //! Deadlines are local to this leader: the holder's own lease, from the election or the last renewal. The
 //! previous leader gets only the rest of its old lease, unless it asks for a renewal in time. Deadlines count
@@ -29,14 +31,15 @@ use crate::replica::Context;
 /// The time after which a proposal that was not applied is repeated.
 const PROPOSE_AGAIN_US: u64 = 500_000;
 
-/// The leader reads the clock after at most this many ticks. A longer gap counts as only one tick more.
+/// The longest planned sleep of the leader, in ticks. A longer gap between two readings of the clock counts against
+/// leases only as this many ticks plus one.
 const SLEEP_TICKS_MAX: u64 = 5;
 
 /// The same limit for a leader that is the only server, and so sends no heartbeats.
 const SLEEP_TICKS_ALONE_MAX: u64 = 21;
 
-/// How many sessions the leader declares dead in a tick, and how many fenced. Every server applies a tick's entries in
-/// one step, which has to stay short if thousands die at once.
+/// The maximum number of sessions that the leader declares dead in one tick, and of those that it declares fenced.
+/// Every server applies a tick's entries in one step, which has to stay short if thousands die at once.
 const DEATHS_PER_TICK_MAX: usize = 32;
 
 /// How many fence commands the leader starts in a tick: starting one holds its thread for a millisecond or so.
@@ -60,14 +63,15 @@ pub(super) enum Renewal<R> {
     },
 }
 
+/// An action that the coordinator asks the server to carry out. `R` identifies the recipient of a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Duty<R> {
-    /// Ask the quorum, under this context.
+    /// Start a quorum round with this id.
     Round(Context),
     Acknowledge(Renewal<R>),
     /// The session is dead, or the server is lost.
     Deny(Renewal<R>),
-    /// Put this into the log.
+    /// Append this command to the log.
     Propose(Command),
     /// Run the fence command for a dead session.
     Fence(SessionId, SessionAge),
@@ -85,11 +89,13 @@ pub(super) struct Coordinator<R> {
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
+    /// The end of each server process's lease.
     servers: BTreeMap<Incarnation, Tick>,
     /// The renewal period of the running server with the shortest lease.
     renewal_us: u64,
     /// The previous leader and its lease, until it asks for a renewal.
     suspect: Option<(Incarnation, u64)>,
+    /// The end of each session's lease.
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
     sessions_safe_until: Tick,
@@ -98,6 +104,7 @@ pub(super) struct Coordinator<R> {
     /// No slot has changed after this entry.
     pub(super) map_index: LogIndex,
     ages: Ages,
+    /// The renewals that wait for the next round.
     arrived: Vec<Renewal<R>>,
     /// When each server's last renewal arrived.
     asked: BTreeMap<Incarnation, Tick>,
@@ -113,7 +120,9 @@ pub(super) struct Coordinator<R> {
     /// Sessions whose fence succeeded but is not in the log yet, so that the command runs only once.
     fenced: BTreeSet<SessionId>,
     fence_after: BTreeMap<SessionId, Tick>,
+    /// The deadline of each replay, by dead session, lockspace and replaying session.
     replays: BTreeMap<(SessionId, LockspaceId, SessionId), Tick>,
+    /// The deadline by which each moving slot's table must reach its new server.
     arrivals: BTreeMap<(SlotId, Epoch), Tick>,
     /// The log index at which the state was last scanned.
     scanned: Option<LogIndex>,
@@ -191,7 +200,7 @@ impl<R: Copy> Coordinator<R> {
         self.suspect = Some((incarnation, lease_us));
     }
 
-    /// Returns a process's lease. That of an older server is the same as this one's.
+    /// Returns the length of a server process's lease. An older version announces none, and gets this server's.
     fn server_lease_us(&self, incarnation: Incarnation, state: &ClusterState) -> u64 {
         let announced_us = state.server_lease_us(incarnation);
         announced_us.unwrap_or(self.timing.server_lease_us)
@@ -504,8 +513,8 @@ impl<R: Copy> Coordinator<R> {
         for (session, by) in done.into_iter().take(DEATHS_PER_TICK_MAX) {
             self.propose_fenced(now, session, by, duties);
         }
-        // The longest wait first, so that fences that keep failing hold up no other. Then in the order of death, so
-        // that a new leader begins with the fence that may have switched off its predecessor.
+        // Start the fence that has waited longest first, so that failing fences hold up no others. Break ties in the
+        // order of death, so that a new leader begins with the fence that may have switched off its predecessor.
         due.sort_unstable();
         let room = FENCES_PER_TICK_MAX.min(FENCES_MAX - self.fencing.len());
         for (.., session) in due.into_iter().take(room) {

@@ -1,4 +1,6 @@
-//! Applies the effects of a log entry to this server's masters and streams.
+//! Applies the effects of a Raft log entry to this lock server's masters and to its sessions' streams. A *slot* is a
+//! shard of the resources, and a *master* holds one slot's lock table. A slot's *epoch* rises with each move, and the
+//! *slot map* tells clients which server has each slot.
 
 use dlm_core::cluster::{Effect, Master, Origin, Replay};
 use dlm_core::link::{FromServer, MasterPlace, PlaceOrigin, SlotMap, SlotPlace, StreamRefusal};
@@ -77,8 +79,9 @@ impl ServerMachine {
             Effect::FenceFailed { session, failures } => {
                 self.log_if_running(Notice::FenceFailed { session, failures }, out);
             }
-            // The order itself comes in a keepalive reply, because only a freshly confirmed leader knows that it is
-            // still valid. A replay after the locks were granted to other sessions would destroy their writes.
+            // The order to replay a dead session's journal comes in a keepalive reply, because only a freshly confirmed
+            // leader knows that it is still valid. A replay after the locks were granted to other sessions would
+            // destroy their writes.
             Effect::ReplayWanted(Replay { by: Some(by), .. }) => {
                 self.streams
                     .send_unacknowledged(by, FromServer::KeepAliveWanted, out);

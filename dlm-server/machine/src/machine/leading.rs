@@ -1,5 +1,5 @@
-//! The leader's side of a server: it carries out the coordinator's duties and appends other servers' proposals
-//! to the log.
+//! What a lock server does while it is the Raft leader: it carries out the duties that its coordinator decides on
+//! (answering lease renewals, running fences), and appends other servers' proposals to the log.
 
 use dlm_core::ServerId;
 use dlm_core::cluster::{Command, Name};
@@ -12,7 +12,8 @@ use super::membership::{LAG_MAX, role_of};
 use super::message::{Notice, Output, Proposal};
 use crate::replica::{self, Context, Event};
 
-/// How long after its own start a leader waits for the others' announcements. A client tries to join for longer.
+/// How long after its own start a leader waits for the other servers to announce themselves in the log. A client keeps
+/// trying to join for longer than this.
 const ANNOUNCEMENTS_US: u64 = 5_000_000;
 
 impl ServerMachine {
@@ -89,8 +90,9 @@ impl ServerMachine {
         self.carry_out(duties, out);
     }
 
+    /// Does the leader's work of one tick, if this server leads.
     pub(super) fn lead(&mut self, out: &mut Vec<Output>) {
-        // The leader acknowledges no renewal meanwhile, so it must not count that time against the others.
+        // The leader acknowledges no renewal while it waits for its disk, so that time must not count against leases.
         if self.replica.rounds_wait_for_disk() {
             return;
         }
@@ -167,7 +169,7 @@ impl ServerMachine {
         Context(self.contexts)
     }
 
-    /// Takes a server's proposal. If this server does not lead, the sender repeats it.
+    /// Appends another server's proposal to the log. A non-leader ignores it, and the sender repeats it.
     pub(super) fn wanted(&mut self, from: ServerId, proposal: Proposal) {
         if self.coordinator.is_none() {
             return;

@@ -1,13 +1,14 @@
-//! This server's own lease, without which it grants nothing.
+//! A lock server's own lease from the Raft leader, without which it grants nothing.
 //!
 //! **A server serves only while its lease holds, by its own clock, counted from when it sent the renewal that the
-//! leader acknowledged.** The leader acknowledges after a quorum round and counts from then, so it reassigns the slots
-//! only after this server has stopped. [`Timing`] has the arithmetic.
+//! leader acknowledged.** The leader acknowledges after a quorum round and counts from then, so it reassigns this
+//! server's resources only after this server has stopped. [`Timing`] has the arithmetic.
 
 use dlm_core::cluster::Timing;
 use dlm_core::{Incarnation, Tick};
 
-/// A shorter time without the lease is an election or a busy moment, which clients hardly notice.
+/// The shortest time without the lease that counts as an outage. A shorter gap is an election or a busy moment, which
+/// clients hardly notice.
 const OUTAGE_US_MIN: u64 = 1_000_000;
 
 #[derive(Debug)]
@@ -20,7 +21,7 @@ pub(super) struct Lease {
     pub(super) renew_at: Tick,
     /// When the lease began, or came back after an outage.
     pub(super) steady_since: Tick,
-    /// The state at the last call of [`Lease::ran_out`].
+    /// Whether the lease held at the last call of [`Lease::ran_out`].
     held: bool,
 }
 
@@ -53,7 +54,7 @@ impl Lease {
         std::mem::replace(&mut self.held, holds) && !holds
     }
 
-    /// Returns whether to send a renewal now. While the lease does not hold, one is due at every tick.
+    /// Returns whether to send a renewal now. While the lease does not hold, a renewal is due at every tick.
     pub(super) fn due(&mut self, now: Tick) -> bool {
         if now < self.renew_at {
             return false;
@@ -79,7 +80,8 @@ impl Lease {
         self.renew_at = Tick(0);
     }
 
-    /// Extends the lease from the time at which the renewal was `sent`. Ignores other incarnations.
+    /// Extends the lease from the time at which the renewal was `sent`. Ignores a renewal for another incarnation (run)
+    /// of this server.
     pub(super) fn renewed(&mut self, ours: Option<Incarnation>, of: Incarnation, sent: Tick) {
         if ours == Some(of) {
             if self

@@ -1,4 +1,6 @@
-//! Applies log entries and snapshots to the state, and derives this process's incarnation from it.
+//! Applies Raft log entries and snapshots to a lock server's copy of the cluster state. From that state the process
+//! learns its *incarnation*: the number that the log gives it when it announces itself. If the cluster declares it
+//! *lost*, because its lease expired, it starts over as a new incarnation.
 
 use dlm_core::LogIndex;
 use dlm_core::call::CallAnswer;
@@ -72,8 +74,8 @@ impl ServerMachine {
         }
     }
 
-    /// Replaces the state with a snapshot. The tables have missed the events before it, so an announced process
-    /// drops them and starts a new incarnation.
+    /// Replaces the state with a snapshot. The lock tables have missed the events before the snapshot, so an announced
+    /// process drops them and starts a new incarnation.
     fn restore(&mut self, index: LogIndex, bytes: &[u8], out: &mut Vec<Output>) {
         // The snapshot at startup is not worth a log line.
         let was_behind = self.state.applied() > LogIndex(0);
@@ -106,7 +108,7 @@ impl ServerMachine {
         self.answer(whom, CallAnswer::NotLeader(endpoint), out);
     }
 
-    /// Returns the number under which the state knows this process as running.
+    /// Returns the incarnation under which the state lists this process as running.
     fn known(&self) -> Option<dlm_core::Incarnation> {
         let process = self.state.servers().get(&self.config.server)?.process()?;
         (process.nonce == self.lease_settings.nonce(self.nonce)).then_some(process.incarnation)

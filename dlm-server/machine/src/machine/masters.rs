@@ -1,4 +1,6 @@
-//! The slots that this server masters: how an operation finds its slot's master, and when it has to wait.
+//! Routes lock operations to this server's masters, and the masters' outputs to the sessions. A *slot* is a shard of
+//! the resources, and a *master* holds its lock table for one *epoch*, which rises whenever the slot is reassigned. A
+//! new master gets the table from the previous one (an *image*), or rebuilds it from the locks that sessions *claim*.
 //!
 //! While the server's lease does not hold, work waits (`backlog.rs`). Only `NOQUEUE` operations fail at once,
 //! which changes nothing. Outputs of a step that ran under the lease stay valid.
@@ -43,6 +45,7 @@ pub(super) struct Masters {
     pub(super) purges: BTreeMap<OrderId, Purge>,
     /// Sessions that masters want evicted.
     pub(super) evict: BTreeMap<SessionId, Death>,
+    /// Masters that are running out of fencing tokens, and so need a new epoch.
     pub(super) tokens_low: BTreeSet<Key>,
 }
 
@@ -94,7 +97,7 @@ impl Work {
 }
 
 impl Masters {
-    /// Returns whether a master was in an initial phase at the last tick, or has begun since.
+    /// Returns whether a master was still recovering or receiving its table at the last tick, or was created since.
     pub(super) fn any_begins(&self) -> bool {
         !self.begun.is_empty()
     }
@@ -130,8 +133,8 @@ impl ServerMachine {
         }
     }
 
-    /// Fails an operation that may not wait for the lease. It waits anyway if it may have been applied
-    /// before, or if its lock's mode is unknown.
+    /// Fails a try (a `NOQUEUE` operation), which may not wait for the lease. It waits anyway if it may have been
+    /// applied before, or if its lock's mode is unknown.
     fn try_fails(&self, key: Key, operation: &Operation) -> Option<Done> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -182,7 +185,7 @@ impl ServerMachine {
             PhaseName::Recovering => operation.as_try().is_none(),
             PhaseName::Serving | PhaseName::Leaving | PhaseName::Broken => false,
         };
-        // These two go to all masters, and their answer is the same for an unknown session.
+        // These two bulk operations go to all masters, and their answer is the same for an unknown session.
         let broadcast = matches!(
             operation.action,
             Action::Bulk(BulkOperation::OwnerEnded { .. } | BulkOperation::PurgeOrphans { .. })
@@ -304,7 +307,7 @@ impl ServerMachine {
                     self.proposals.hurry();
                 }
                 SlotOutput::Serving => {
-                    // **A master proposes that it serves, after recovery and after arrival.**
+                    // **Once its table is recovered or has arrived, a master proposes to log that it serves.**
                     self.proposals.hurry();
                     self.record_service(key);
                     self.release_served(key);

@@ -1,8 +1,8 @@
-//! Adding and removing servers.
+//! Adds servers to the cluster of lock servers, and removes them. The Raft leader does this in steps.
 //!
-//! Two lists define the cluster: Raft's members, which decide what is committed, and the state's servers, which
-//! have addresses and slots. A call changes one list and leaves no other record. The next step follows from both
-//! lists, so any leader can continue the work of a lost one.
+//! Two lists define the cluster: Raft's members, which decide what is committed, and the replicated state's servers,
+//! which have addresses and slots (shards of the resources). A call changes one list and leaves no other record. The
+//! next step follows from both lists, so any leader can continue the work of a lost one.
 //!
 //! | role in Raft's members | role in the state | next step |
 //! |---|---|---|
@@ -30,29 +30,30 @@ use super::message::{Notice, Output};
 use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
 use crate::replica::{Context, Dropped, Event};
 
-/// A server is announced, and gets a vote, once it lacks at most this many entries. It can catch up on so few
-/// without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
+/// The leader logs a server's announcement, and gives it a vote, once it lacks at most this many entries. It can catch
+/// up on so few without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
 pub(super) const LAG_MAX: u64 = 8;
 
+/// A caller's request that waits for a change of Raft's members.
 #[derive(Clone, Debug)]
 pub(super) enum Asked {
-    /// The state's entry follows when Raft's change is applied.
+    /// Adds a server. It is added to the state once Raft's change is applied.
     Add {
         server: ServerId,
         identity: ServerIdentity,
         peer_endpoint: Endpoint,
         whom: ReplyTo,
     },
-    /// For a member that the state does not know.
+    /// Removes a Raft member that the state does not list.
     Remove { whom: ReplyTo },
 }
 
 /// The leader's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The state follows the members.
+    /// Update the state to match Raft's members.
     Propose(Command),
-    /// The members follow the state.
+    /// Change Raft's members to match the state.
     Change(MemberChange),
     /// Transfer the leadership.
     HandOver(ServerId),
@@ -138,7 +139,7 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
         })
     }
 
-    /// Returns whether most voters without this one run.
+    /// Returns whether a majority of the other voters is running.
     fn can_do_without(&self, server: ServerId) -> bool {
         if !self.votes(server) {
             return true;

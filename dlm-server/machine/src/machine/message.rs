@@ -1,4 +1,6 @@
-//! The inputs and outputs of the server's machine.
+//! The inputs and outputs of a lock server's state machine, and the notices that it logs. A *slot* is a shard of the
+//! resources, and its *epoch* rises whenever the slot is reassigned. An *order* is a request from an operator or from
+//! the deadlock search. An *incarnation* is the number under which the cluster knows a server process.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{Death, Endpoint, FenceOutcome, Name};
@@ -111,7 +113,7 @@ const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Output>() <= 128);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u64);
 
-/// The result of an order.
+/// The result of an order: of `Input::EndWait` or `Input::PurgeOrphans`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ordered {
     WaitEnded,
@@ -136,7 +138,7 @@ pub enum OrderRefusal {
     NotMaster,
     #[error("there is no such session (any more)")]
     NoSuchSession,
-    /// Its orphans go when the session is purged.
+    /// The session is dead. Its orphans are released together with its other locks.
     #[error("the session is dead; its locks are released when it is fenced")]
     SessionDead,
     #[error("there is no such lockspace (any more)")]
@@ -178,7 +180,7 @@ pub enum Notice {
         /// The number of failures so far.
         failures: u32,
     },
-    /// A master evicts a session for wrong or missing claims.
+    /// A master evicts a session that reported its locks wrongly, or not at all, while a lost table was rebuilt.
     Evicts {
         session: SessionId,
         slot: SlotId,
@@ -202,7 +204,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Returns the session that it is about, if it is about one.
+    /// Returns the session that the notice concerns, if any.
     #[must_use]
     pub const fn session(&self) -> Option<SessionId> {
         match self {

@@ -1,4 +1,6 @@
-//! A whole server of the cluster, as one machine without I/O.
+//! One lock server of the cluster, as a state machine without I/O. It keeps a replica of the Raft log, from which the
+//! cluster's state follows, and serves clients' lock operations. The resources are sharded into *slots*, and a *master*
+//! holds the lock table of one slot.
 //!
 //! ```text
 //!   time, peers, calls, streams ──► step ──► persist, send, answer, stream
@@ -201,7 +203,7 @@ impl ServerMachine {
         self.lease.from = time;
     }
 
-    /// Notes that an older server of the cluster runs with the same leases as this one, so that the sessions of such
+    /// Notes that a server of an older version in the cluster uses the same leases as this one, so the sessions of such
     /// servers have that lease. Call it before the first step.
     pub const fn inherits_leases(&mut self) {
         self.lease_settings.are_inherited = true;
@@ -220,7 +222,7 @@ impl ServerMachine {
         self.wanted_lease_us = 0;
     }
 
-    /// Offers the lead to another voter, if this server has it. Only a change of [`leader`](Self::leader) shows success.
+    /// Offers the lead to another voter, if this server leads. Only a change of [`leader`](Self::leader) shows success.
     pub fn hand_over(&mut self, now: Tick, to: ServerId, out: &mut Vec<Output>) {
         self.events.push_back(Event::TransferLeader { to });
         self.step_all(now, [], out);
@@ -312,7 +314,7 @@ impl ServerMachine {
         &self.replica
     }
 
-    /// Returns the number of this process, if the log has given it one.
+    /// Returns the number that the log gave this process when it announced itself, if it has one yet.
     #[must_use]
     pub const fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation
@@ -355,12 +357,12 @@ impl ServerMachine {
         let (Some(incarnation), Some(leader)) = (self.incarnation, self.leader) else {
             return;
         };
-        // A master that cannot apply the log serves no new session: its slots are better off elsewhere.
+        // A server whose disk lags cannot apply the log or serve new sessions, so it lets its slots go elsewhere.
         if !self.replica.disk_lags() && self.lease.due(self.now) {
             let sent = self.now;
             let renew = PeerMessage::Renew { incarnation, sent };
             if leader == self.config.server {
-                // Its round starts in this very tick, which saves an idle leader a wakeup.
+                // The quorum round for this renewal then starts in the same tick, which saves an idle leader a wakeup.
                 self.peer(leader, renew, out);
             } else {
                 self.send(leader, renew, out);

@@ -1,11 +1,12 @@
-//! A slot's table on its way between two servers.
+//! Moves the lock table of a slot (a shard of the resources) from its old master to a new one on another server. The
+//! serialized table is called an *image*, and each move raises the slot's *epoch*.
 //!
 //! The old master stops, and sends its table piece by piece as the new one asks: asking for a piece acknowledges
 //! those before it. The new master asks again until it gets a reply, since the old one may not have applied the
 //! move yet, or a message may be lost. If it takes too long the leader has the slot recovered from its clients.
 //! With the first piece comes the slot's [`ReplyCache`], so that nothing is applied twice.
 //!
-//! A slot that only gets another epoch goes the same way, from this server to itself.
+//! A slot that gets a new epoch but stays on its server is moved in the same way, from this server to itself.
 //!
 //! [`ReplyCache`]: super::reply_cache::ReplyCache
 
@@ -64,7 +65,7 @@ impl ServerMachine {
         mastered.departure = Some(departure);
         let streams = Vec::new();
         self.step_master(key, SlotInput::Leave { streams }, out);
-        // Operations that waited for tokens get `NotMaster`, and the clients resend them to the next master.
+        // Operations that waited for fencing tokens get `NotMaster`, and the clients resend them to the next master.
         self.release_served(key);
     }
 
@@ -130,8 +131,8 @@ impl ServerMachine {
         }
     }
 
-    /// Takes a piece. Without the lease it is dropped and requested again, because the last piece starts the
-    /// service.
+    /// Takes a piece of an incoming table. If this server's lease does not hold, the piece is dropped and requested
+    /// again, because the new master starts to grant locks with the last piece.
     pub(super) fn image(
         &mut self,
         from: ServerId,

@@ -1,4 +1,4 @@
-//! The log line for each [`Notice`], worded so that an operator can act on it.
+//! Formats each [`Notice`] of a lock server as a log line, worded so that an operator can act on it.
 
 use std::fmt;
 

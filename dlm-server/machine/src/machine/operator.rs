@@ -1,6 +1,7 @@
-//! Orders from the deadlock search and from operators: ending a wait, and purging orphans.
+//! Carries out two orders on a lock server: ending a wait that the deadlock search chose, and purging a session's
+//! orphan locks for an operator. A *master* holds the lock table of one *slot*, which is a shard of the resources.
 //!
-//! Neither waits for the lease. Without it the order is refused, and the search finds a lasting deadlock again.
+//! Without the server's lease, both orders are refused at once. The search then finds a lasting deadlock again.
 
 use dlm_core::deadlock::Victim;
 use dlm_core::link::Event;
@@ -155,7 +156,7 @@ impl ServerMachine {
         }
     }
 
-    /// Notifies a session of the orphans that an operator purged. Otherwise it would claim them if this master were
+    /// Notifies a session of the orphans that an operator purged. Otherwise it would reassert them if this master were
     /// lost.
     pub(super) fn report_purged(&mut self, key: Key, out: &mut Vec<Output>) {
         if let Some((_, session)) = self.masters.all.get(&key).and_then(|it| it.purge) {

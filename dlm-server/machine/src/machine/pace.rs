@@ -1,4 +1,4 @@
-//! When the machine needs its next tick, so that an idle server can sleep.
+//! Computes when the lock server's state machine needs its next tick, so that an idle server can sleep.
 //!
 //! While anything is under way, a tick is due every period. At rest only the deadlines remain: the server's own
 //! renewal, Raft's timers, and the leases that the leader counts. No sleep lasts longer than a few heartbeats, so work
@@ -27,7 +27,8 @@ impl ServerMachine {
             && !self.masters.any_begins()
             && !self.streams.spreads_map();
         let own = self.replica.rests_until().filter(|_| rests)?;
-        // A server without peers loses no renewal, so it can sleep through the two that its lease allows for that.
+        // A server without peers loses no renewal, so it can sleep through the two renewals that its lease allows to be
+        // lost.
         let spare = if self.replica.is_alone() { 2 } else { 0 };
         let spare_us = spare * self.config.timing.server_renewal_us;
         let own = own.min(self.lease.renew_at.plus(spare_us));

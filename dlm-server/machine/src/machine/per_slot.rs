@@ -1,12 +1,13 @@
-//! A map from slot and epoch to a value.
+//! A map from slot and epoch to a value, in which a lock server keeps its lock tables. A *slot* is a shard of the
+//! resources, and its *epoch* rises whenever the slot is reassigned.
 //!
-//! Every operation looks here several times. Indexing by slot takes a few instructions, whereas a search tree
+//! Every lock operation does several lookups. Indexing by slot takes a few instructions, whereas a search tree
 //! costs a tenth of the whole operation.
 
 use dlm_core::slot::SLOTS;
 use dlm_core::{Epoch, SlotId};
 
-/// Identifies a master.
+/// Identifies one slot's lock table in one epoch.
 pub(super) type Key = (SlotId, Epoch);
 
 #[derive(Debug)]

@@ -1,5 +1,6 @@
-//! This server's proposals for the log. They are derived from its state and repeated until the log has them, so
-//! they survive lost messages and lost leaders.
+//! The commands that a lock server asks the leader to put into the Raft log: that it has started, that it serves a slot
+//! (a shard of the resources), that a slot needs recovery or a new epoch, or that a session must be evicted. They are
+//! derived from the server's state and repeated until the log has them, so they survive lost messages and leaders.
 //!
 //! The first new proposal goes at once, and further ones are batched per tick. Each batch costs a log entry, and
 //! all slots of a lost server recover within milliseconds. An entry per slot would keep the disks busy for
@@ -17,6 +18,7 @@ use super::per_slot::Key;
 
 #[derive(Debug, Default)]
 pub(super) struct PendingProposals {
+    /// When to send the proposals again, even if they are unchanged.
     again: Tick,
     /// The earliest time for the next batch.
     not_before: Tick,
@@ -50,7 +52,7 @@ impl ServerMachine {
         let Some(leader) = self.leader.filter(|_| again || hurried) else {
             return;
         };
-        // The log may have them already, and a server that announced itself would be given slots.
+        // The log may have the proposals already, and a lagging server that announced itself would be given slots.
         if self.replica.disk_lags() {
             return;
         }

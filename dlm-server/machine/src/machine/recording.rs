@@ -1,4 +1,5 @@
-//! Writes the lock tables' traces into the history, with the times that locks waited and were held.
+//! Turns the changes that a lock table reports (its *traces*) into entries of the server's event history, with the
+//! times that locks waited and were held. A *swept* lock is one that was removed in bulk, as when its owner ends.
 
 use dlm_core::deadlock::{LockView, Queue};
 use dlm_core::outputs::{Change, Trace};
@@ -9,7 +10,7 @@ use super::per_slot::Key;
 use crate::history::{Entry, LockHistory, Wait};
 use crate::limits::RELEASES_TOLD_MAX;
 
-/// Records one step of a master. `by` is the session whose operation caused the step.
+/// Records the traces of one step of the lock table `key`. `by` is the session whose operation caused the step.
 pub(super) fn record(
     history: &mut LockHistory,
     now: Tick,

@@ -1,4 +1,5 @@
-//! Replies that a slot's sessions may not have received. They move with the slot.
+//! A cache of the replies that sessions may not have received. It belongs to one slot (a shard of the resources), and
+//! moves with the slot from one lock server to the next.
 //!
 //! After a planned move, clients resend every unanswered operation. Some of those were applied already: their
 //! replies are in flight, or lost with the old server. So the old master hands over each session's
@@ -29,7 +30,8 @@ struct SessionReplies {
 struct Waits {
     lock: LockId,
     serial: u64,
-    /// It came with the table: the session may yet send it again, even after it was answered here.
+    /// Whether the operation came from the previous master. If so, the session may still resend it, even after it was
+    /// answered here.
     inherited: bool,
 }
 
@@ -131,7 +133,7 @@ impl ReplyCache {
 }
 
 impl SessionReplies {
-    /// Caches a reply. The oldest goes first: a session that has sent this many more has received it.
+    /// Caches a reply. A full cache drops its oldest reply: a session that has sent so many later operations has it.
     fn answer(&mut self, op: OpId, answer: Event) {
         self.answered.insert(op, answer);
         if self.answered.len() > ANSWERED_MAX {

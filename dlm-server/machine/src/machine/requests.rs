@@ -1,7 +1,8 @@
-//! Messages from the sessions' streams.
+//! Admits the streams that sessions open to a lock server, and routes each message to the lock table of its slot (a
+//! shard of the resources).
 //!
-//! **A session that is not live in the applied state gets nothing.** An unknown one may have joined a moment
-//! ago: the client tries again.
+//! **A session gets no stream unless it is live in the log that this server has applied.** An unknown session may have
+//! joined a moment ago: the client tries again.
 
 use dlm_core::link::{
     Done, Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer, Welcome,

@@ -1,4 +1,5 @@
-//! Read-only access to the server's machine.
+//! Accessors with which the status and inspection calls read a lock server's state machine: its event history, leases,
+//! replication lag, and lock tables. A *master* holds the table of one *slot*, which is a shard of the resources.
 
 use dlm_core::cluster::Timing;
 use dlm_core::recovery::{PhaseName, SlotMaster};

@@ -1,4 +1,6 @@
-//! The sessions' streams: generations, sequence numbers and unacknowledged events.
+//! A lock server's bookkeeping for the streams over which sessions send operations and receive events. A session
+//! numbers its successive streams with a rising *generation*. The *slot map* tells it which server has each slot (a
+//! shard of the resources).
 //!
 //! - **A message from an older stream is ignored.** A newer generation ends the older stream, whose buffered messages
 //!   are recognized by their stream id and dropped.
@@ -42,9 +44,12 @@ struct MapNews {
 struct Link {
     generation: Option<u64>,
     stream: Option<StreamId>,
+    /// The number of the last message that was accepted from the session.
     last_number: u64,
     sequence: u64,
+    /// The unacknowledged events, with their sequence numbers.
     kept: VecDeque<(u64, At, Event)>,
+    /// How many of the session's operations wait for a slot to take them.
     held_back: usize,
     /// The last change of the map that was sent to the stream.
     map_index: LogIndex,
@@ -53,7 +58,7 @@ struct Link {
 /// The state of a session's connection to this server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamStatus {
-    /// Whether it has a stream here now.
+    /// Whether the session has a stream to this server now.
     pub connected: bool,
     /// How many of its messages this process has accepted.
     pub taken: u64,
@@ -129,7 +134,8 @@ impl Streams {
         }
     }
 
-    /// Checks a message's number, and consumes it if it is the next one and `fits`.
+    /// Checks a message's number, and consumes it if it is the next one and `fits` is set: the message names the right
+    /// slot.
     pub(super) fn take(&mut self, session: SessionId, number: u64, fits: bool) -> SequenceCheck {
         let Some(link) = self.sessions.get_mut(&session) else {
             return SequenceCheck::Refused(StreamRefusal::SessionUnknown);
@@ -456,7 +462,7 @@ mod tests {
     fn sequence_numbers_are_accepted_once_and_without_gaps() {
         let mut streams = Streams::default();
         open(&mut streams, 1, 5, 0);
-        // A message that does not fit may be resent with the same number.
+        // A message that names the wrong slot may be resent with the same number.
         assert_eq!(streams.take(SESSION, 1, false), SequenceCheck::Next);
         assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Next);
         assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Again);

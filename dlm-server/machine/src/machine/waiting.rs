@@ -1,4 +1,6 @@
-//! Work that is blocked, with the reason. Once it is released it goes to its master's run queue (`backlog.rs`).
+//! Holds the lock operations and other work that a server cannot process yet, by reason. Released work goes to the run
+//! queue of its *master*, which holds the lock table of one slot (a shard of the resources). A slot's *epoch* rises
+//! whenever the slot is reassigned.
 //!
 //! Blocked and queued work counts against its session's [`EVENTS_KEPT_MAX`](super::EVENTS_KEPT_MAX).
 
@@ -19,10 +21,10 @@ pub(super) enum WaitReason {
     /// The work names an epoch that this server has not applied yet.
     Epoch,
     /// The work names a lockspace that the session has not opened in this server's state, or follows such
-    /// work. The leader confirms an opening as soon as it has applied it, so a master may lag behind the
+    /// work. The leader confirms the opening as soon as it has applied that entry, so a master may lag behind the
     /// session and must not refuse at once. See [`ServerMachine::release_unopened`].
     Lockspace(SessionId),
-    /// The master is recovering, is receiving its table, or has run out of tokens. The work waits here and
+    /// The master is recovering, is receiving its table, or has run out of fencing tokens. The work waits here and
     /// not in the master, because the reply cache that comes with the table may already have its answer.
     Service,
 }
@@ -104,7 +106,7 @@ impl ServerMachine {
 
     /// Releases work whose lockspace was certainly not open when it arrived, so that the table refuses it.
     ///
-    /// That is certain after (1) the work arrives, (2) the leader acknowledges a renewal that was `sent` later,
+    /// That is certain after (1) the work arrives, (2) the leader acknowledges a lease renewal that was `sent` later,
     /// at index `applied`, and (3) this server has applied that index. The leader acknowledges after a quorum
     /// round that began later still, when it has applied all that was committed before the round. That
     /// includes every opening that any leader had confirmed to the session.
@@ -124,7 +126,7 @@ impl ServerMachine {
         });
         for (reason, key) in due.map(|(&at, _)| at).collect::<Vec<_>>() {
             let mut works = self.unblock(reason, key);
-            // The proof covers only the first: the others may have arrived after the renewal.
+            // The argument above covers only the first item: the others may have arrived after the renewal.
             if let Some(first) = works.next() {
                 self.submit(key, first, out);
             }

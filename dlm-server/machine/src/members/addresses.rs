@@ -1,4 +1,4 @@
-//! The addresses at which a server looks for the other servers.
+//! Chooses the network addresses at which a lock server tries to reach the other servers of its cluster.
 //!
 //! The log has each server's address from its last start, but a server that has moved can only record its new address
 //! after the others reach it. So there are three sources, and any of them may be the only correct one. They are tried
@@ -12,7 +12,7 @@ use dlm_core::cluster::{ClusterState, Endpoint};
 
 use crate::members::{Members, ServerIdentity};
 
-/// The most greetings that are remembered: one for each member, and one for a predecessor that still runs.
+/// The maximum number of stored greetings: for each member its own, and one from a replaced server that still runs.
 const GREETINGS_MAX: usize = 2 * SERVERS_MAX;
 
 /// The other servers' addresses from the settings and from greetings.
@@ -74,7 +74,7 @@ mod tests {
     use crate::members::Member;
 
     #[test]
-    fn the_members_greeting_comes_first_and_another_identitys_is_ignored() {
+    fn a_greeting_is_tried_first_unless_it_comes_from_a_replaced_server() {
         let (server, identity, at) = (ServerId(2), ServerIdentity(7), Endpoint::lossy);
         let voter = true;
         let members = Members::new([(server, Member { identity, voter })]);

@@ -1,4 +1,5 @@
-//! The actions that a replica emits. The caller carries them out in order.
+//! The actions that a lock server's Raft replica emits. The replica does no I/O, so its caller carries them out, in
+//! order. A *read* is Raft's read-index check, in which a quorum confirms that this server still leads.
 
 use dlm_core::{LogIndex, ServerId};
 use thiserror::Error;

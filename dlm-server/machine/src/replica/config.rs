@@ -1,4 +1,4 @@
-//! A replica's limits and timing.
+//! The limits and timing of a lock server's Raft replica.
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Timing;
@@ -20,14 +20,14 @@ pub struct Config {
     /// The same threshold, in bytes of entries.
     pub snapshot_bytes: usize,
     /// How many entries before a snapshot are kept, so that a lagging server can catch up without the snapshot. A
-    /// running server that gets a snapshot starts a new incarnation and loses its tables. So this is large: a few times
-    /// the entries of moving all slots at once.
+    /// running server that gets a snapshot has to rejoin without its lock tables. So this is large: a few times
+    /// the number of entries that it takes to move all lock tables at once.
     pub entries_kept: u64,
     /// How long a snapshot may be in flight before it counts as lost, in microseconds.
     pub snapshot_wait_us: u64,
 }
 
-/// The maximum size of an entry. Entries are cluster events, such as a session's join or a slot's move.
+/// The maximum size of an entry. Entries are cluster events, such as a session's join or a lock table's move.
 pub const PROPOSAL_BYTES_MAX: usize = 64 << 10;
 
 /// The most bytes of entries in one message, unless a single entry is larger.

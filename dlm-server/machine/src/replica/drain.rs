@@ -1,4 +1,5 @@
-//! Turns `raft`'s readies into actions, in an order that is safe to execute.
+//! Turns the `raft` crate's `Ready` batches ("readies") into the replica's actions, in an order that is safe to
+//! execute.
 //!
 //! Only this module implements the contract of `raft`'s readies. Entries, state and snapshot are written to disk in the
 //! order of the readies. A leader's messages may be sent before that write, all others only after it. An entry is
@@ -149,6 +150,7 @@ impl Replica {
         self.raw.advance_apply_to(self.applied.min(persisted));
     }
 
+    /// Wraps outgoing messages in their envelopes, and records when each snapshot is sent.
     fn close(&mut self, now: Tick, messages: Vec<raft::eraftpb::Message>) -> Vec<Sending> {
         let mut sent = Vec::with_capacity(messages.len());
         for mut message in messages {

@@ -1,8 +1,9 @@
 //! Election timeouts. They are the only randomness in Raft, and come from our own seeded generator.
 //!
-//! `raft` draws a new timeout from the thread's generator whenever its term or role changes, which would make runs
-//! impossible to replay. So the replica overwrites that timeout with ours after every operation on `raft`. Ours lasts
-//! until the role or the term changes, or until it expires, so it does not matter whether or when `raft` drew its own.
+//! The `raft` crate draws a new timeout from the thread's generator whenever its term or role changes, which would make
+//! runs impossible to replay. So the replica overwrites that timeout with ours after every operation on `raft`. Ours
+//! lasts until the role or the term changes, or until it expires, so it does not matter whether or when `raft` drew its
+//! own.
 //!
 //! **A candidate that does not win quickly asks for votes again**, because the vote was probably split: two servers
 //! timed out at the same moment, and each voted for itself. `raft` alone makes both wait a full election timeout, which
@@ -18,8 +19,10 @@ use super::log_view::LogView;
 pub(super) struct Election {
     /// The generator's state (SplitMix64, Steele, Lea and Flood 2014).
     stream: u64,
+    /// The shortest election timeout, in ticks.
     least: usize,
     timeout: usize,
+    /// The role and term for which `timeout` was drawn.
     seen: Option<(StateRole, u64)>,
     /// The candidate's retries so far (`asked`), the ticks since its last request for votes (`waited`), and the ticks
     /// between that request and the next (`again`).

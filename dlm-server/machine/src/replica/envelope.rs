@@ -1,4 +1,5 @@
-//! The envelope of a message between servers: the cluster's id, and the identities of the sender and the recipient.
+//! The envelope around each Raft message between lock servers. It has the cluster's id, and the identities of the
+//! sender and the recipient. An *identity* is a random number that a server gets when its storage is created.
 //!
 //! A server whose disk was wiped has lost its votes and the entries it acknowledged. If it is set up again under its
 //! old number, it has a new identity and is cut off. The other servers refuse its messages, because its identity is not
@@ -21,7 +22,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const _: () = assert!(
     MESSAGE_BYTES_MAX + 256 <= PEER_MESSAGE_BYTES_MAX,
-    "it fits into a frame between servers"
+    "the largest message must fit into a frame between servers"
 );
 
 /// The newest envelope format: one byte for the format; then the cluster, the sender's identity and the recipient's

@@ -1,4 +1,4 @@
-//! The inputs of a replica.
+//! The inputs of a lock server's Raft replica, which is a state machine without I/O.
 
 use dlm_core::{LogIndex, ServerId};
 
@@ -18,7 +18,7 @@ pub enum Event {
     },
     /// All writes up to this one are written, and synced if they required it.
     Persisted {
-        /// The last one's [`number`](crate::storage::Write::number).
+        /// The last write's [`number`](crate::storage::Write::number).
         number: u64,
     },
     /// Proposes a log entry. Answered by [`Apply`](super::Action::Apply) with its context, or by

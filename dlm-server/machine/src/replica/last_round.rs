@@ -1,4 +1,6 @@
-//! When the last quorum round of any earlier leader began, as far as a new leader can prove it.
+//! Lets a newly elected Raft leader work out when the leases that earlier leaders granted end. A leader renews leases
+//! only after a *quorum round*, in which a majority answers its heartbeat. This file tracks the latest time at which
+//! such a round can have begun.
 //!
 //! Every lease was acknowledged after a round, and a majority took part in that round. At least one server of that
 //! majority voted for the new leader, and has taken part in no earlier leader's round since. So each vote reports how
@@ -6,7 +8,8 @@
 //! after the latest of those times**. The wait for a dead leader's lease then overlaps the election instead of
 //! following it.
 //!
-//! The age is in the `context` of Raft's reply, which Raft itself leaves empty. A vote without it counts as age zero.
+//! That *age* is in the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts
+//! as age zero.
 
 use dlm_core::Tick;
 use raft::eraftpb::{Message, MessageType};

@@ -1,4 +1,4 @@
-//! The in-memory log, behind `raft`'s `Storage` trait.
+//! A lock server's in-memory copy of its Raft log, which the `raft` crate reads through its `Storage` trait.
 
 use std::cell::Cell;
 
@@ -15,6 +15,7 @@ use crate::storage::{Base, HardState, Snapshot, Stored};
 pub(super) struct LogView {
     hard: HardState,
     pub(super) snapshot: Snapshot,
+    /// The index and term of the entry just before the first of `entries`.
     base: Base,
     entries: Vec<Entry>,
     /// Another server needs a newer snapshot.

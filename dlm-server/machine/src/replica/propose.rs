@@ -1,4 +1,5 @@
-//! Requests to the replica: proposals, quorum rounds, membership changes and snapshots.
+//! Handles requests to a lock server's Raft replica: proposals, reads (quorum rounds that confirm the leader),
+//! membership changes, and snapshots.
 
 use dlm_core::{LogIndex, ServerId};
 use protobuf::Message as _;
@@ -11,8 +12,8 @@ use super::{Action, Context, Dropped, Persisting, Replica, Role};
 use crate::members::{MemberChange, ServerIdentity};
 use crate::storage::{Snapshot, Write};
 
-/// The maximum size of a snapshot. The cluster state's limits keep it far smaller. A larger one could not be sent to
-/// another server, and so stops this one.
+/// The size that messages between servers allow for a snapshot. It is not checked at run time, because the cluster
+/// state's own limits keep snapshots far smaller.
 pub const SNAPSHOT_BYTES_MAX: usize = 32 << 20;
 
 const _: () = assert!(

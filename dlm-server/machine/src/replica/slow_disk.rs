@@ -1,7 +1,7 @@
-//! Detects a lagging disk, so that its server hands its work over to the others.
+//! Detects that a lock server's disk lags behind the Raft log, so that the server hands its work over to the others.
 //!
-//! A server applies an entry only after its own disk has it. If that disk hangs, a leader answers no call and a master
-//! learns of no new session, although both keep renewing their leases.
+//! A server applies an entry only after its own disk has it. If that disk hangs, a leader answers no call and a
+//! follower learns of no new session, although both keep renewing their leases.
 //!
 //! The measure is how long the disk lacks an entry that the cluster has *committed*, not how long a write takes. The
 //! commit proves that a majority makes progress without this server. If all disks are slow, no server hands over,
@@ -46,7 +46,7 @@ impl Replica {
         let lagged = self.disk_lags();
         let (log, lag) = (&self.raw.raft.raft_log, &mut self.disk_lag);
         let committed = log.committed.max(lag.reported);
-        // A disk that has fallen behind has to catch up in full.
+        // Once the disk counts as lagging, it must catch up with all committed entries.
         let owed = if lagged { committed } else { lag.awaited };
         if self.persisting.is_empty() || log.persisted >= owed {
             (lag.awaited, lag.ticks) = (committed, 0);

@@ -1,4 +1,5 @@
-//! Seeded, single-threaded tests of a cluster of replicas.
+//! Tests of the lock servers' Raft replicas. They run in `World`, a seeded, single-threaded simulation of a cluster
+//! with its disks and network. `converge` runs it until all servers have committed a new entry.
 //!
 //! `GLOCKWORK_SEED=N cargo test -p dlm-machine --lib replica::` runs that seed only.
 
@@ -189,7 +190,7 @@ fn a_disk_that_fails_stops_its_server_only() {
 }
 
 #[test]
-fn a_damaged_entry_is_found() {
+fn a_damaged_entry_is_detected_when_the_storage_is_opened() {
     let mut world = World::new(12, 3);
     world.converge();
     world.crash(0);
@@ -224,7 +225,7 @@ fn a_read_needs_a_quorum_round() {
     assert_ne!(follower, leader);
 }
 
-/// Measures how long a cluster of three takes to replace a crashed leader, in rounds of 10 ms.
+/// Measures how long a cluster of three takes to replace a crashed leader, in steps of 10 ms.
 #[test]
 fn a_crashed_leader_is_replaced_quickly() {
     let rounds = RefCell::new(Vec::new());

@@ -1,4 +1,6 @@
-//! Errors from opening, creating or writing a storage.
+//! Errors from opening, creating or writing a lock server's storage, the directory with its identity and its Raft log.
+//! The log is written in *batches*, and the *mark* is a separate file that counts them, to reveal a truncated log. A
+//! *draft* is the file in which a new server keeps its identity until its cluster is founded.
 
 use std::io;
 use std::path::{Path, PathBuf};

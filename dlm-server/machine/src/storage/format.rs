@@ -1,6 +1,7 @@
-//! The parts of the on-disk format that several files of the storage share.
+//! A file name and a checksum function that several parts of a lock server's on-disk storage share.
 
-/// The draft's file name. Reading the identity checks for it too.
+/// The name of the *draft* file, in which a new server keeps its identity until its cluster is founded. A directory
+/// with a draft and no identity file belongs to a new server, and is not damaged.
 pub const DRAFT_FILE: &str = "founding";
 
 /// Continues an FNV-1a digest from `before`, eight bytes at a time. It detects accidents, not tampering.

@@ -1,4 +1,4 @@
-//! The identity file: a short, human-readable text that names the storage's cluster and server.
+//! The identity file in a lock server's directory: a short, human-readable text that names the cluster and the server.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -92,7 +92,7 @@ impl Identity {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let empty = fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none());
-                // If a draft exists, nothing was ever acknowledged.
+                // A draft file means that the cluster is still being founded, so this server has acknowledged nothing.
                 let new = empty || dir.join(DRAFT_FILE).exists();
                 let dir = dir.to_owned();
                 return Err(match new {
@@ -192,9 +192,9 @@ mod tests {
             let mut broken = text.clone();
             broken[at] ^= 1;
             fs::write(&file, &broken).expect("written");
-            assert!(load().is_err(), "a flipped bit in byte {at} is found");
+            assert!(load().is_err(), "a flip in byte {at} must be detected");
             fs::write(&file, &text[..at]).expect("written");
-            assert!(load().is_err(), "a file of {at} bytes is found");
+            assert!(load().is_err(), "a file cut to {at} bytes must be refused");
         }
         fs::remove_file(&file).expect("removed");
         fs::write(dir.path().join("log"), b"").expect("written");

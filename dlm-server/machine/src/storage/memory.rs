@@ -1,4 +1,4 @@
-//! In-memory storage with simulated disk faults, for tests and simulations.
+//! In-memory storage for a lock server's Raft log, with simulated disk faults, for tests and simulations.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! A summary of the log's contents, which every batch carries as a small record.
+//! A summary of a lock server's stored Raft log, which every batch of writes carries as a small record.
 //!
 //! The log's own checksums prove that a block was once written. They detect neither missing blocks nor stale blocks
 //! that reappear. The record does: it holds the batch number, the hard state, a digest of the snapshot and a running
@@ -24,6 +24,7 @@ pub struct Record {
     pub hard: HardState,
     snapshot: Base,
     snapshot_digest: u64,
+    /// The entry just before the log's first one.
     base: Base,
     base_digest: u64,
     last: Base,

@@ -1,4 +1,4 @@
-//! A batch of writes and its parts.
+//! [`Write`], the batch of changes that a lock server's Raft replica hands to its storage, and the types of its parts.
 
 use raft::eraftpb::Entry;
 

@@ -1,4 +1,5 @@
-//! gRPC over gates, and faults that are passed on to other servers.
+//! Tests of the lock server's network fault injection over real gRPC connections: calls through *gates* (the socket
+//! wrappers that apply faults), and the service that injects faults and forwards them to the other servers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests of the fault table against a slow model, and of traffic through gates.
+//! Tests of the lock server's network fault injection, and their shared helpers. They compare the table of faults with
+//! a slow model, and send traffic through *gates*, the socket wrappers that apply the faults.
 
 mod calls;
 mod model;

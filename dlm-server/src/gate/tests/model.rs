@@ -1,4 +1,5 @@
-//! Compares the fault table with a model that replays all inputs for each query.
+//! Tests the lock server's table of injected network faults. Random inputs go to the table and to a simple model, which
+//! replays all inputs for each query, and both must give the same answers.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

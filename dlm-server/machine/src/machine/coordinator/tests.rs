@@ -1,9 +1,11 @@
-//! The leader's duties, with a scripted clock.
+//! Tests of the coordinator, the part of the lock servers' leader that times leases and starts fences, with a scripted
+//! clock. It acknowledges a lease renewal after a *round*, in which a quorum confirms that this server still leads.
 
 use super::*;
 use crate::machine::tests::{expire, join, state};
 
 const TIMING: Timing = Timing::DEFAULT;
+/// The most time that counts against leases between two ticks, however long the leader was stopped.
 const GAP_US_MAX: u64 = (SLEEP_TICKS_MAX + 1) * TIMING.tick_us;
 const SESSION: SessionId = SessionId(1);
 const PROCESS: Incarnation = Incarnation(2);
@@ -49,14 +51,14 @@ fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
     let mut duties = Vec::new();
     coordinator.round_over(Tick(11_000), round, &state(), &mut duties);
     assert_eq!(duties, [Duty::Acknowledge(SERVER_RENEWAL)]);
-    // The second one came after that round began, and waits for the next one.
+    // The second renewal came after that round began, and waits for the next round.
     assert_eq!(coordinator.waiting(), 1);
     coordinator.round_over(Tick(12_000), round, &state(), &mut duties);
     assert_eq!(duties.len(), 1);
 }
 
 #[test]
-fn a_round_waits_for_a_heartbeat_unless_a_server_asks_for_the_first_time_or_again() {
+fn a_round_waits_for_a_heartbeat_except_for_a_servers_first_or_repeated_renewal() {
     let mut coordinator = Coordinator::new(TIMING, false);
     run(&mut coordinator, 0, 0);
     coordinator.renew(Tick(1), SERVER_RENEWAL);
@@ -111,7 +113,7 @@ fn a_leaders_pause_does_not_count_against_leases() {
 }
 
 #[test]
-fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
+fn the_previous_leader_gets_only_the_rest_of_its_lease_unless_it_renews() {
     let (lease_us, grace_us) = (TIMING.server_lease_us, TIMING.heartbeat_us);
     for (quiet_us, asks, left_us) in [
         (0, false, lease_us),
@@ -191,7 +193,7 @@ fn a_starved_leader_does_not_declare_itself_lost() {
         let mut duties = Vec::new();
         coordinator.tick(now, Context(look), &state(), &mut duties);
         coordinator.round_over(now, Context(look), &state(), &mut duties);
-        assert!(!duties.iter().any(is_lost), "look {look}");
+        assert!(!duties.iter().any(is_lost), "tick {look}");
         coordinator.renew(now, SERVER_RENEWAL);
     }
 }

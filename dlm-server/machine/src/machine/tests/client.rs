@@ -1,7 +1,9 @@
-//! A minimal client that follows the protocol.
+//! A minimal client for the tests of the lock server's state machine, and helpers that add such clients to the
+//! simulated cluster (`World`). Resources are sharded into *slots*, each with one server as its *master*. If a master
+//! is lost, the client *claims* its locks at the next one: it reports them, so that the table can be rebuilt.
 //!
-//! It does not handle cases such as a pending `NOQUEUE` up-conversion when a master is lost. Those are tested with the
-//! real client.
+//! The client does not handle cases such as a pending `NOQUEUE` up-conversion when a master is lost. Those are tested
+//! with the real client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +21,10 @@ use super::world::{World, endpoint};
 use crate::machine::StreamId;
 
 const KEEPALIVE_US: u64 = 1_000_000;
+/// The time after which an unanswered call is repeated at the next server.
 const CALL_US: u64 = 500_000;
 
-/// No lock of a client has this number.
+/// The lock id for operations that a test marks as unreadable. No real lock has it.
 const UNREADABLE: LockId = LockId(u64::MAX);
 
 /// A lock as the client knows it.
@@ -36,6 +39,7 @@ pub(super) struct Lock {
     sent: Option<Epoch>,
 }
 
+/// The client's connection to one server.
 #[derive(Debug, Default)]
 struct Link {
     stream: Option<StreamId>,
@@ -53,6 +57,7 @@ pub(super) struct Client {
     number: usize,
     pub(super) joined: Option<(SessionId, LogIndex)>,
     pub(super) dead: bool,
+    /// If set, the client sends no calls or keepalives.
     pub(super) silent: bool,
     pub(super) spaces: BTreeMap<Name, LockspaceId>,
     map: BTreeMap<SlotId, (LogIndex, SlotPlace)>,
@@ -61,6 +66,7 @@ pub(super) struct Client {
     generation: u64,
     ops: u64,
     pub(super) locks: BTreeMap<LockId, Lock>,
+    /// The unanswered calls, each with the time at which it is repeated.
     wanted: Vec<(CallId, Call, Tick)>,
     target: usize,
     calls: u64,
@@ -199,7 +205,7 @@ impl Client {
         self.begin(lock, kind)
     }
 
-    /// Sends every server that has slots an operation, which `message` builds from its number on the stream and its id.
+    /// Sends one operation to every server that has slots. `message` builds it from a message number and an id.
     fn send_to_all(
         &mut self,
         message: impl Fn(u64, OpId) -> ToServer,
@@ -235,7 +241,7 @@ impl Client {
         self.answer(op).map(|done| done.status)
     }
 
-    /// Breaks all its streams; it opens others.
+    /// Breaks all of the client's streams. It then opens new ones.
     pub(super) fn break_streams(&mut self) {
         for link in self.links.values_mut() {
             (link.stream, link.welcomed) = (None, false);

@@ -1,4 +1,6 @@
-//! Tests with the maximum number of sessions, which count the work that they cause.
+//! Tests that a simulated cluster of lock servers (`World`) does little work per join and per tick, even with the
+//! maximum number of sessions. A *master* holds the lock table of one shard of the resources, and the *map* tells
+//! clients which server has each shard.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::limits::SESSIONS_MAX;
@@ -27,7 +29,8 @@ fn ask(world: &mut World, calls: impl Iterator<Item = Call>) -> Vec<CallAnswer> 
     answers(world)
 }
 
-/// Returns a full cluster. Session 1 is a live client. The others join, open a lockspace, and never renew their leases.
+/// Returns a cluster with the maximum number of sessions. Session 1 is a live client. The others join, open a
+/// lockspace, and never renew their leases.
 fn crowded() -> World {
     let mut world = World::keeping(1, &[0, 1, 2], 1 << 16);
     world.settle();

@@ -1,4 +1,6 @@
-//! A master is lost, and its slots are rebuilt from the clients' claims.
+//! Tests that locks and the order of their waiters survive the death of a server, in a simulated cluster (`World`).
+//! Other servers take over its slots (shards of the resources), and rebuild them from the locks that the clients
+//! report.
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::recovery::PhaseName;
@@ -81,7 +83,8 @@ fn slots_of_a_killed_master_are_recovered_elsewhere_and_waiters_keep_their_order
     });
 }
 
-/// All servers are killed and started again, one after the other: the locks live in the clients.
+/// All servers are killed and started again, one after the other: the locks survive because the clients report them
+/// again.
 #[test]
 fn every_server_may_be_restarted_in_turn() {
     seeds(|seed| {

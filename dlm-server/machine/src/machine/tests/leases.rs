@@ -1,4 +1,6 @@
-//! A server that is cut off serves nothing and renews nothing.
+//! Tests of the lock servers' own leases, in a simulated cluster (`World`): a server that is cut off grants no locks
+//! and renews no leases. The leader then declares it *lost* and reassigns its slots (shards of the resources). The
+//! server rejoins as a new *incarnation*, without its lock tables.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{ClusterOptions, Name, Timing};
@@ -10,7 +12,7 @@ use super::client::{SPACE, name};
 use super::seeds;
 use super::world::World;
 
-/// Returns a name whose slot this server masters.
+/// Returns the name of a resource that `server` masters.
 pub(super) fn name_at(world: &World, server: usize) -> String {
     let names = (0..).map(|number| format!("n{number}"));
     let mut its = names.filter(|text| world.master_of(SlotId::of(SPACE, &name(text))) == server);

@@ -1,5 +1,6 @@
-//! Servers are added and removed, also across changes of leader. Their slots move with the tables: nothing is claimed,
-//! lost or applied twice.
+//! Tests that add and remove lock servers in a simulated cluster (`World`), also across changes of leader. The
+//! resources are sharded into 256 *slots*, which must move together with their lock tables: no client has to *claim*
+//! (report) its locks again, and no operation is lost or applied twice. "The state" is the replicated cluster state.
 
 use dlm_core::call::Call;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, Origin, Role};
@@ -35,7 +36,7 @@ fn remove(server: usize) -> Call {
     Call::RemoveServer { server }
 }
 
-/// Returns a server's role in the state and whether it votes, as one machine sees it.
+/// Returns a server's role in the state and whether it votes, as the server `machine` sees it.
 fn stands(machine: &ServerMachine, server: usize) -> (Option<Role>, Option<bool>) {
     let known = machine.state().servers().get(&number(server));
     let member = machine.replica().members().member(number(server));
@@ -46,7 +47,7 @@ const VOTES: (Option<Role>, Option<bool>) = (Some(Role::Voter), Some(true));
 const GONE: (Option<Role>, Option<bool>) = (None, None);
 
 impl World {
-    /// Returns the leader's machine, if there is a leader.
+    /// Returns the leader's state machine, if there is a leader.
     pub(super) fn led(&self) -> Option<&ServerMachine> {
         self.leader().map(|leader| self.machine(leader))
     }
@@ -118,7 +119,7 @@ fn a_server_that_is_added_gets_slots_and_a_vote() {
     });
 }
 
-/// Its slots move with their tables, so no client claims anything. No message is lost here: in this world a
+/// The server's slots move with their tables. No message is lost here, because in this simulation a
 /// server that misses a few entries gets a snapshot and loses its tables.
 #[test]
 fn a_server_that_is_removed_hands_its_tables_over() {
@@ -206,6 +207,7 @@ fn a_removal_reported_by_another_server_is_logged_once() {
     assert_eq!(told(&world), 1);
 }
 
+/// A step of a membership change: its description, and a check whether the given server has reached it.
 type Moment = (&'static str, fn(&ServerMachine, usize) -> bool);
 
 fn masters_any(machine: &ServerMachine, server: usize) -> bool {
@@ -263,7 +265,7 @@ const REMOVED: [Moment; 5] = [
 ];
 
 #[test]
-fn a_leader_that_dies_while_a_server_is_added_leaves_the_rest_to_the_next() {
+fn the_next_leader_finishes_adding_a_server_if_the_leader_dies() {
     seeds(|seed| {
         for (name, moment) in ADDED {
             println!("{name}");
@@ -289,7 +291,7 @@ fn a_leader_that_dies_while_a_server_is_added_leaves_the_rest_to_the_next() {
 }
 
 #[test]
-fn a_leader_that_dies_while_a_server_is_removed_leaves_the_rest_to_the_next() {
+fn the_next_leader_finishes_removing_a_server_if_the_leader_dies() {
     seeds(|seed| {
         // Every other seed removes the leader.
         let leads = seed % 2 == 0;
@@ -315,7 +317,7 @@ fn a_leader_that_dies_while_a_server_is_removed_leaves_the_rest_to_the_next() {
     });
 }
 
-/// All are removed at once: the last one stays, whichever that is.
+/// The test asks to remove all three servers at once. Exactly one of them must stay.
 #[test]
 fn the_last_server_is_not_removed() {
     seeds(|seed| {
@@ -378,7 +380,7 @@ fn a_removal_waits_until_most_remaining_voters_run() {
 }
 
 #[test]
-fn another_storage_under_a_members_number_is_refused() {
+fn a_member_with_a_wiped_disk_must_be_removed_before_it_is_added_again() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 3, ClusterOptions::default());
         let ops = queue_up(&mut world);
@@ -413,7 +415,8 @@ const LOCKS: u64 = 40;
 #[test]
 fn replies_missed_before_a_move_are_resent_after_it() {
     seeds(|seed| {
-        // A new incarnation would lose its slots, and a deaf client would then fail to claim and be evicted.
+        // Keep a long log. A server that got a snapshot would lose its tables, and the client, which receives nothing,
+        // would then fail to claim and be evicted.
         let mut world = World::keeping(seed, &[0, 1], Config::DEFAULT.entries_kept);
         world.loss = 3;
         world.settle();

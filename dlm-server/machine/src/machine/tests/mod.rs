@@ -1,4 +1,5 @@
-//! Tests of complete server machines and scripted clients, with random network and disk delays.
+//! Tests that run the lock servers' state machines and scripted clients in a simulated cluster, with random network and
+//! disk delays. This file has the shared helpers.
 //!
 //! Every test runs for a few seeds and prints the one that fails. `GLOCKWORK_SEED=7` runs only that seed.
 
@@ -69,7 +70,7 @@ pub(super) fn expire(state: &mut ClusterState, session: SessionId, why: Death) {
     apply(state, Command::Expire { session, why });
 }
 
-/// Runs a script for some seeds.
+/// Runs a test for six seeds, or only for `GLOCKWORK_SEED`.
 fn seeds(script: impl Fn(u64)) {
     let one = std::env::var("GLOCKWORK_SEED").ok();
     let one = one.map(|seed| seed.parse().expect("GLOCKWORK_SEED is a number"));

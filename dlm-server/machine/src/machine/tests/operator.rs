@@ -1,4 +1,5 @@
-//! Operators' orders: ending waits and purging orphans.
+//! Tests of two orders to a lock server, in a simulated cluster (`World`): ending the wait of a deadlock's victim, and
+//! purging orphan locks. Resources are sharded into 256 *slots*. Each has one server as its *master* for an *epoch*.
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::deadlock::{self, LockView, Victim};

@@ -1,4 +1,5 @@
-//! A general outage costs no session, however long it is and whatever it interrupts.
+//! Tests that no session is declared dead because the whole network was down, however long the outage is and whatever
+//! it interrupts. They run lock servers in a simulated cluster (`World`).
 
 use dlm_core::Mode;
 use dlm_core::call::Call;
@@ -9,7 +10,7 @@ use super::super::Notice;
 use super::seeds;
 use super::world::World;
 
-/// About the shortest session lease that the settings allow beside this server lease.
+/// About the shortest session lease that the settings allow with a server lease of one second.
 const TIGHT: Timing = Timing {
     session_lease_us: 3_500_000,
     server_lease_us: 1_000_000,
@@ -17,6 +18,7 @@ const TIGHT: Timing = Timing {
     ..Timing::DEFAULT
 };
 
+/// Starts a cluster of three in which client 0 holds one lock.
 fn holding(seed: u64, timing: Timing) -> World {
     let mut world = World::new(seed, &[]);
     world.timing = timing;
@@ -60,10 +62,11 @@ fn a_leader_without_a_majority_expires_no_session() {
     });
 }
 
+/// While servers rebuild a restarted server's lock tables, each session has a deadline to report its locks.
 #[test]
-fn an_outage_during_a_recovery_makes_no_claim_late() {
+fn an_outage_during_a_recovery_evicts_no_session_for_reporting_its_locks_late() {
     seeds(|seed| {
-        // With this lease, the masters outlast the election after the outage.
+        // With this lease, the recovering servers keep their shards through the election that follows the outage.
         let mut world = holding(seed, TIGHT);
         world.clients[0].silent = true;
         world.deaf.insert(0);

@@ -1,4 +1,6 @@
-//! Tests of a session's life cycle.
+//! Tests of a session's life cycle in a simulated cluster of lock servers (`World`): locking, leaving, expiry, fencing,
+//! and the replay of a dead session's journal by a survivor. Each *slot* (a shard of the resources) has one server as
+//! its *master*.
 
 use dlm_core::call::Call;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Death, Name, NamedReplay, ReplayOrder};
@@ -260,6 +262,7 @@ fn a_session_whose_fence_fails_stays_dead() {
     });
 }
 
+/// A client does not wait for the reply to a *quiet* unlock. The server marks that reply as *lazy*: it may be delayed.
 #[test]
 fn only_the_reply_to_a_quiet_unlock_is_lazy() {
     seeds(|seed| {

@@ -1,4 +1,5 @@
-//! Servers whose leases differ, or have changed since a session joined.
+//! Tests of lock servers whose lease settings differ, or have changed since a session joined, in a simulated cluster
+//! (`World`). Each session and each server must be timed by its own lease.
 
 use dlm_core::call::Call;
 use dlm_core::cluster::{ClusterOptions, Name, Timing};
@@ -21,7 +22,7 @@ const LONG: Timing = Timing {
 /// One keepalive period, plus a margin.
 const SLACK_US: u64 = 1_500_000;
 
-/// Starts a cluster in which client 0 holds the lock "a", and whose snapshots have its session.
+/// Starts a cluster in which client 0 holds the lock "a", and logs enough entries that snapshots contain its session.
 fn holding(seed: u64, timing: Timing, fences: bool) -> World {
     let mut world = World::new(seed, &[]);
     (world.timing, world.fences) = (timing, fences);
@@ -95,7 +96,7 @@ fn a_short_lease_ends_on_time_beside_a_long_one() {
 }
 
 #[test]
-fn the_fence_gets_the_rest_of_the_sessions_own_lease() {
+fn the_fence_command_is_given_the_time_left_of_the_sessions_own_lease() {
     seeds(|seed| {
         let mut world = holding(seed, LONG, true);
         change(&mut world, seed, SHORT);
@@ -157,6 +158,7 @@ fn a_session_gets_a_longer_lease_only_if_every_member_supports_it() {
     });
 }
 
+/// To *claim* is to report one's locks to the server that takes over from a dead one.
 #[test]
 fn a_session_that_is_away_for_less_than_its_own_lease_may_claim_late() {
     seeds(|seed| {

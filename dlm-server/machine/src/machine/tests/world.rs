@@ -1,4 +1,6 @@
-//! Three servers, their disks, and a network.
+//! `World`: a simulated cluster for the tests of the lock server's state machine. It runs servers (three at first),
+//! their disks, a network and clients in virtual time, with delays and losses drawn from a seed. Each *slot* (a shard
+//! of the resources) has one server as its *master*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,12 +34,14 @@ struct Server {
     lives: u64,
 }
 
+/// One run of a server's process, from its start until it is killed. A field `life` elsewhere is such a run's number.
 struct Life {
     machine: ServerMachine,
     writes: VecDeque<Write>,
     ticks_at: Tick,
 }
 
+/// A scheduled event.
 enum Due {
     Tick {
         server: usize,
@@ -71,7 +75,7 @@ enum Due {
     },
 }
 
-/// A stream, and when the last message in each direction arrives: it keeps the order.
+/// A client's stream. To keep messages in order, it has the last arrival time at the server (`up`) and client (`down`).
 struct Wire {
     client: usize,
     server: usize,
@@ -87,6 +91,7 @@ pub(super) struct World {
     pub(super) clients: Vec<Client>,
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
+    /// The state of the random number generator.
     stream: u64,
     /// The pairs of sender and recipient whose messages are lost.
     pub(super) cuts: BTreeSet<(usize, usize)>,
@@ -106,11 +111,11 @@ pub(super) struct World {
     /// Whether a fence command is configured.
     pub(super) fences: bool,
     pub(super) fenced: Vec<SessionId>,
-    /// The session's age that the last fence got.
+    /// The session age that was passed to the last fence command.
     pub(super) fenced_age: SessionAge,
     pub(super) fences_fail: bool,
     pub(super) notices: Vec<(usize, Notice)>,
-    /// The operations whose replies were marked as lazy.
+    /// The operations whose replies were marked as lazy: no client waits for them.
     pub(super) lazy: Vec<dlm_core::OpId>,
     pub(super) answers: Vec<(CallId, CallAnswer)>,
     pub(super) ordered: Vec<(OrderId, Ordered)>,
@@ -211,6 +216,7 @@ impl World {
         self.servers[server].disk = MemoryStorage::create(identity, Founding::Join);
     }
 
+    /// Returns a random number less than `below`.
     pub(super) fn chance(&mut self, below: u64) -> u64 {
         self.stream = self.stream.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.stream ^ (self.stream >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -335,7 +341,7 @@ impl World {
         });
     }
 
-    /// Runs until a leader knows all servers that run, and every slot is served, evenly.
+    /// Runs until a leader knows all servers that run, and all slots are served and evenly distributed.
     pub(super) fn settle(&mut self) {
         self.until("the cluster settles", |world| {
             let Some(leader) = world.leader() else {
@@ -584,7 +590,7 @@ impl World {
         self.at(at, Due::ToServer { stream, input });
     }
 
-    /// Returns how many masters in a phase a server has.
+    /// Counts a server's slots that are in this phase.
     pub(super) fn masters(&self, server: usize, phase: PhaseName) -> usize {
         let masters = self.machine(server).masters();
         masters.filter(|master| master.phase() == phase).count()

@@ -1,4 +1,5 @@
-//! A simulated cluster: replicas, with a network and disks that can delay or lose anything.
+//! `World`: a simulated cluster for the tests of the lock servers' Raft replicas. It runs them in virtual time, with a
+//! network and disks whose delays and faults are drawn from a seed, and checks that all apply the same entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -35,6 +36,7 @@ struct Server {
     lives: u64,
 }
 
+/// One run of a server's process, from its start until it crashes. A field `life` elsewhere is such a run's number.
 struct Life {
     replica: Replica,
     /// Writes that the replica has emitted and the disk has not yet completed.
@@ -43,6 +45,7 @@ struct Life {
     state: BTreeMap<u64, Vec<u8>>,
 }
 
+/// A scheduled event.
 enum Due {
     Tick {
         server: usize,
@@ -64,6 +67,7 @@ pub(super) struct World {
     servers: Vec<Server>,
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
+    /// The state of the random number generator.
     stream: u64,
     /// The `(from, to)` pairs whose messages are dropped, in that direction only.
     cuts: BTreeSet<(usize, usize)>,
@@ -80,7 +84,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Creates a cluster that all its servers found together.
+    /// Creates a cluster in which all servers are members from the start.
     pub(super) fn new(seed: u64, servers: u64) -> Self {
         let members = Members::new((1..=servers).map(|number| {
             let identity = identity(number).server_identity;
