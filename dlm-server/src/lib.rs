@@ -1,10 +1,10 @@
 //! The lock server: gRPC in front of [`dlm_core`].
 //!
-//! `rpc` parses a frame from a client's stream and hands it to the loop ([`runtime`]), the only owner of the
-//! server's [`machine`]. The loop steps the machine and carries out its outputs: replies and events go to the
-//! clients' outboxes, messages to the other servers' outboxes, and log entries to the disk.
+//! `rpc` parses a frame from a client's stream and hands it to the loop ([`runtime`]), the only owner of the server's
+//! state [`machine`]. The loop steps it and carries out its outputs: replies and events go to the clients' outboxes,
+//! messages to the other servers' outboxes, and log entries to the disk.
 //!
-//! Other programs take a server as a library through [`embedded`], and through nothing else.
+//! To run a server inside another program, use only [`embedded`].
 
 pub mod access;
 pub mod embedded;

@@ -67,6 +67,7 @@ fn main() -> ExitCode {
     serve(&loaded)
 }
 
+/// Implements `--check`: prints the settings. Fails if they are the systemd unit's, and its user cannot read a file.
 fn check(loaded: &Loaded, is_for_unit: bool, json: bool) -> ExitCode {
     let tls = loaded.settings.tls.as_ref();
     let expiry = tls.and_then(Tls::expiry_warning);
@@ -147,7 +148,7 @@ fn environment() -> Result<Environment, String> {
     variables.collect()
 }
 
-/// Ends the process, even if the stall is a blocked write to standard error.
+/// Ends the process after the server's loop has stalled, even if the stall is a blocked write to standard error.
 fn stalled(time: Duration) {
     let _ = thread::Builder::new().spawn(|| {
         thread::sleep(LAST_LINE_WAIT_MAX);
@@ -169,6 +170,7 @@ fn show(effective: &Effective, json: bool) -> ExitCode {
     print(&text)
 }
 
+/// Implements `force-single`: turns one server's storage into a new cluster, after a majority was lost.
 fn force_single(arguments: &ForceSingle) -> ExitCode {
     let dir = &arguments.data;
     if !arguments.yes {
@@ -201,6 +203,7 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
     }
 }
 
+/// Implements `try-fence`: asks the fence agent of each configured host, or only of `name`, for its power status.
 #[tokio::main(flavor = "current_thread")]
 async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
     let fencer = settings.fence.as_ref().map(Fencer::of);

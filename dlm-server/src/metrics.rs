@@ -1,4 +1,5 @@
-//! The server's Prometheus metrics. docs/monitoring.md describes each.
+//! The server's Prometheus metrics. docs/monitoring.md describes each. A *slot* is a shard of the lock table, and its
+//! *master* is the server that keeps it. If a master dies, clients *claim* their locks at the next one.
 //!
 //! [`Metrics`] is a set of shared atomics. Each component keeps a clone, and updates it without a lock. All names are
 //! registered from [`Metrics::new`]. [`web`](crate::web) serves their text.
@@ -31,7 +32,7 @@ const PREFIX: &str = "glockwork";
 /// Histogram buckets for a slot's recovery. The target is 0.1 s, and the limit 10 s.
 const RECOVERY_SECONDS: [f64; 10] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Histogram buckets for a step of the loop. The target is a few milliseconds, and 0.25 s costs the lease.
+/// Histogram buckets for a step of the event loop. The target is a few ms; 0.25 s can cost the server its lease.
 const STEP_SECONDS: [f64; 8] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25];
 
 /// Histogram buckets for the wait for a grant. They range from the cost of a callback, through a page's write-back, to
@@ -73,7 +74,7 @@ pub struct LogMetrics {
     pub leader: Gauge,
     /// Raft's term.
     pub term: Gauge,
-    /// How often this server's lease expired although the process was alive, so that its slots stalled or moved
+    /// How many times this server's lease expired although the process was alive, so that its slots stalled or moved
     /// needlessly.
     pub false_failovers: Counter,
 }
@@ -107,7 +108,7 @@ pub struct SessionMetrics {
     pub dead: Gauge,
     /// Dead sessions that are not yet fenced, and whose locks still block others.
     pub blocked: Gauge,
-    /// Evictions for wrong or missing claims.
+    /// Sessions that were ended for wrong or missing claims.
     pub evictions: Counter,
 }
 

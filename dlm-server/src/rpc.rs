@@ -1,4 +1,4 @@
-//! The gRPC services, each a thin layer between a stream and the loop.
+//! The lock server's gRPC services, each a thin layer between the network and the server's event loop.
 
 mod admission;
 mod agreement;

@@ -1,4 +1,4 @@
-//! Detects that the thread of the server's loop has stalled permanently.
+//! Detects that the thread of the lock server's event loop has stalled permanently.
 //!
 //! A second thread counts how many of its checks find no heartbeat, instead of measuring the time since the last one.
 //! So SIGSTOP, a frozen container or a suspended machine, which stop both threads, count as one check however long they
@@ -20,7 +20,7 @@ const BLOCKED_MAX: Duration = Duration::from_secs(10);
 /// How long one step may take while the thread computes or waits for a processor.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 
-/// Watches the thread that polls this future, until the future is dropped. Another thread calls `stalled`.
+/// Watches the thread that polls this future, until the future is dropped. A stall makes another thread call `stalled`.
 pub(crate) async fn watch(stalled: fn(Duration)) -> io::Error {
     let beat = Arc::new(AtomicBool::new(true));
     let heard = Arc::downgrade(&beat);

@@ -1,4 +1,4 @@
-//! A server's persistent state in files: its identity and its copy of the cluster's log.
+//! A server's persistent state in files: its identity and its copy of the cluster's Raft log.
 //!
 //! [`EngineStorage`] implements [`Storage`] on a data directory.
 //!
@@ -17,8 +17,8 @@
 //! A crash may lose writes that were *not* acknowledged.
 //!
 //! Two faults cannot be detected from the directory alone: its replacement by an older copy, and the loss of both the
-//! last batch *and* the newer half of the mark. Never restore a server's directory from a backup; let the server join
-//! as a new member.
+//! last batch *and* the newer of the mark's two copies. Never restore a server's directory from a backup; let the
+//! server join as a new member.
 //!
 //! # Recovering from a lost majority
 //!

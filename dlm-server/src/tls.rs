@@ -1,8 +1,8 @@
 //! TLS: the server's certificate, its key, and the authority that must have issued the certificates of clients and
 //! other servers.
 //!
-//! The server checks them as its peers will, so that a mistake is found at startup and not at the first connection.
-//! Renewed files have to pass the same checks; [`glockwork_net::tls`] picks them up.
+//! The server checks these files as its peers will, so that a mistake is found at startup and not at the first
+//! connection. Renewed files have to pass the same checks; [`glockwork_net::tls`] picks them up.
 
 #[cfg(test)]
 pub(crate) mod authority;

@@ -1,11 +1,12 @@
-//! Finds TLS files that root's `--check` can read, and the unit's user cannot.
+//! Finds TLS files that the user of the systemd unit `dlm-server.service` cannot read. Otherwise `dlm-server --check`
+//! would pass as root, and the service would then fail to start.
 
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
 use dlm_server::tls::TlsFiles;
 
-/// The file that `dlm-server.service` names, and its user.
+/// The unit's settings file, and its default user.
 const UNIT_SETTINGS: &str = "/etc/glockwork/dlm-server.toml";
 const UNIT_USER: &str = "glockwork";
 
@@ -13,7 +14,7 @@ pub(crate) fn is_units_file(config: &Path) -> bool {
     path::absolute(config).is_ok_and(|path| path == Path::new(UNIT_SETTINGS))
 }
 
-/// Returns a line for each such file. Returns none if this process cannot act as that user.
+/// Returns a warning for each unreadable file, or no warnings if this process cannot act as the unit's user.
 pub(crate) fn unreadable(files: &TlsFiles) -> Vec<String> {
     // The operator may have given the unit another user, or further groups.
     let setting = |name| {

@@ -15,7 +15,7 @@ pub(crate) struct Vital {
 }
 
 impl Vital {
-    /// Starts a task. `job` completes the words "the task that".
+    /// Starts a task. `job` describes it in the log line "the task that JOB has ended".
     pub(crate) fn spawn(
         &mut self,
         job: &'static str,

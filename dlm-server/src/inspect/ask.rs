@@ -1,4 +1,5 @@
-//! Sends a query to all other servers, or to all sessions.
+//! Sends an inspection query to all other lock servers or all client sessions, and collects the answers. `Look` gives
+//! access to this server's state and event loop. A `Coverage` records which servers a merged answer includes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,7 +76,8 @@ pub(super) async fn holders<L: Look>(
     Ok((reports, silent))
 }
 
-/// Returns the programs of those of the `wanted` sessions that are agents and answer in time.
+/// Lists the programs that use the `wanted` sessions. Only an agent, which shares one session among a host's programs,
+/// has any: its report names the agent itself as owner 0.
 pub(super) async fn programs<L: Look>(
     look: &L,
     wanted: Vec<u64>,
@@ -140,7 +142,7 @@ pub(super) async fn others<L: Look>(look: &L, local: bool) -> Result<Others, Loo
     Ok(others)
 }
 
-/// Returns the channel to the other server that is a resource's master.
+/// Returns the channel to the server `master`, which keeps the locks of some resource.
 pub(super) async fn master<L: Look>(look: &L, master: ServerId) -> Result<Channel, LookError> {
     let others = others(look, false).await?;
     let found = others.all.into_iter().find(|other| other.server == master);

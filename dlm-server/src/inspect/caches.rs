@@ -1,5 +1,5 @@
-//! Collects the sessions' glock counters, once per session. This server queries the sessions that have a stream to it,
-//! then asks the other servers for the rest.
+//! Implements `Inspect.Caches`: collects each session's statistics on its glocks, the locks that a filesystem node
+//! caches. This server queries the sessions that have a stream to it, then asks the other servers for the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Searches for deadlocks periodically while there are watchers.
+//! Searches the cluster's wait-for graph for cycles (deadlocks) periodically, to report them to *watchers*: clients
+//! that stream live events with `Inspect.Watch`.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,7 +22,7 @@ pub(super) type CycleReceiver = watch::Receiver<Arc<Vec<wire::Cycle>>>;
 /// The longest pause between two searches.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A search shared by all of a server's watchers. It runs only while there are any.
+/// A search shared by all of a server's watchers. It runs only while there is a watcher.
 #[derive(Debug, Default)]
 pub(super) struct Cycles {
     seen: watch::Sender<Arc<Vec<wire::Cycle>>>,

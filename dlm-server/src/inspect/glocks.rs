@@ -1,4 +1,5 @@
-//! Dumps the sessions' glocks, fetching each page only as the client reads.
+//! Implements `Inspect.Glocks`: lists the glocks (cached locks) of filesystem nodes, asking each node's session for a
+//! page only as the client reads. A session that does not answer is reported as *silent*.
 
 use dlm_core::cluster::ClusterState;
 use dlm_core::{LockspaceId, ResourceName, SessionId};

@@ -1,4 +1,5 @@
-//! The lock graph of the whole cluster. A cycle counts only if two snapshots show it.
+//! Builds the wait-for graph of the whole cluster from each server's locks and each session's report of its tasks. A
+//! cycle counts as a deadlock only if two snapshots (`Sight`) show it.
 
 use std::collections::BTreeSet;
 
@@ -34,16 +35,16 @@ pub(super) struct Scope {
     pub(super) lockspace: String,
     pub(super) caller: Caller,
     pub(super) pattern: Option<String>,
-    /// Only resources with a queue.
+    /// Whether to select only resources for which a request waits.
     pub(super) waited_for: bool,
     /// Whether a partial graph is acceptable if the whole is too large.
     pub(super) summary: bool,
-    /// Whether to add the paths of files. The web page gets none, because no access rule applies to it.
+    /// Whether to add the paths of files. The server's web page gets no paths, because no access rule applies to it.
     pub(super) paths: bool,
 }
 
 impl Scope {
-    /// Selects as much as fits, with the server's own rights.
+    /// Selects all resources, or a part if they are too many, with the server's own rights.
     pub(super) fn summary(lockspace: &str) -> Self {
         Self {
             lockspace: lockspace.to_owned(),
@@ -79,6 +80,7 @@ impl Scope {
         request
     }
 
+    /// Fails if the graph omits waits and the caller did not ask for a summary.
     fn accepts(&self, left_out: LeftOut) -> Result<(), Status> {
         if left_out <= LeftOut::Idle || self.summary {
             return Ok(());
@@ -133,7 +135,7 @@ pub(super) struct Sight {
     pub(super) joined: Joined,
     pub(super) graph: Graph,
     pub(super) left_out: LeftOut,
-    /// The tasks behind the locks, of the sessions that have a stream to this server.
+    /// Which tasks hold or await the locks, as reported by the sessions that have a stream to this server.
     pub(super) reports: Vec<NodeReport>,
     /// The sessions that did not answer.
     pub(super) silent: Vec<SessionId>,

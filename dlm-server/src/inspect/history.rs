@@ -1,4 +1,4 @@
-//! Fetches a resource's recent events from its master.
+//! Fetches a resource's recent lock events from its master, the server that keeps its locks.
 
 use glockwork_proto::{convert, render, wire};
 

@@ -1,4 +1,5 @@
-//! Lists every lock in the cluster, page by page at the reader's pace.
+//! Implements `Inspect.Locks`: merges all servers' lock listings, page by page at the client's pace. A `Room` limits
+//! how many listings run at once. The last page's `Coverage` says whether any server's locks are missing.
 
 use std::time::{Duration, Instant};
 
@@ -25,9 +26,10 @@ use crate::view::names_in;
 /// A page is sent at this interval even if it is empty, because readers time out on a silent server.
 const PAGE_EVERY: Duration = Duration::from_millis(250);
 
+/// This server's listing.
 type Ours = Listing<ResourceDetail>;
 
-/// Another server's list.
+/// Another server, and the stream of its listing.
 type Theirs = (Other, Streaming<wire::LocksPage>);
 
 /// Starts a listing, and spawns a task to produce its pages.
@@ -81,8 +83,9 @@ struct Pager {
     began: Tick,
     uptime_us: u64,
     page: Vec<wire::LockedResource>,
-    /// The number of locks in `page`. `merged` counts all locks so far.
+    /// The number of locks in `page`.
     in_page: usize,
+    /// The number of locks merged so far.
     merged: usize,
     sent: Instant,
 }

@@ -64,15 +64,15 @@ use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 /// After this much silence, another server is considered stopped or cut off.
 pub const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Access to the loop that owns the server's machine, to its streams, and to the other servers.
+/// Access to the loop that owns the server's state machine, to the sessions' streams, and to the other servers.
 pub trait Look: Clone + Send + Sync + 'static {
-    /// Runs `look` on the machine inside its loop, which is blocked meanwhile.
+    /// Runs `look` on the state machine inside the loop, which is blocked meanwhile.
     fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, LookError>> + Send;
 
-    /// Gives the machine an input, and returns the outcome from its
+    /// Gives the state machine an *order* (an administrative command), and returns the outcome from its
     /// [`Output::Ordered`](crate::machine::Output::Ordered). The loop assigns the order's id.
     fn order(
         &self,

@@ -1,4 +1,5 @@
-//! Adds edges to a graph from each `dlm lock` to the nested ones that its command has started.
+//! Adds the waits of nested `dlm lock` commands to a wait-for graph. In `dlm lock a -- dlm lock b -- …`, each `dlm
+//! lock` has its own session, and the *outer* one holds `a` while the *inner* one waits for `b`.
 //!
 //! A command need not wait for its children, so these edges are only for display, and never cause a deadlock victim.
 
@@ -40,7 +41,8 @@ pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
     }
 }
 
-/// Returns the reporting session and its outer session. Comparing names rules out a session of another cluster.
+/// Returns the reporting session and its outer session, whose id and name are in the name of its only task. Comparing
+/// names rules out a session of another cluster.
 fn outer_of(report: &NodeReport, names: &Names) -> Option<(SessionId, SessionId)> {
     let [(Owner(0), said)] = &report.tasks[..] else {
         return None;

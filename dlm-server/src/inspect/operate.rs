@@ -1,4 +1,5 @@
-//! The cluster-wide status, and the purge of orphans on all servers.
+//! Implements two calls that involve all lock servers: the cluster's status, and the purge of orphans (locks that
+//! outlive their owner). A `local` request comes from another server, and is not forwarded.
 
 use std::sync::LazyLock;
 
@@ -14,8 +15,9 @@ use crate::machine::{Input, OrderRefusal, Ordered};
 use crate::view;
 use crate::view::blocked::Awaited;
 
-/// Limits concurrent status requests, which every node makes when it mounts. A client's request waits in the first room
-/// for other servers' answers from the second, so a single room could deadlock.
+/// Limits concurrent status requests, which every node makes when it mounts. A `Room` is a semaphore with a queue: the
+/// first is for clients, the second for other servers. A client's request holds its permit while it asks the other
+/// servers, so a shared room could deadlock.
 static STATUS_ROOMS: LazyLock<[Room; 2]> = LazyLock::new(|| [64; 2].map(Room::new));
 
 /// Implements `Cluster.Status`.

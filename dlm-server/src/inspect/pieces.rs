@@ -1,4 +1,5 @@
-//! Reads this server's state in bounded pieces.
+//! Reads this server's locks for inspection requests in short steps. Each step runs in the server's event loop, which
+//! grants no lock meanwhile. A slot is a shard of the lock table.
 
 use dlm_core::deadlock::ResourceView;
 use dlm_core::{LockspaceId, Mode, Tick};
@@ -14,7 +15,7 @@ use crate::view::graph::{SlotLocks, breaking};
 use crate::view::listing::Listing;
 use crate::view::scan::Scan;
 
-/// Lends `state` to the loop for one step.
+/// Runs `step` once in the loop, and returns `state` with the result.
 pub(super) async fn step<L: Look, S: Send + 'static, T: Send + 'static>(
     look: &L,
     mut state: S,
@@ -39,7 +40,7 @@ pub(super) async fn steps<L: Look, S: Default + Send + 'static>(
     Ok(state)
 }
 
-/// Counts the contents of this server's slots.
+/// Counts the resources and locks in this server's slots.
 pub(super) async fn count<L: Look>(look: &L) -> Result<Counts, LookError> {
     let counted = steps(look, |(scan, counts): &mut (Scan, Counts), machine, _| {
         counts.step(machine, scan)

@@ -1,7 +1,8 @@
-//! Adds the program names and file paths that mounts have reported ([`Note`]) to a graph.
+//! Adds program names and file paths to a wait-for graph, for display. Mounted filesystem nodes send them as *notes*
+//! ([`Note`]): extra entries in their reports of tasks.
 //!
-//! The locks of `flock` and `fcntl` are not glocks, so the deadlock search sees no task for them. Their holders and
-//! edges are added here, after that search, and only for display.
+//! The locks of `flock` and `fcntl` are not glocks (the locks that a node caches), so the deadlock search sees no task
+//! for them. Their holders and edges are added here, after that search, and only for display.
 
 use std::collections::BTreeMap;
 
@@ -102,8 +103,8 @@ impl<'a> Notes<'a> {
                 }
             }
         }
-        // A picture has one box per task, so a task needs the same name in all edges. Prefer the file that it waits
-        // for.
+        // A drawing of the graph has one box per task, so a task needs the same name in all edges. Prefer the file that
+        // it waits for.
         let mut paths = BTreeMap::new();
         let waiters = reply.edges.iter().map(|edge| (&edge.waiter, edge));
         let holders = reply.edges.iter().map(|edge| (&edge.holder, edge));

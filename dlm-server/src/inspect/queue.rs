@@ -1,4 +1,5 @@
-//! Fetches the locks of one resource from its master, at a cost that does not depend on other locks or sessions.
+//! Fetches the granted and waiting locks of one resource for `Inspect.Graph`, at a cost that does not depend on other
+//! locks or sessions. They come from the *master*, the server that keeps the resource's slot (shard of the lock table).
 
 use dlm_core::deadlock::ResourceView;
 use dlm_core::scan::QueueCursor;

@@ -1,4 +1,5 @@
-//! Limits on concurrent inspection requests.
+//! Limits on concurrent inspection requests, such as lock listings. A `Room` is a semaphore with a bounded queue, and a
+//! *place* is one of its permits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,13 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The limits for one kind of caller. Expensive requests have their own, so that they do not delay cheap ones.
 #[derive(Debug)]
 pub(super) struct Rooms {
+    /// For cheap requests.
     pub(super) short: Room,
     /// For requests that query every session.
     pub(super) graphs: Room,
+    /// For listings of many locks.
     pub(super) long: Room,
+    /// For streams of live events.
     pub(super) watches: Arc<Semaphore>,
 }
 
@@ -65,6 +69,7 @@ impl Room {
         place.ok().and_then(Result::ok).ok_or(LookError::Looks)
     }
 
+    /// Returns whether all places are taken and a request waits for one.
     fn is_wanted(&self) -> bool {
         self.places.available_permits() == 0 && self.queue.available_permits() < self.queue_max
     }

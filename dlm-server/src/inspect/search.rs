@@ -1,4 +1,5 @@
-//! The leader's deadlock search, for lockspaces with deadlock breaking enabled.
+//! Breaks deadlocks in the lockspaces that enable it. The Raft leader takes two snapshots (`Sight`) of the cluster's
+//! wait-for graph. For each cycle in both, it ends one wait: the *victim's* request fails.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use crate::view::graph::searches;
 /// The longest pause between two searches.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The most waits that one search ends. Finding each victim's lock scans the whole snapshot.
+/// The maximum number of waits that one search ends. Finding each victim's lock scans the whole snapshot.
 const VICTIMS_MAX: usize = 256;
 
 /// Breaks deadlocks whenever this server leads, until it stops. A search runs only after a long wait in a lockspace
@@ -145,7 +146,7 @@ fn victims_of(sight: &Sight, graph: &Graph) -> Vec<Victim> {
         .collect()
 }
 
-/// Ends a wait at its slot's master, if the wait still exists. Returns whether it did.
+/// Ends a wait at the server that keeps the lock, if the wait still exists. Returns whether it ended the wait.
 async fn end<L: Look>(
     look: &L,
     victim: Victim,

@@ -1,4 +1,5 @@
-//! `glockwork.v1.Inspect` over a cluster.
+//! The gRPC service that shows the cluster's locks, waits and events. A method checks the caller's rights (`look`,
+//! `look_at`), takes a permit (`Rooms`), and merges all servers' answers, unless the request is `local` (from a peer).
 
 use std::sync::Arc;
 
@@ -28,11 +29,11 @@ use crate::view::merge;
 /// Servers get this multiple of the clients' request limits, because each forwards its own clients' requests.
 const SERVERS_FACTOR: usize = 4;
 
-/// `glockwork.v1.Inspect`.
+/// Implements `glockwork.v1.Inspect`. `L` gives access to the server's state.
 #[derive(Debug)]
 pub struct InspectService<L> {
     look: L,
-    /// The fixed identity of all callers, if they present no certificate.
+    /// If set, the identity of all callers, in place of their certificates. Only the web page's service sets it.
     caller: Option<Caller>,
     clients: Rooms,
     operators: Rooms,

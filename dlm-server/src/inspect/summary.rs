@@ -1,17 +1,17 @@
-//! Cuts a graph down to what a person can read: deadlocks first, then the longest waits.
+//! Cuts a wait-for graph of locks down to a *summary* that a person can read: deadlocks first, then the longest waits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::deadlock::{Graph, ResourceView};
 
-/// The most edges in a summary, unless a deadlock needs more.
+/// The maximum number of edges in a summary, unless a deadlock needs more.
 const EDGES_MAX: usize = 2048;
 
 /// A summary keeps resources without an edge if all resources together have at most this many locks.
 const LOCKS_MAX: usize = 1 << 16;
 
-/// Otherwise it keeps this many locks of each queue.
+/// How many locks a trimmed summary keeps in each of a resource's queues (granted, converting, waiting).
 const QUEUE_MAX: usize = 16;
 
 /// Trims the resources and the graph, and returns whether they were too large.

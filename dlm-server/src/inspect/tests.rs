@@ -1,6 +1,6 @@
 //! Tests of cluster inspection over gRPC, with one service for each simulated server.
 //!
-//! The world advances only when a test runs it. The services run in real time.
+//! A `World` is a simulated cluster, which advances only when a test runs it. The services run in real time.
 
 #[allow(dead_code, reason = "`dlm-machine`'s tests use the rest")]
 #[path = "../../machine/src/machine/tests/client.rs"]
@@ -33,22 +33,22 @@ use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 use client::{SPACE, name};
 use world::{World, endpoint};
 
-/// Implements `Look` for one simulated server.
+/// Gives a service access to one simulated server's state, in place of a real server's loop.
 #[derive(Clone)]
-struct Way {
+struct SimulatedLook {
     world: Arc<Mutex<World>>,
     server: usize,
     /// Where each server's service listens.
     addrs: Arc<BTreeMap<Endpoint, SocketAddr>>,
 }
 
-impl Way {
+impl SimulatedLook {
     fn world(&self) -> MutexGuard<'_, World> {
         self.world.lock().expect("no test has failed")
     }
 }
 
-impl Look for Way {
+impl Look for SimulatedLook {
     async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
@@ -101,12 +101,13 @@ impl Look for Way {
     }
 }
 
-struct Stage {
-    ways: Vec<Way>,
+/// The `Inspect` services of three simulated servers, each on a local port.
+struct Services {
+    looks: Vec<SimulatedLook>,
     serving: Vec<JoinHandle<()>>,
 }
 
-impl Stage {
+impl Services {
     async fn new(world: World) -> Self {
         let mut listeners = Vec::new();
         let mut addrs = BTreeMap::new();
@@ -117,31 +118,31 @@ impl Stage {
             listeners.push(listener);
         }
         let (world, addrs) = (Arc::new(Mutex::new(world)), Arc::new(addrs));
-        let (mut ways, mut serving) = (Vec::new(), Vec::new());
+        let (mut looks, mut serving) = (Vec::new(), Vec::new());
         for (server, listener) in listeners.into_iter().enumerate() {
-            let way = Way {
+            let look = SimulatedLook {
                 world: Arc::clone(&world),
                 server,
                 addrs: Arc::clone(&addrs),
             };
-            let service = InspectServer::new(InspectService::new(way.clone()));
+            let service = InspectServer::new(InspectService::new(look.clone()));
             let router = tonic::transport::Server::builder().add_service(service);
             let incoming = TcpIncoming::from(listener);
             serving.push(tokio::spawn(async move {
                 // Serve until the test ends.
                 let _ = router.serve_with_incoming(incoming).await;
             }));
-            ways.push(way);
+            looks.push(look);
         }
-        Self { ways, serving }
+        Self { looks, serving }
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.ways[0].world()
+        self.looks[0].world()
     }
 
     async fn client(&self, server: usize) -> InspectClient<Channel> {
-        let channel = self.ways[0].channel(&endpoint(server));
+        let channel = self.looks[0].channel(&endpoint(server));
         InspectClient::new(channel.expect("a channel"))
     }
 
@@ -169,7 +170,7 @@ fn options() -> ClusterOptions {
     }
 }
 
-/// Returns two names whose slots different servers master.
+/// Returns two resource names whose locks are kept by different servers.
 fn two_names(world: &World) -> [String; 2] {
     let of = |text: &String| world.master_of(SlotId::of(SPACE, &name(text)));
     let mut names = (0..).map(|number| format!("r{number}"));
@@ -193,16 +194,16 @@ fn deadlocked() -> (World, [String; 2], [dlm_core::OpId; 2]) {
 }
 
 #[tokio::test]
-async fn any_server_shows_the_cycle_that_goes_through_two_of_them() {
+async fn any_server_shows_a_deadlock_that_spans_two_servers() {
     let (world, names, _) = deadlocked();
-    let stage = Stage::new(world).await;
+    let services = Services::new(world).await;
     for server in 0..3 {
-        let reply = stage.graph(server).await;
+        let reply = services.graph(server).await;
         assert_eq!((reply.resources.len(), reply.cycles.len()), (2, 1));
         assert_eq!(reply.silent, ["client1"]);
         assert!(convert::coverage(reply.coverage).unwrap().is_whole());
     }
-    let mut client = stage.client(1).await;
+    let mut client = services.client(1).await;
     let request = wire::LocksRequest::default();
     let mut pages = client.locks(request).await.unwrap().into_inner();
     let (mut listed, mut coverage) = (Vec::new(), None);
@@ -217,7 +218,7 @@ async fn any_server_shows_the_cycle_that_goes_through_two_of_them() {
         .collect();
     let masters = names.each_ref().map(|text| {
         let slot = SlotId::of(SPACE, &name(text));
-        stage.world().master_of(slot) as u64 + 1
+        services.world().master_of(slot) as u64 + 1
     });
     let [first, second] = names;
     assert_eq!(listed, [(first, 2, masters[0]), (second, 2, masters[1])]);
@@ -243,20 +244,20 @@ async fn the_leader_breaks_the_deadlock_at_the_master_of_the_victims_slot() {
     let (mut world, _, waits) = deadlocked();
     world.run(200_000);
     let leader = world.leader().expect("a leader");
-    let stage = Stage::new(world).await;
-    for (server, way) in stage.ways.iter().enumerate() {
+    let services = Services::new(world).await;
+    for (server, look) in services.looks.iter().enumerate() {
         let expected = (server == leader).then_some(1);
-        assert_eq!(break_once(way).await, Ok(expected));
+        assert_eq!(break_once(look).await, Ok(expected));
     }
     let ended = {
-        let mut world = stage.world();
+        let mut world = services.world();
         world.run(100_000);
         [0, 1].map(|client| world.clients[client].status(waits[client]))
     };
     // The younger of the two is the victim.
     assert_eq!(ended, [None, Some(Status::Deadlock)]);
-    assert!(stage.graph(0).await.cycles.is_empty());
-    assert_eq!(break_once(&stage.ways[leader]).await, Ok(Some(0)));
+    assert!(services.graph(0).await.cycles.is_empty());
+    assert_eq!(break_once(&services.looks[leader]).await, Ok(Some(0)));
 }
 
 #[tokio::test]
@@ -264,21 +265,24 @@ async fn a_server_that_is_not_reached_is_named_and_its_slots_are_missing() {
     let (mut world, names, _) = deadlocked();
     // The world stops after this, so the cluster does not notice the kill.
     world.run(1_000);
-    let mut stage = Stage::new(world).await;
+    let mut services = Services::new(world).await;
     let dead = {
-        let world = stage.world();
+        let world = services.world();
         world.master_of(SlotId::of(SPACE, &name(&names[0])))
     };
-    stage.kill(dead);
+    services.kill(dead);
     let asked = (dead + 1) % 3;
-    let reply = stage.graph(asked).await;
+    let reply = services.graph(asked).await;
     assert!(reply.cycles.is_empty());
     let coverage = convert::coverage(reply.coverage).unwrap();
     let missing: Vec<u64> = coverage.unreachable.keys().map(|server| server.0).collect();
     assert_eq!(missing, [dead as u64 + 1]);
     assert!((160..=180).contains(&coverage.slots.len()), "{coverage:?}");
 
-    let status = cluster_status(&stage.ways[asked], wire::ClusterStatusRequest::default());
+    let status = cluster_status(
+        &services.looks[asked],
+        wire::ClusterStatusRequest::default(),
+    );
     let status = status.await.unwrap();
     let reports: Vec<u64> = status.reports.iter().map(|one| one.server).collect();
     assert_eq!(
@@ -293,8 +297,8 @@ async fn a_server_that_is_not_reached_is_named_and_its_slots_are_missing() {
 #[tokio::test]
 async fn a_server_fetches_a_sessions_glocks_through_another_server() {
     let (world, ..) = deadlocked();
-    let stage = Stage::new(world).await;
-    let mut client = stage.client(0).await;
+    let services = Services::new(world).await;
+    let mut client = services.client(0).await;
     let pages = client.glocks(wire::GlocksRequest::default()).await;
     let mut pages = pages.unwrap().into_inner();
     // A session without glocks yields no page.
@@ -319,14 +323,14 @@ async fn a_purge_reports_unreachable_servers() {
     let session = world.clients[0].session().expect("a session");
     let held = world.clients[0].locks[&LockId(1)].held;
     assert_eq!(held, Some(Mode::Ex));
-    let stage = Stage::new(world).await;
+    let services = Services::new(world).await;
     let request = wire::PurgeRequest {
         lockspace: "space".into(),
         session: session.0,
         ..wire::PurgeRequest::default()
     };
     // The other servers here have no such service.
-    let reply = purge(&stage.ways[0], request.clone()).await.unwrap();
+    let reply = purge(&services.looks[0], request.clone()).await.unwrap();
     assert_eq!(reply.locks, 0);
     assert_eq!(
         convert::coverage(reply.coverage).unwrap().unreachable.len(),
@@ -336,13 +340,13 @@ async fn a_purge_reports_unreachable_servers() {
         session: 99,
         ..request.clone()
     };
-    let refused = purge(&stage.ways[0], nobody).await;
+    let refused = purge(&services.looks[0], nobody).await;
     assert_eq!(refused, Err(LookError::NoSuchSession(99)));
     let nowhere = wire::PurgeRequest {
         lockspace: "nowhere".into(),
         ..request
     };
-    let refused = purge(&stage.ways[0], nowhere).await;
+    let refused = purge(&services.looks[0], nowhere).await;
     assert_eq!(refused, Err(LookError::NoSuchLockspace("nowhere".into())));
 }
 

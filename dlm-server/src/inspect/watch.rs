@@ -1,8 +1,9 @@
-//! Streams live events from all servers.
+//! Implements `Inspect.Watch`: streams the lock events and deadlocks of all servers to a client, the *watcher*.
 //!
-//! A watch polls: its task reads this server's history every [`WATCH_EVERY`], and one task per other server reads that
-//! server's watch stream. The results wait in a queue of a few replies. If the watcher falls behind, the reading stops,
-//! but the histories keep advancing. The watcher then gets a count of the overwritten events.
+//! A watch polls: its task reads this server's history (a ring buffer of events) every [`WATCH_EVERY`], and one task
+//! per other server reads that server's watch stream. The results wait in a queue of a few replies. If the watcher
+//! falls behind, the reading stops, but the histories keep advancing. The watcher then gets a count of the overwritten
+//! events. *Coverage* is the set of slots (lock table shards) whose events are included. A *pulse* is a keepalive.
 //!
 //! | file | what |
 //! |---|---|
@@ -41,7 +42,7 @@ pub(super) type Replies = mpsc::Sender<Result<wire::WatchReply, Status>>;
 /// The watcher's end of that channel.
 pub(super) type Stream = ReceiverStream<Result<wire::WatchReply, Status>>;
 
-/// Starts a watch of all servers, or only of this one if `cycles` is `None`. Holds `room` until the watch ends.
+/// Starts a watch of all servers, or only of this one if `cycles` is `None`. Holds the permit `room` meanwhile.
 pub(super) async fn begin<L: Look>(
     look: L,
     request: wire::WatchRequest,

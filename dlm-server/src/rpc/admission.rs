@@ -1,4 +1,6 @@
-//! Checks a session's calls before they reach the loop: its certificate's rights, its name, and the session limit.
+//! Checks a session's calls before the server executes them: its certificate's rights, its name, and the limit on
+//! sessions per certificate. A session's *owner* is the name in its certificate, and its *nonce* is a random number
+//! from its client. Owners are not in the Raft log, so servers ask each other for them.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -17,13 +19,14 @@ use crate::access::Caller;
 use crate::access::owners::Room;
 use crate::settings::SESSION_LEASE_MS_MAX;
 
-/// How often a server looks for sessions whose owners it does not know, and how long the others have to answer.
+/// How often a server looks for sessions whose owners it does not know, and how long the other servers have to answer.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a join waits before it retries, if its certificate's session count is in doubt.
 const DOUBT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Refuses a `fenced` lockspace, as if it existed without that option.
+/// Refuses to open a `fenced` lockspace, in which a dead session's locks stay until it is fenced. This is for servers
+/// without storage. The answer is the same as if the lockspace existed without that option.
 fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
     static WARNED: Once = Once::new();
     let Call::OpenLockspace { options, .. } = asked else {
@@ -58,7 +61,7 @@ fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
 }
 
 impl ServiceContext {
-    /// Checks a call, and makes it on the caller's behalf. `lease_us` is what a `Join` wants, or 0.
+    /// Checks a call, and makes it on the caller's behalf. `lease_us` is the lease that a `Join` asks for, or 0.
     pub(super) async fn call_as(
         self: &Arc<Self>,
         caller: &Caller,
@@ -146,6 +149,7 @@ impl ServiceContext {
         }
     }
 
+    /// Counts a joining session against its certificate's limit, or fails if the limit is reached.
     async fn reserve(self: &Arc<Self>, caller: &Caller, nonce: u128) -> Result<(), Status> {
         let (handle, max) = (self.handle()?, caller.sessions_max());
         loop {

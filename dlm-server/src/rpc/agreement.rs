@@ -20,7 +20,7 @@ use crate::fence::servers::own_host;
 use crate::inspect::{Look, cluster_status};
 use crate::tls::Tls;
 
-/// How often a server checks whether another has started. Only then does it ask for their settings.
+/// How often a server checks whether the set of running servers has changed. Only then does it compare their settings.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl ServiceContext {

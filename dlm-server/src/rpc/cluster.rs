@@ -1,4 +1,5 @@
-//! The calls to the cluster, and the one that purges orphans: the locks that ended tasks left behind.
+//! The lock server's gRPC services for sessions and membership (`Cluster`), for asking whether a session was evicted
+//! (`Eviction`), and for purging orphans, the locks that ended tasks left behind (`Lock`).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ const CALL_WAIT_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct ClusterService {
     context: Arc<ServiceContext>,
+    /// Wakes the waiting calls a few at a time.
     turns: Turns,
 }
 
@@ -51,6 +53,7 @@ impl ClusterService {
         self.call_wanting(caller, asked, 0).await
     }
 
+    /// Makes a call. `lease_us` is the lease that a `Join` asks for, or 0.
     async fn call_wanting<T>(
         &self,
         caller: &Caller,
@@ -79,6 +82,7 @@ impl ClusterService {
         Ok(Response::new(render::plain_reply(answer)))
     }
 
+    /// Tells fault injection which session uses this connection.
     async fn tie<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
         let sender = gate::Caller::of(request);
         self.context
@@ -289,7 +293,8 @@ impl wire::eviction_server::Eviction for ClusterService {
         request: Request<wire::CheckEvictionRequest>,
     ) -> Result<Response<wire::CheckEvictionReply>, Status> {
         let caller = self.context.member(&request)?;
-        // No session has this id. The refusal follows a quorum round, after which a leader has all earlier evictions.
+        // Send a keepalive for session 0, which never exists, as a read barrier: the leader refuses it only after a
+        // quorum round, and then knows all earlier evictions.
         let (session, nonce) = (0, request.into_inner().nonce);
         let round = convert::call_keep_alive(wire::KeepAliveRequest { session, nonce });
         let round = round.map_err(garbled)?;

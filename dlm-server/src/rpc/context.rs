@@ -1,4 +1,5 @@
-//! The state that all gRPC services share. The server may not have found its cluster yet.
+//! The state that the lock server's gRPC services share, including the progress of its startup. To found or join a
+//! cluster, new servers exchange *introductions* (identity and known members), from which a `Founder` decides.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -37,7 +38,7 @@ pub(crate) struct ServiceContext {
 /// The progress of the server's startup.
 #[derive(Debug)]
 enum Stage {
-    /// It opens its storage.
+    /// The server opens its storage.
     Starting,
     /// It looks for its cluster.
     Founding(Box<Founder>),
@@ -53,7 +54,7 @@ enum Stage {
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
     pub(crate) identity: Identity,
-    /// Whether a `fenced` lockspace would stay closed after a restart.
+    /// Whether the server would still know after a restart which sessions it must fence.
     pub(crate) keeps_fences: bool,
     /// The longest lease that a session may ask for.
     pub(crate) lease_us_max: u64,
@@ -97,7 +98,7 @@ impl ServiceContext {
         Ok(self.access.authorized(request.extensions())?)
     }
 
-    /// Returns the caller, if it may have a session.
+    /// Returns the caller, if it has the right to open a session.
     pub(super) fn member<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let caller = self.caller(request)?;
         caller.join()?;

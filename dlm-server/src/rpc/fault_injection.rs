@@ -1,4 +1,5 @@
-//! The service that injects and removes network faults, here and at the other servers.
+//! The gRPC service with which tests inject and heal (remove) network faults, on this lock server and the others. The
+//! faults are applied by *gates*, which wrap the server's connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use super::context::ServiceContext;
 use crate::gate::{FaultsFull, Gates};
 use crate::runtime::Channels;
 
-/// The timeout for passing a fault on to a server, which may be stopped or really cut off. Connecting and
-/// answering normally take a thousandth of it.
+/// The timeout for passing a fault on to a server, which may be stopped or really cut off. Connecting and answering
+/// normally take about 2 ms.
 const PASS_ON_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// `glockwork.v1.Fault`.
@@ -68,7 +69,7 @@ impl FaultService {
         Ok(())
     }
 
-    /// Rejects an unknown member, because a fault on its link would have no effect.
+    /// Rejects a server that is not in the cluster, because a fault on its link would have no effect.
     fn known(&self, member: &Member) -> Result<(), FaultError> {
         let Member::Server(server) = *member else {
             return Ok(());
@@ -84,13 +85,13 @@ impl FaultService {
         Err(FaultError::NoSuchServer { server, servers })
     }
 
-    /// Forwards an order to all other servers at once, and returns those that did not take it.
+    /// Forwards a request to all other servers at once, and returns the servers that did not accept it.
     async fn pass_on(&self, order: &Order) -> Vec<Missed> {
         let others = self.0.others.borrow().clone();
         let mut asking = JoinSet::new();
         for (server, endpoint) in others {
             let order = order.clone();
-            // Over a connection of its own, without a gate.
+            // Use a new connection without a gate, so that no injected fault blocks the request.
             let channels = self.0.channels.clone();
             asking.spawn(async move {
                 let passed = timeout(PASS_ON_WAIT_MAX, order.give(&channels, &endpoint)).await;

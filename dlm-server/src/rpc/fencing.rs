@@ -1,4 +1,5 @@
-//! Implements `Servers`, which gives fences access to the loop and the other servers.
+//! Implements `Servers`, which the leader uses before it fences (switches off) a dead session's host. That host may
+//! also run a Raft voter, so the leader checks which voters run and where, and can hand over its leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::aside;
 use crate::fence::servers::{Servers, Sighting};
 use crate::inspect::Look;
 
+/// The interval for polling the server's Raft state.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// How many times a leader checks whether its handover has succeeded. Raft gives up after an election timeout.
@@ -30,7 +32,8 @@ impl Servers for Arc<ServiceContext> {
             });
             match seen.await.map_err(|error| error.to_string())? {
                 Some(true) => return Ok(self.server),
-                // A new leader soon catches up or steps down. A failure would cost this fence its place in the order.
+                // This leader has not yet applied its predecessors' entries, but soon does or steps down. Wait, because
+                // an error would cost this fence its place in the queue of fences.
                 Some(false) => sleep(LOOK_AGAIN).await,
                 None => {
                     return Err(

@@ -1,4 +1,4 @@
-//! Keepalives over a stream that stays open.
+//! The gRPC service by which a client renews its session's lease, with keepalives over a stream that stays open.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub(crate) struct LeaseService {
     context: Arc<ServiceContext>,
     /// Closed when the server stops. That ends all streams, which would otherwise keep their connections open.
     running: watch::Receiver<bool>,
+    /// Wakes the streams a few at a time.
     turns: Turns,
 }
 

@@ -1,4 +1,6 @@
-//! Session streams, over gRPC or a plain link. One task reads the client's frames; the outbox has the server's.
+//! The server's end of a *link*: the stream of a session's lock operations and replies, in frames (batches). It runs
+//! over gRPC, or as a faster *plain link* without HTTP/2. One task passes the client's frames to the server's event
+//! loop, which queues its replies in the stream's outbox.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use crate::limits::{HELLO_WAIT_MAX, PROBE_INTERVAL, PROBE_WAIT_MAX};
 use crate::machine::StreamId;
 use crate::runtime::{Handle, SessionOutbox, SessionQueue};
 
+/// After how much silence a plain link pings its client, and how long it waits for the answer.
 const PROBES: Probes = Probes {
     silence: PROBE_INTERVAL,
     answer: PROBE_WAIT_MAX,
@@ -49,7 +52,7 @@ impl LinkService {
         (outbox, self.turns.pace(stream))
     }
 
-    /// Checks the caller. Its rights in a lockspace are checked when its session opens that.
+    /// Checks the caller. Its rights in a lockspace are checked when its session opens the lockspace.
     fn reader<T>(
         &self,
         request: &Request<T>,

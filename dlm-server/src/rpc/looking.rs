@@ -1,4 +1,5 @@
-//! Implements `Look`, which gives inspection access to the loop, the streams and the other servers.
+//! Implements `Look` for a running lock server. Through this trait, the inspection service reads the server's state
+//! machine, sends it commands, queries client sessions, and reaches the other servers.
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 use crate::runtime::Handle;
 
 impl ServiceContext {
+    /// Returns the handle of the server's event loop. Fails while the server is starting.
     fn looking(&self) -> Result<Handle, LookError> {
         self.handle().map_err(|_| LookError::Starting)
     }

@@ -1,4 +1,5 @@
-//! The services for other servers: introductions, by which they find their cluster, and their streams to the loop.
+//! The gRPC services between lock servers. `Founding` exchanges introductions (identities), by which new servers form a
+//! cluster. `Peer` passes another server's messages, such as Raft's, to this server's event loop.
 
 use std::sync::Arc;
 

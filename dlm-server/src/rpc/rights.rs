@@ -1,4 +1,6 @@
-//! Questions about rights, from nodes, container fencers and the other servers.
+//! The gRPC service for questions about access rights. `check` says whether a certificate has a right: filesystem nodes
+//! and container fencers (which kill dead nodes' containers) ask this about their own callers. `owners` tells another
+//! server which certificate opened each session, identified by its nonce.
 
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ impl wire::rights_server::Rights for RightsService {
         &self,
         request: Request<wire::CheckRightRequest>,
     ) -> Result<Response<wire::CheckRightReply>, Status> {
-        // A container fencer's certificate needs no rule.
+        // The caller itself needs no right, because no access rule has to match a container fencer's certificate.
         let mut holder = self.0.caller(&request)?;
         let asked = request.into_inner();
         if !asked.certificate.is_empty() {

@@ -1,8 +1,8 @@
-//! Lets frames gather while many sessions keep the server busy.
+//! Switches a busy lock server to `SCHED_BATCH`, so that it handles its clients' frames (messages) in batches.
 //!
 //! A woken server usually takes the processor from a client on the same machine, handles that one frame and sleeps
-//! again. Under `SCHED_BATCH` it waits for the client's pause or for another processor, and then finds many frames.
-//! A lone session would wait for other programs' time slices instead, so the policy follows the load.
+//! again. Under `SCHED_BATCH` it waits until the client sleeps or for another processor, and then finds many frames. A
+//! lone session would wait for other programs' time slices instead, so the policy follows the load.
 
 use std::cell::Cell;
 use std::fs;
@@ -20,8 +20,8 @@ thread_local! {
     static IS_ALLOWED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lets the next loop that starts on this thread change the thread's policy. A server inside another program's runtime
-/// must not.
+/// Lets the next loop that starts on this thread change the thread's policy. A server that is embedded in another
+/// program's runtime must not call this.
 pub(crate) fn allow() {
     // A seccomp filter may answer the scheduler call with SIGSYS, as the filter of our systemd unit does.
     let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
@@ -34,7 +34,7 @@ pub(super) struct Batching {
     is_on: bool,
     since: Tick,
     frames: u64,
-    /// A bit for each stream. Collisions only matter above the threshold.
+    /// A bit for each stream that has sent since the last tick, by its id modulo 64.
     streams: u64,
 }
 
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_thread_and_a_chosen_policy_are_left_alone() {
+    fn the_policy_stays_without_permission_or_if_an_administrator_set_it() {
         assert!(set_policy(libc::SCHED_OTHER));
         assert_eq!(after(&mut batching(false), 100, 12), libc::SCHED_OTHER);
         assert!(set_policy(libc::SCHED_BATCH));

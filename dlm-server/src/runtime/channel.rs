@@ -1,4 +1,4 @@
-//! How this server connects to others.
+//! Opens gRPC channels from this lock server to the other servers, with TLS, timeouts and fault injection.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub(crate) fn reason(error: &dyn std::error::Error) -> String {
     last.to_string()
 }
 
-/// Exchanges introductions with the server at `endpoint`.
+/// Exchanges introductions (each server's identity and cluster) with the server at `endpoint`.
 pub(crate) async fn introduce(
     ours: Introduction,
     channels: &Channels,

@@ -13,13 +13,13 @@ use rustix::time::{
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::unix::pipe;
 
-/// Returns the microseconds since the machine was booted. A lease also runs out during a suspend, and during a pause of
-/// a virtual machine that can be measured.
+/// Returns the microseconds since the machine was booted. They include a suspend, and any pause of a virtual machine
+/// that the guest can detect, because leases must expire then too.
 pub(crate) fn now() -> Tick {
     Tick(glockwork_clock::grantor_us())
 }
 
-/// A timer of the kernel. Tokio's wheel wakes the thread twice for most sleeps of an idle server.
+/// A kernel timer. Tokio's own timer would wake the thread twice for most sleeps of an idle server.
 #[derive(Debug)]
 pub(super) struct Alarm {
     /// A timerfd, which can be polled and read like a pipe.

@@ -23,8 +23,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` servers that found a cluster together, with their storages in directories under
-    /// `dir`.
+    /// Starts `count` servers that form a new cluster, with their storages in directories under `dir`.
     ///
     /// # Errors
     /// As [`Server::start_with`].

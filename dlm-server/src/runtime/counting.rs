@@ -1,4 +1,5 @@
-//! Updates [`Metrics`] from the server's loop.
+//! Updates the Prometheus [`Metrics`] from the lock server's event loop. A *slot* is a shard of the lock table. On its
+//! master (server) it is in a *phase*: serving, or a transitional one such as recovering after a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub(super) struct Counting {
     metrics: Metrics,
     applied: LogIndex,
     proposed: u64,
-    /// The phase of each slot here, and when it began.
+    /// The phase of each of this server's slots, and when that phase began.
     phases: BTreeMap<(SlotId, Epoch), (PhaseName, Tick)>,
     /// Whether any slot is in a transitional phase, which can end without a log entry.
     moves: bool,

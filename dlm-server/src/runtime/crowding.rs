@@ -1,4 +1,5 @@
-//! Warns the operator if the lease is too short for the number of sessions. docs/performance.md has the measurement.
+//! Warns the operator if the session lease is too short for the number of sessions: after a server fails, they might
+//! not all renew it in time. docs/performance.md has the measurement.
 
 use tracing::warn;
 
@@ -9,6 +10,7 @@ const LEASE_STEP_MS: u64 = 5000;
 
 #[derive(Debug, Default)]
 pub(super) struct Crowding {
+    /// The longest lease recommended so far.
     advised_ms: u64,
 }
 

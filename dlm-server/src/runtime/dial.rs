@@ -20,8 +20,8 @@ use tracing::{debug, info, warn};
 
 use super::channel::{self, Channels};
 
-/// The most messages that wait for one server. The oldest are dropped: servers repeat every message that
-/// matters. One round can answer a relayed keepalive of every session.
+/// The maximum number of messages queued for one server. The oldest are dropped: servers repeat every message that
+/// matters. The leader may answer the forwarded keepalives of all sessions at once, so these must fit.
 const MESSAGES_QUEUED_MAX: usize = 4096 + dlm_core::cluster::limits::SESSIONS_MAX;
 
 /// The unsent messages for one server.
@@ -133,7 +133,7 @@ pub(super) async fn keep(
     }
 }
 
-/// Ends the frames of an abandoned connection. Otherwise the transport would keep the connection open for more.
+/// Ends an abandoned connection's outgoing stream on drop. Otherwise the transport would keep the connection open.
 struct Ends(Arc<Outbox<PeerQueue>>);
 
 impl Drop for Ends {

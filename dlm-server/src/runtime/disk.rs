@@ -1,4 +1,5 @@
-//! The disk thread, which performs writes so that the loop does not block on them.
+//! The thread that writes the Raft log, so that the server's event loop does not block. A server without a data
+//! directory writes only `Promises`: files that tell its next *run* (process) what clients may still rely on.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
@@ -31,18 +32,18 @@ pub(super) struct Found {
     pub(super) keeps_fences: bool,
 }
 
-/// Records leases, epochs and sessions to fence in the run's files, before any client can rely on them.
+/// Records leases, epochs and sessions to fence in the run's files (`LastRun`), before any client can rely on them.
 #[derive(Debug)]
 pub(super) struct Promises {
     run: LastRun,
     timing: Timing,
     has_fence_command: bool,
-    /// As last written.
+    /// The sessions that the next run must fence, as last written.
     guarded: Guarded,
     applied: LogIndex,
     /// The longest lease of any session.
     lease_us: u64,
-    /// The time from which a new lease would outlast the file's promise. `None` while there is no session.
+    /// The time from which a new lease would outlast the expiry time in the file. `None` while there is no session.
     renew_at: Option<Tick>,
 }
 
@@ -64,7 +65,7 @@ impl Promises {
         }
     }
 
-    /// Updates the file after a step, before any client sees the outputs of that step.
+    /// Updates the files after a step of the state machine, before any client sees the outputs of that step.
     fn record(&mut self, now: Tick, state: &ClusterState) -> Result<(), StorageError> {
         if self.applied != state.applied() {
             self.applied = state.applied();
@@ -72,7 +73,7 @@ impl Promises {
             self.run.reach(epoch.unwrap_or_default())?;
             let live = state.sessions().iter().filter(|(_, one)| one.is_live());
             let leases = live.map(|(&session, _)| state.lease_of(session, &self.timing).us);
-            // It never shrinks, because an evicted client may trust its lease to the end.
+            // The recorded lease never shrinks, because an evicted client may trust its lease to the end.
             if let Some(lease_us) = leases.max().filter(|&us| us > self.lease_us) {
                 self.run.allow(lease_us)?;
                 (self.lease_us, self.renew_at) = (lease_us, None);
@@ -108,13 +109,13 @@ pub(super) struct Disk {
     silent_seconds: u32,
 }
 
-/// The most writes that share one sync.
+/// The maximum number of writes that share one sync.
 const GROUP_MAX: usize = 256;
 
 /// After this many seconds without an answer the server warns, and again at each doubling.
 const SILENT_SECONDS_LOGGED: u32 = 4;
 
-/// After this many the server stops, because the write queue keeps growing. Linux has tried a SCSI command six
+/// After this many seconds the server stops, because the write queue keeps growing. Linux has tried a SCSI command six
 /// times by then, for 30 s each.
 const SILENT_SECONDS_MAX: u32 = 300;
 
@@ -172,7 +173,7 @@ impl Disk {
         (self.done, self.silent_seconds) = (number, 0);
     }
 
-    /// Counts a second in which the server ran, and fails if the disk has been silent for too many.
+    /// Counts a second in which the server ran, and fails if the disk has not answered for `SILENT_SECONDS_MAX`.
     pub(super) fn count_second(&mut self) -> Result<(), StorageError> {
         self.silent_seconds += u32::from(self.done < self.given);
         let (name, seconds) = (&self.name, self.silent_seconds);

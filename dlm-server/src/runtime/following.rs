@@ -1,6 +1,6 @@
-//! Turns the lock history into metrics, log lines and ends of spans.
+//! Turns the server's history (a ring buffer of lock events) into metrics, log lines and ends of OpenTelemetry spans.
 //!
-//! The loop calls this after every step. With logging and tracing off, it costs a few additions per event.
+//! The event loop calls this after every step. With logging and tracing off, it costs a few additions per event.
 
 use dlm_core::link::RequestId;
 use glockwork_proto::events::EventKind;
@@ -28,7 +28,7 @@ impl Following {
         Self { next: 1, metrics }
     }
 
-    /// Processes the new events. A step on very many locks may overwrite some first, and those are not counted.
+    /// Processes the new events. A step on very many locks may overwrite events in the history before they are counted.
     pub(super) fn follow(&mut self, machine: &ServerMachine, spans: &mut Spans) {
         let history = machine.history();
         if history.next() == self.next {
@@ -95,6 +95,7 @@ fn log(machine: &ServerMachine, entry: &Entry) {
     );
 }
 
+/// Updates or ends the span of the event's operation.
 fn tell(machine: &ServerMachine, entry: &Entry, spans: &mut Spans) {
     let Some(op) = entry.op else { return };
     let failed = match entry.kind {

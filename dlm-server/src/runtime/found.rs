@@ -1,5 +1,5 @@
-//! Determines a server's cluster: reads it from the disk, founds or joins one, or forces a new one after a lost
-//! majority.
+//! Determines a server's cluster: reads it from the disk, forces a new one after a lost majority, or founds (creates)
+//! or joins one by exchanging *introductions*, in which servers tell each other their identities.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

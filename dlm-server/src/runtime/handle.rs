@@ -1,4 +1,6 @@
-//! Commands to the server's loop, and the handle that sends them.
+//! The inputs of the event loop that owns the lock server's state machine, and the `Handle` that sends them. A *call*
+//! is a client's request such as `Join`, a *frame* a batch of its lock operations, a *look* a read-only query of the
+//! state machine, and an *order* an administrative command such as a purge.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -49,7 +51,7 @@ pub(super) enum Command {
         session: SessionId,
         answer: oneshot::Sender<HoldersReport>,
     },
-    /// Asks a session for its glocks.
+    /// Asks a session for its glocks, the locks that its filesystem node caches.
     AskGlocks {
         session: SessionId,
         after: GlocksQuery,
@@ -121,7 +123,7 @@ impl LoopQueues {
     }
 }
 
-/// The bounded lanes of the [`LoopCell`].
+/// The indexes of the two bounded queues in the [`LoopCell`].
 const COMMANDS: usize = 0;
 const PEERS: usize = 1;
 
@@ -129,7 +131,7 @@ struct Shared {
     cell: LoopCell<LoopQueues, ServerLoop, 2>,
     /// The next stream id.
     streams: AtomicU64,
-    /// The loop time that looks (read-only queries) have used since their last pause. Only the holder may run a look.
+    /// The loop time that looks have used since their last pause. Only the mutex's holder may run a look.
     looked: Arc<Mutex<Duration>>,
 }
 
@@ -326,7 +328,7 @@ impl Handle {
         self.peer(FromPeer::Messages { from, messages }).await
     }
 
-    /// Offers the lead to another voter.
+    /// Offers Raft leadership to another voter.
     pub(crate) async fn hand_over(&self, to: ServerId) {
         // A loop that has ended does not lead.
         let _ = self.tell(Command::HandOver(to)).await;

@@ -1,4 +1,4 @@
-//! The HTTP ports of a running server.
+//! Opens the lock server's HTTP ports, for its status web page and its Prometheus metrics.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::settings::{Key, Settings};
 use crate::vital::Vital;
 use crate::web::{self, Site};
 
-/// Serves the page and the metrics until `vital` is dropped. Returns the page's address.
+/// Serves the page and the metrics until the task set `vital` is dropped. Returns the page's address.
 pub(super) async fn serve(
     settings: &Settings,
     context: &Arc<ServiceContext>,

@@ -1,4 +1,6 @@
-//! A server without a data directory: how it takes over from its previous run, and records state for its next.
+//! Starts a lock server without a data directory. It forgets its sessions at a restart, but their clients may still
+//! hold locks. So each *run* (process) leaves files for the next: `LastRun` has the leases to wait for and the epoch
+//! from which fencing tokens continue, and `Guarded` has the sessions to fence.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -76,6 +78,7 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
     })
 }
 
+/// Reads what earlier runs at this address left in `dir`, and creates this run's file.
 fn take_over(
     settings: &Settings,
     bound: SocketAddr,

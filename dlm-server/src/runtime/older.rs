@@ -1,7 +1,7 @@
-//! The leases of older servers, which this one must use during an upgrade.
+//! Adopts the lease durations of servers that run an older version, during a rolling upgrade.
 //!
-//! An older leader counts its own settings for every session and server, and records no lease in the log. So a server
-//! that starts beside older ones asks for their leases, and runs with those.
+//! An older leader applies its own lease settings to every session and server, and records no lease in the log. So a
+//! server that starts beside older ones asks for their leases, and runs with those.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::settings::Settings;
 use crate::settings::durations::{LEASE_MS_MAX, with_server_lease, with_session_lease};
 use crate::storage::Stored;
 
-/// How long a silent server delays the start. Sessions may be waiting for this server to complete a majority.
+/// How long the start waits for a peer's answer. Sessions may be waiting for this server to complete a majority.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the durations with the older servers' leases, or `None` if no such server answers.
@@ -62,7 +62,8 @@ pub(super) async fn timing(
     Some(theirs)
 }
 
-/// Finds the nonce with which each server last announced itself, as far as the storage still has it.
+/// Finds the nonce with which each server last announced itself, as far as the storage still has it. A current version
+/// encodes its lease settings in that nonce; an older one does not.
 fn last_nonces(stored: &Stored) -> BTreeMap<ServerId, u128> {
     let mut nonces = BTreeMap::new();
     if let Ok(state) = convert::snapshot(&stored.snapshot.data) {

@@ -1,4 +1,5 @@
-//! The connections to the other servers.
+//! Keeps a connection from this lock server to each other server, and follows changes of their membership and
+//! addresses. Each connection has a task that dials it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -90,6 +91,7 @@ impl Peers {
         self.members = members;
     }
 
+    /// Connects to a server, or updates the addresses that its task tries.
     fn look_for(&mut self, server: ServerId, machine: &ServerMachine) {
         let members = machine.replica().members();
         self.connect(server, self.addresses.of(server, members, machine.state()));

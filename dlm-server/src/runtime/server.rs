@@ -1,4 +1,4 @@
-//! A running server: its socket, its services, and the loop behind them.
+//! Starts and stops a lock server: its socket, its gRPC services, and the event loop behind them.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -213,7 +213,7 @@ impl Server {
     }
 
     /// Stops the server: streams end, then connections close. A connection that is still open after [`STOP_WAIT_MAX`]
-    /// is left to its client. The slots move to the other servers, if there are any.
+    /// is left to its client. Its slots (shards of the lock table) move to the other servers, if there are any.
     pub async fn stop(self) {
         report(&self.health, ServingStatus::NotServing).await;
         // This fails only if the server has already ended.
@@ -222,6 +222,7 @@ impl Server {
     }
 }
 
+/// The services whose gRPC health is reported. The empty name stands for the whole server.
 const SERVICES: [&str; 4] = [
     "",
     "glockwork.v1.Link",
@@ -242,7 +243,7 @@ async fn once_true(mut flag: watch::Receiver<bool>) {
     }
 }
 
-/// Runs the search only while it is wanted, because it polls.
+/// Runs the deadlock search only while `wanted` is true, because the search polls.
 async fn break_deadlocks_while(mut wanted: watch::Receiver<bool>, context: Arc<ServiceContext>) {
     while wanted.wait_for(|wanted| *wanted).await.is_ok() {
         tokio::select! {
@@ -273,7 +274,8 @@ fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext
     ))
 }
 
-/// Returns the port's gRPC connections, and serves its plain links. The channel ends when the last of those has.
+/// Returns the port's gRPC connections, and serves its plain links (session streams without HTTP/2). The returned
+/// channel closes when the last plain link has ended.
 fn incoming(
     listener: TcpListener,
     settings: &Settings,
@@ -377,7 +379,7 @@ impl Life {
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(found, inherited, handle.clone(), searches)?;
-        // A server that forgets its run waits only for the default lease at its next start.
+        // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
         let lease_us_max = if keeps_fences { self.lease_us_max } else { 0 };
         self.context.runs(Running {
             identity,

@@ -1,11 +1,12 @@
-//! The one loop that owns the server's machine: wait, step, act.
+//! The lock server's event loop. It owns the pure state machine (`ServerMachine`, "the machine"): it waits for an
+//! input, steps the machine, and carries out the outputs.
 //!
 //! While the loop is idle, the task that has read a client's frame runs it inline, which saves a wakeup per
 //! lock. That is why this file and `handle.rs` import each other: the handle runs the loop's code, and the loop
 //! takes the handle's commands.
 //!
-//! Sockets and timers share the loop's thread, so it yields after [`TURN_US`] of work. Many short steps in a row
-//! would cost a lease just as one long step does.
+//! Sockets and timers share the loop's thread, so it yields after [`TURN_US`] of work, which is one *turn*. Otherwise
+//! many short steps in a row could delay lease renewals just as one long step does.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -51,7 +52,7 @@ use crate::view;
 /// Operators' log filters name this target, so it does not follow the name of the module.
 const LOG_TARGET: &str = "dlm_server::runtime::engine";
 
-/// How often abandoned calls are dropped.
+/// The interval of housekeeping (the *sweep*): updating gauges and connections, and dropping abandoned calls.
 const SWEEP_US: u64 = 1_000_000;
 
 /// A frame's messages are handled in batches of this size, so that their outputs are still in the processor's
@@ -68,10 +69,12 @@ pub(super) struct ServerLoop {
     disk: Disk,
     /// A storage error, which ends the loop at its next tick. Until then the server sends nothing.
     failure: Option<StorageError>,
+    /// Warns if the server has no leader or its disk lags.
     standing: Standing,
     peers: Peers,
     sessions: Sessions,
     counting: Counting,
+    /// Turns lock events into metrics and log lines.
     following: Following,
     spans: Spans,
     calls: BTreeMap<CallId, oneshot::Sender<CallAnswer>>,
@@ -80,7 +83,7 @@ pub(super) struct ServerLoop {
     order: u64,
     swept: Tick,
     fence: Option<Fencing>,
-    /// When the leases of a former run's clients are over. A fence command may count on that.
+    /// When the leases that this server granted before its restart have expired. Fence commands wait until then.
     serves_from: Tick,
     /// The cluster's number, for fence commands.
     cluster: u128,
@@ -99,6 +102,7 @@ pub(super) struct ServerLoop {
     alarm: Alarm,
     tick_us: u64,
     out: Vec<Output>,
+    /// Warns if the lease is too short for the number of sessions.
     crowding: Crowding,
     batching: Batching,
     steps: Histogram,
@@ -179,8 +183,8 @@ impl ServerLoop {
         ended
     }
 
-    /// Spends one turn on new inputs and one on the backlog. Returns `Ready(None)` if the loop must yield and
-    /// then continue.
+    /// Spends one turn on new inputs and one on the machine's deferred work. Returns `Ready(None)` if the loop must
+    /// yield and then continue.
     fn poll_turn(
         &mut self,
         receiver: &LoopReceiver,
@@ -238,7 +242,7 @@ impl ServerLoop {
         due
     }
 
-    /// Counts a step that ends now. Returns whether the turn is over.
+    /// Adds the duration of a step that ends now to the turn. Returns whether the turn is over.
     fn worked(&mut self, began: Tick) -> bool {
         let took_us = clock::now().since(began);
         self.steps.observe(took_us as f64 / 1e6);

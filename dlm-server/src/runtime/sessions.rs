@@ -1,4 +1,5 @@
-//! The sessions' open streams: their outboxes, and queries to the sessions.
+//! The lock server's open streams to client sessions: the queue of unsent messages (*outbox*) of each, and the
+//! inspection queries that ask a session for its lock holders or glocks (cached locks).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -75,7 +76,7 @@ pub(crate) type SessionOutbox = Outbox<SessionQueue>;
 struct Connected {
     session: SessionId,
     outbox: Arc<SessionOutbox>,
-    /// Whether the outbox has messages that wait for a later one.
+    /// Whether the outbox has *lazy* messages, which wait to be sent with a later one (`Flush::Piggyback`).
     lazy: bool,
 }
 
@@ -89,7 +90,7 @@ pub(super) enum Flush {
     Piggyback,
 }
 
-/// All open streams, and the questions that are not answered yet.
+/// All open streams, and the queries that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     streams: BTreeMap<StreamId, Connected>,
@@ -259,7 +260,7 @@ impl Sessions {
         QueryId(self.questions)
     }
 
-    /// Sends a query over the session's newest stream. Returns whether it has one.
+    /// Sends a query over the session's newest stream. Returns whether the session has a stream.
     fn ask(&self, session: SessionId, put: impl FnOnce(&mut SessionQueue)) -> bool {
         let all = (session, StreamId(0))..=(session, StreamId(u64::MAX));
         let newest = self.by_session.range(all).next_back();
@@ -275,7 +276,7 @@ fn forget_abandoned<T>(asked: &mut BTreeMap<QueryId, oneshot::Sender<T>>) {
     }
 }
 
-/// Appends a query. If there are more than can be in progress, the oldest is abandoned and is dropped.
+/// Appends a query. At most `LOOKS_MAX` can be in progress, so beyond that the oldest is abandoned: drop it.
 fn limited<T>(queries: &mut VecDeque<T>, query: T) {
     if queries.len() >= LOOKS_MAX {
         queries.pop_front();

@@ -1,5 +1,5 @@
-//! Spans for operations that clients trace. Each runs from the request to its grant or denial, and is a child of the
-//! client's span. Spans are exported by OTLP if that is configured; otherwise none are kept.
+//! OpenTelemetry spans for the lock operations that clients trace. Each runs from the request to its grant or denial,
+//! and is a child of the client's span. Spans are exported by OTLP if that is configured; otherwise none are kept.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -121,8 +121,8 @@ impl Spans {
         }
     }
 
-    /// Ends the span of an operation whose reply came from no lock table: the request was invalid, or another server is
-    /// the slot's master.
+    /// Ends the span of an operation whose reply came from no lock table: the request was invalid, or another server
+    /// keeps the resource's locks.
     pub(super) fn answered(&mut self, request: RequestId, event: &Event) {
         if self.open.is_empty() {
             return;

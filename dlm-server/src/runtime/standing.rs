@@ -1,4 +1,5 @@
-//! Logs a warning with the reason if the server takes no part in its cluster.
+//! Logs warnings about the server's standing in its cluster: it has no contact with a leader, its disk lags, or it has
+//! to guess some sessions' leases after an upgrade.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;
@@ -56,7 +57,7 @@ impl Standing {
     }
 }
 
-/// Explains why the end of an older server's session may take longer than the setting says.
+/// Warns if sessions that joined under an older version are assumed to have a lease other than the configured one.
 fn report_assumed_leases(machine: &ServerMachine) {
     let (state, timing) = (machine.state(), machine.timing());
     let live = state.sessions().iter().filter(|(_, one)| one.is_live());

@@ -50,6 +50,7 @@ pub(super) fn of_settings(settings: &Settings, given: &Layer) -> Vec<String> {
     doubts.into_iter().map(line).collect()
 }
 
+/// Returns whether the advertised address seems not to reach the listening socket.
 fn listens_elsewhere(settings: &Settings, given: &Layer) -> bool {
     let (listen, advertise) = (settings.listen, settings.advertise.as_str());
     let is_default = !given.contains_key(&Key::Listen);

@@ -1,4 +1,5 @@
-//! The two configurable leases, and the durations derived from them.
+//! The lock server's two configurable leases, and the durations derived from them. The session lease is how long a
+//! silent client counts as alive; the server lease is the same for a server.
 
 use dlm_core::cluster::Timing;
 use dlm_core::cluster::timing::TimingRule;

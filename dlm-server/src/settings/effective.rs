@@ -73,7 +73,7 @@ impl Effective {
     }
 }
 
-/// JSON's strings, numbers and arrays are valid TOML too.
+/// Prints the values as JSON, whose strings, numbers and arrays are valid TOML too.
 impl fmt::Display for Effective {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, value, source) in &self.settings {

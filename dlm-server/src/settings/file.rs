@@ -1,4 +1,5 @@
-//! Reads the TOML file: the settings, and the access rules and fence agents, which only the file can hold.
+//! Reads the lock server's TOML file: the settings, and two kinds of tables that only the file can hold. `[[access]]`
+//! gives rights to certificates, and `[[fence]]` names the agent program that switches a machine off.
 
 use std::path::Path;
 
@@ -32,9 +33,11 @@ const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
 const FENCE: &str = "fence";
 pub(crate) const SESSION_LEASE_MS_MAX: &str = "session-lease-ms-max";
+/// The keys of a `[[fence]]` table.
 const MACHINE: [&str; 6] = [
     "machine", "agent", "options", "action", "sessions", "server",
 ];
+/// The keys of an `[[access]]` table.
 const RULE: [&str; 7] = [
     "name",
     "lockspaces",
@@ -45,6 +48,7 @@ const RULE: [&str; 7] = [
     "sessions-max",
 ];
 
+/// The error if `fence` is not an array of tables.
 const NO_MACHINE: &str = "a machine's fence must be a table that begins with a line [[fence]]";
 
 /// Reads the file. Invalid entries become mistakes, and the valid ones still count.
@@ -247,7 +251,7 @@ fn machine_part(machine: &mut Machine, name: &str, value: &DeValue<'_>) -> Resul
 }
 
 fn agent_option(name: &str, value: &DeValue<'_>) -> Result<(String, String), String> {
-    // With any of these, an agent exits with 0 and leaves the machine on.
+    // With any of these options, a fence agent exits with 0 and leaves the machine on.
     if ["action", "option", "help", "version"].contains(&name) {
         return Err(format!(
             "`{name}` would keep the agent from fencing; remove it from `options`"
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_with_their_lines() {
+    fn values_carry_their_line_numbers() {
         let says = parse(
             "a.toml",
             "id = 3\n# a remark\nlisten = \"[::1]:7170\"\njoin = true\npeer = [\"1=a:1\",\n \"2=b:2\"]\n",
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_access() {
+    fn access_rules_are_parsed_with_their_lines() {
         let says = parse(
             "a.toml",
             "servers = [\"dlm*\"]\n\n[[access]]\nname = \"node*\"\nlockspaces = [\"vol1\"]\n\
@@ -410,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_points_at_its_page() {
+    fn the_error_for_an_unknown_key_names_its_documentation() {
         assert!(mistakes("colour = 1")[0].ends_with("docs/servers.md lists all"));
         let found = mistakes("[[access]]\nname = 'a'\ncolour = 1");
         assert!(found[0].ends_with("docs/access.md lists all"));
@@ -464,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_leases_is_a_number_of_milliseconds() {
+    fn session_lease_ms_max_must_be_a_positive_number() {
         let limit = |text| parse("f", text).lease_us_max.map(|(us, _)| us);
         assert_eq!(limit("session-lease-ms-max = 9000"), Some(9_000_000));
         for bad in ["session-lease-ms-max = 0", "session-lease-ms-max = '9'"] {

@@ -1,4 +1,4 @@
-//! Unparsed values with their sources, and reading them from the flags and the environment.
+//! Reads the settings in the flags and the environment, each into a *layer*: unparsed values with their sources.
 
 use std::collections::BTreeMap;
 

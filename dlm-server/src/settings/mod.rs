@@ -60,13 +60,13 @@ pub struct Settings {
     pub join: bool,
     /// The directory for the cluster's state. Only a lone server may run without one, in memory.
     pub data: Option<PathBuf>,
-    /// The command that fences a dead session. Without one, the lease's margin is the only fence.
+    /// The command that fences a dead session. Without one, clients are trusted to stop when their lease ends.
     pub fence: Option<FenceCommand>,
     /// Only the leases, and the durations that follow from them, may differ between servers.
     pub timing: Timing,
-    /// The limits of each slot's lock table. No flag sets them.
+    /// The limits of each slot (shard) of the lock table. No flag sets them.
     pub limits: Limits,
-    /// Where the page and the metrics are served.
+    /// Where the status web page and the metrics are served.
     pub http_listen: Option<SocketAddr>,
     /// Where metrics alone are served.
     pub metrics_listen: Option<SocketAddr>,

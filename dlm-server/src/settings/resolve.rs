@@ -69,7 +69,7 @@ impl Settings {
     }
 }
 
-/// Validates the merged values. Returns them beside the settings, for their sources.
+/// Validates the merged values. Returns the settings, and `given` again because it has each value's source.
 pub(super) fn resolve(
     given: Layer,
     mut contents: FileContents,

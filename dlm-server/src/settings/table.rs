@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_has_a_flag_and_every_flag_but_one_is_a_setting() {
+    fn the_flags_are_exactly_the_settings_plus_config() {
         let command = Program::command();
         command.clone().debug_assert();
         let mut flags: Vec<&str> = command

@@ -144,6 +144,7 @@ fn all_mistakes_are_reported_at_once() {
     assert_eq!(lines.len(), 13, "{lines:#?}");
 }
 
+/// The flags of server 2 in a cluster of three.
 const THREE: [&str; 5] = [
     "--peer=1=127.0.0.1:1",
     "--peer=2=127.0.0.1:2",
@@ -153,7 +154,7 @@ const THREE: [&str; 5] = [
 ];
 
 #[test]
-fn the_same_peers_on_all_servers() {
+fn a_server_takes_its_own_address_from_the_peer_list() {
     let settings = settings(&THREE);
     assert_eq!(settings.advertise.as_str(), "127.0.0.1:2");
     assert_eq!(settings.peers.len(), 3);
@@ -222,7 +223,7 @@ fn a_free_port_is_advertised_when_it_is_known() {
 }
 
 #[test]
-fn fences_and_leases() {
+fn fence_and_lease_settings_are_applied_and_validated() {
     let fenced = settings(&["--fence-command=sh -c 'exit 0'", "--fence-seconds=7"]);
     let fence = fenced.fence.unwrap();
     assert_eq!(fence.args, ["-c", "exit 0"]);

@@ -1,4 +1,4 @@
-//! Parsers for single values. Each error is one line that explains what to write, without the setting's name.
+//! Parsers for single settings. Each error is one line that explains what to write, without the setting's name.
 
 use std::env;
 use std::fmt::Display;
@@ -17,7 +17,7 @@ pub(super) const LOG_DEFAULT: &str = "info,raft_engine=warn";
 /// The longest time limit for a fence command: a day, enough for an operator to pull the plug by hand.
 pub(super) const FENCE_SECONDS_MAX: u64 = 86_400;
 
-/// Stands for the fence command's arguments, which often hold a password.
+/// What `--check` prints in place of the fence command's arguments, which often hold a password.
 pub(super) const HIDDEN: &str = " (arguments hidden)";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -183,7 +183,7 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
     Ok((program, words.collect()))
 }
 
-/// Finds a fence agent. Distributions install them in a directory that only root has in its `PATH`.
+/// Finds a fence agent. Distributions install agents in a directory that only root has in its `PATH`.
 pub(super) fn agent(text: &str) -> Result<PathBuf, String> {
     let paths = env::var_os("PATH").unwrap_or_default();
     let directories = env::split_paths(&paths).chain(["/usr/sbin".into()]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn collectors_are_found_over_plain_http() {
+    fn collector_urls_and_log_formats_are_validated() {
         for good in ["http://127.0.0.1:4317", "http://otel.example:4317/"] {
             assert_eq!(collector(good).unwrap(), good);
         }

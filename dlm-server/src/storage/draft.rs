@@ -1,7 +1,7 @@
-//! The random identity that a new server draws before its cluster is founded.
+//! The *draft*: a file with the random identity that a new server draws before it founds or joins a cluster.
 //!
 //! Peers count the server under this identity as soon as they receive it, so it must be durable before it is sent: a
-//! server that announced two identities could take part in two foundings. The file is removed once the storage is
+//! server that announced two identities could help to found two clusters. The file is removed once the storage is
 //! created, before any write is acknowledged. So if the file exists, the server has promised nothing yet, and a storage
 //! left incomplete by a crash can be created again.
 

@@ -1,8 +1,9 @@
-//! Storage on disk: the log in `raft-engine` files, plus the identity and the mark.
+//! A lock server's Raft storage on disk: the log in `raft-engine` files, an identity file, and the *mark*, a file that
+//! counts the durable batches of writes. Each batch also stores a *record*, with that count and the log's digests.
 //!
 //! The engine is configured to tolerate a torn tail, because its stricter mode would refuse to open after an ordinary
-//! crash. It therefore truncates the last file at the first bad checksum, wherever that is. A later check detects if it
-//! removed too much (see [`storage`](super)).
+//! crash. It therefore truncates the last file at the first bad checksum, wherever that is. Comparing the record with
+//! the mark detects if it removed too much (see [`storage`](super)).
 
 use std::fs;
 use std::io;
@@ -53,7 +54,7 @@ pub struct EngineStorage {
     files: Files,
     mark: Mark,
     summary: LogSummary,
-    /// A write failed.
+    /// Whether a write has failed, after which all writes are refused.
     poisoned: bool,
 }
 
@@ -76,8 +77,9 @@ impl MessageExt for Entries {
 }
 
 impl EngineStorage {
-    /// Creates a new server's storage in a directory that is empty or holds this server's [`Draft`]. A crash midway
-    /// leaves a directory without an identity, which cannot be opened. If it has a draft, creation can be repeated.
+    /// Creates a new server's storage in a directory that is empty or holds this server's [`Draft`] (its preliminary
+    /// identity file). A crash midway leaves a directory without an identity, which cannot be opened. If it has a
+    /// draft, creation can be repeated.
     ///
     /// # Errors
     /// [`StorageError::Exists`] if the directory contains anything else, and I/O errors.

@@ -1,7 +1,7 @@
 //! The file system that `raft-engine` writes through.
 //!
-//! With its default file system, version 0.4.2 panics if a sync fails, loses the errno, reports a full disk as "try
-//! again", truncates the log where a read failed, and never syncs the files that it finds at startup. This
+//! With its default file system, `raft-engine` 0.4.2 panics if a sync fails, loses the errno, reports a full disk as
+//! "try again", truncates the log where a read failed, and never syncs the files that it finds at startup. This
 //! implementation keeps the first error for [`Files::check`], and changes no file after that error.
 
 use std::fs::{self, File, OpenOptions};

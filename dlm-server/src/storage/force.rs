@@ -1,4 +1,4 @@
-//! Recovery from the permanent loss of most voters: turns one server into a cluster of its own.
+//! Recovery from the permanent loss of most Raft voters: turns one lock server into a cluster of its own.
 //!
 //! This is a last resort, and can lose committed entries that the surviving server has not received. Choose the server
 //! whose log ends last. Make sure that no other old server is running or will ever restart with its old storage. Then
@@ -7,8 +7,8 @@
 //! The storage gets a new cluster id, so that this server and the old ones reject each other's messages. The snapshot
 //! lists this server as the only member. Membership changes in the log become no-ops, because servers that are added
 //! later will apply the same log. The whole log counts as committed. Finally, one entry is appended in a new term. It
-//! must raise every slot's epoch, because the lost servers may have mastered slots and issued tokens that this log does
-//! not record.
+//! must raise the epoch of every slot (shard of the lock table). Fencing tokens derive from these epochs, and the lost
+//! servers may have used epochs that this log does not record.
 
 use std::path::Path;
 

@@ -1,8 +1,10 @@
-//! The sessions that a server without a data directory must fence after a restart.
+//! The *guarded* sessions: those that a lock server without a data directory must fence after a restart. A *run* is one
+//! process of that server.
 //!
-//! Lease expiry is not enough to fence a session that has a `fenced` lockspace open, nor a volume's node if there is a
-//! fence command. The next run starts with these sessions marked dead. It knows none of their locks, so their
-//! lockspaces stay closed until the sessions are purged, as after the loss of a master.
+//! Lease expiry is not enough to fence a session that has a `fenced` lockspace open, nor, if there is a fence command,
+//! one with a `replayed` lockspace: a filesystem node whose journal another must replay. The next run starts with these
+//! sessions marked dead. It knows none of their locks, so their lockspaces grant nothing until the sessions are fenced
+//! and removed.
 //!
 //! While a run has such sessions, it keeps a file `guarded-NAME` next to its own file `NAME`. That file holds the run's
 //! network namespace in eight bytes, followed by a snapshot of the next run's initial state.
@@ -74,7 +76,7 @@ impl Guarded {
         for lockspace in lockspaces.filter(|one| is_guarded(one.options)) {
             for &id in &lockspace.sessions {
                 let session = &state.sessions()[&id];
-                // A fenced session needs only a replay, and the first node to mount replays every journal.
+                // A fenced session needs only its journal replayed, and the first node to mount replays every journal.
                 if matches!(session.phase, SessionPhase::Fenced { .. }) {
                     continue;
                 }
@@ -161,7 +163,7 @@ impl Guarded {
     }
 }
 
-/// Returns `None` if the run has removed the file meanwhile.
+/// Reads a file's network namespace and state. Returns `None` if the run has removed the file meanwhile.
 fn read(path: &Path) -> io::Result<Option<(u64, ClusterState)>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -175,6 +177,7 @@ fn read(path: &Path) -> io::Result<Option<(u64, ClusterState)>> {
     parsed.map(Some).ok_or_else(|| io::Error::other(damaged))
 }
 
+/// Returns whether the run is still alive, which its lock on its own file shows.
 fn runs(run: &Path) -> bool {
     let is_locked =
         |file| flock(file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK);

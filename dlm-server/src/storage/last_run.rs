@@ -1,7 +1,8 @@
-//! The record that a server without a data directory leaves for the next run at its address.
+//! The record that a server without a data directory leaves for the next *run* (server process) at its address.
 //!
-//! Such a server forgets its sessions, but their clients rely on their locks until their leases expire, and storage
-//! remembers their tokens. So each run keeps a one-line file, named `PORT-IP-RANDOM`:
+//! Such a server forgets its sessions, but their clients rely on their locks until their leases expire, and shared
+//! storage remembers their fencing tokens, which grow with the *epoch*. So each run keeps a one-line file, named
+//! `PORT-IP-RANDOM`:
 //!
 //! ```text
 //! FORMAT EPOCH LEASE_US HELD_UNTIL_US
@@ -28,7 +29,8 @@ use super::{StorageError, draft};
 
 const FORMAT: u64 = 1;
 
-/// The file name suffix of a run whose port the kernel chose. A successor on that port starts soon or never.
+/// The file name suffix of a run whose port the kernel chose. A successor on that port starts soon or never, so such a
+/// file is removed after `ANY_PORT_KEPT`.
 const ANY_PORT: &str = ".any";
 const ANY_PORT_KEPT: Duration = Duration::from_secs(600);
 
@@ -179,7 +181,7 @@ impl LastRun {
         guarded_beside(&self.path)
     }
 
-    /// Makes an epoch durable before the server gives out its tokens.
+    /// Makes an epoch durable before the server gives out tokens of that epoch.
     pub(crate) fn reach(&mut self, epoch: Epoch) -> Result<(), StorageError> {
         if epoch.0 <= self.line.epoch {
             return Ok(());

@@ -1,8 +1,8 @@
-//! The mark: a file that counts the durable batches, so that a truncated log can be detected.
+//! The mark: a file that counts the durable batches of writes to the Raft log, to detect a truncated log.
 //!
-//! It has two places, each in its own sector. The count's parity selects the place, and a torn write leaves the other
-//! intact. The mark is written and synced after the batch and before the acknowledgement. So it counts no more batches
-//! than are durable, and no fewer than were acknowledged.
+//! It has two *places* for the count, each in its own sector. The count's parity selects the place, and a torn write
+//! leaves the other intact. The mark is written and synced after the batch and before the acknowledgement. So it counts
+//! no more batches than are durable, and no fewer than were acknowledged.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! An authority for tests, and the certificates that it issues.
+//! A certificate authority for TLS tests, and the certificates that it issues.
 
 use std::fs;
 

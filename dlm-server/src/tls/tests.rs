@@ -1,4 +1,4 @@
-//! TLS over real connections: which callers the server accepts, and what it knows about them.
+//! Tests of TLS over real connections: which callers the server accepts, and what it knows about them.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -51,7 +51,7 @@ async fn ask(to: tonic::transport::Endpoint) -> Result<(), Status> {
     asked.await.map(|_| ())
 }
 
-/// Asks the server at this address with a certificate.
+/// Sends a health check to the server at `at`, presenting the certificate in `tls`.
 async fn ask_as(tls: &Tls, at: SocketAddr) -> Result<(), Status> {
     ask(to_server(&endpoint(at), Some(tls)).unwrap()).await
 }

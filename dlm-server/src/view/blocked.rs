@@ -1,4 +1,6 @@
-//! Reports blocked work and its causes.
+//! Lists what keeps the cluster from granting locks, for `dlm status`: no leader, a pending fence, and so on. A *slot*
+//! is a shard of the lock table. After a failover, its new *master* (server) waits for each live session to *claim*
+//! (reassert) its locks. A dead session cannot, so its locks are *unknown*.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +12,13 @@ use glockwork_proto::wire::blocked::By;
 use super::LOOK_COST_MAX;
 use crate::machine::ServerMachine;
 
-/// For each session, the number of local slots that wait for it. During a recovery every slot waits for every session,
-/// so the count is made in steps.
+/// For each session, the number of this server's slots that wait for that session. During a recovery every slot waits
+/// for every session, so the count is made in steps.
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
     claims: BTreeMap<SessionId, u32>,
     unknown: BTreeMap<(SessionId, LockspaceId), u32>,
+    /// The last slot counted.
     counted: Option<SlotId>,
 }
 
@@ -53,7 +56,7 @@ impl Awaited {
     }
 }
 
-/// Lists the blocked work that this server knows of, from the cluster state and its own masters.
+/// Lists the causes that this server knows of, from the replicated cluster state and its own slots.
 #[must_use]
 pub fn blocked(machine: &ServerMachine, now: Tick) -> Vec<wire::Blocked> {
     blocked_with(machine, now, Awaited::of(machine))

@@ -1,4 +1,5 @@
-//! The cluster's status, as one server sees it.
+//! Builds one lock server's part of the cluster's status: its Raft role, the leases, what blocks grants, and the state
+//! of the slots (shards of the lock table) that it serves.
 
 use dlm_core::Tick;
 use dlm_core::recovery::PhaseName;

@@ -1,4 +1,5 @@
-//! Counts of locks and resources, for the status and the list of lockspaces.
+//! Counts one server's locks and resources, for the status and the list of lockspaces. The counts are summed over the
+//! *slots* (shards of the lock table) that it serves, in short steps, because each step blocks its event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +63,7 @@ impl Counts {
     }
 }
 
-/// Adds slots to `counts`, starting at `from`. Also returns the slot to resume at, if any.
+/// Adds the counts of some slots to `counts`, starting at slot `from`. Also returns the slot to resume at, if any.
 #[must_use]
 pub fn count(
     machine: &ServerMachine,
@@ -135,7 +136,7 @@ pub fn lockspaces(machine: &ServerMachine, counts: &Counts) -> wire::LockspacesR
     lockspaces_of(machine.state(), counts)
 }
 
-/// Builds the same reply off the loop from a copy of the state, because each lockspace may list thousands of sessions.
+/// Builds the reply of `lockspaces` outside the event loop, because each lockspace may list thousands of sessions.
 pub(crate) fn lockspaces_of(state: &ClusterState, counts: &Counts) -> wire::LockspacesReply {
     let listing = state.lockspaces().iter().map(|(&id, lockspace)| {
         let known = counts.lockspaces.get(&id).copied().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Collects the input for the lock graph and the deadlock search.
+//! Collects one server's locks as input for the wait-for graph and the deadlock search. A *slot* is a shard of the lock
+//! table; its *epoch* grows whenever another server takes it over.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +24,13 @@ pub struct SlotLocks {
 /// A filter on resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Which {
-    /// Only those of this lockspace.
+    /// Only resources of this lockspace.
     pub lockspace: Option<LockspaceId>,
-    /// Only those with a waiter.
+    /// Only resources with a waiter.
     pub waited_for: bool,
 }
 
-/// Adds slots to `seen`, starting at `from`. Also returns the slot to resume at, if any.
+/// Adds the locks of some slots to `seen`, starting at slot `from`. Also returns the slot to resume at, if any.
 #[must_use]
 pub fn look(
     machine: &ServerMachine,
@@ -82,7 +83,7 @@ pub fn somebody_waits(machine: &ServerMachine, now: Tick, us: u64, any: bool) ->
         })
 }
 
-/// Returns whether this server has to search for deadlocks: it leads, and a lockspace wants them broken.
+/// Returns whether this server must search for deadlocks: it leads, and a lockspace enables deadlock breaking.
 pub(crate) fn searches(machine: &ServerMachine) -> bool {
     machine.leader() == Some(machine.server()) && !breaking(machine).is_empty()
 }

@@ -1,4 +1,4 @@
-//! A server's lock history, with names in place of ids.
+//! Reads a server's recent lock events (grants, waits, releases) for display, with session and lockspace names.
 
 use std::collections::BTreeMap;
 
@@ -129,10 +129,10 @@ pub fn read(machine: &ServerMachine, now: Tick, from: u64, max: usize) -> Found 
     }
 }
 
-/// Where a resource is mastered, as far as this server knows.
+/// A resource's slot (shard of the lock table) and the server that keeps it, as far as this server knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResourceLocation {
-    /// For a lockspace that has ended, the id of its first generation.
+    /// For a lockspace that has ended, the id that it had when its name was first opened (generation 0).
     pub lockspace: LockspaceId,
     pub slot: SlotId,
     /// The slot's master, if it has one.

@@ -1,7 +1,8 @@
-//! The resources of a server in the order of their names, read in steps of bounded work.
+//! Lists a server's resources and their locks in name order, in short steps, because each blocks its event loop.
 //!
-//! The tables have no order, since keeping one would cost every lock. So a listing first copies the names, and then
-//! reads the locks of a few names at a time. It keeps nothing but the names, with three bytes more for each.
+//! There is one lock table per *slot* (shard). The tables are unordered, since sorting would slow down every lock
+//! operation. So a listing first copies the names, and then reads the locks of a few names at a time. It keeps nothing
+//! but the names, with three bytes more for each.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -21,12 +22,13 @@ use crate::machine::ServerMachine;
 type Read<T> =
     fn(&LockTable, (LockspaceId, &ResourceName), Option<QueueCursor>, usize) -> Option<Part<T>>;
 
-/// A listing in progress. Alternate [`step`](Self::step) on the loop with [`take`](Self::take) off it, until it [is
-/// done](Self::is_done).
+/// A listing in progress. Alternate [`step`](Self::step) inside the event loop with [`take`](Self::take) outside it,
+/// until it [is done](Self::is_done).
 #[derive(Debug)]
 pub struct Listing<T> {
     read: Read<T>,
     lockspaces: Vec<LockspaceId>,
+    /// Each lockspace's index in `lockspaces`.
     ranks: BTreeMap<LockspaceId, u16>,
     waited_for: bool,
     pattern: Option<String>,
@@ -34,16 +36,19 @@ pub struct Listing<T> {
     /// The keys that the last step copied. A key is the lockspace's rank, the name's length and the name, so keys
     /// sort as plain bytes.
     copied: Vec<u8>,
-    /// Each step's keys, sorted. Two runs differ in their first keys, so the least run begins with the least key.
+    /// One sorted run of keys per step, as in a merge sort. The smallest run begins with the smallest key.
     runs: BinaryHeap<Reverse<Bytes>>,
     names: usize,
+    /// The last key taken from `runs`.
     last: Bytes,
+    /// The resources whose locks are read next, in order.
     due: VecDeque<(SlotId, LockspaceId, ResourceName)>,
     /// The position within the first resource of `due`.
     cursor: Option<QueueCursor>,
     found: Vec<(Epoch, T)>,
 }
 
+/// The bytes before the name in a key: two for the rank, one for the length.
 const KEY_HEAD: usize = 3;
 
 fn key_length(keys: &[u8]) -> Option<usize> {

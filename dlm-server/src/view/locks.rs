@@ -1,4 +1,4 @@
-//! Lists a server's locks page by page.
+//! Lists a server's locks in pieces of bounded size, one *slot* (shard of the lock table) after another.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub struct LocksPiece {
     pub next: Option<LocksCursor>,
 }
 
-/// Lists the locks of one lockspace or of all, starting at `from`, up to `LOOK_COST_MAX` of them.
+/// Lists up to `LOOK_COST_MAX` locks of one lockspace, or of all lockspaces, starting at `from`.
 #[must_use]
 pub fn locks(
     machine: &ServerMachine,

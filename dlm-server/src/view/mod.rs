@@ -1,4 +1,5 @@
-//! One server's share of a cluster view, as pure functions of its machine, and the merging of several servers' replies.
+//! Read-only views for inspection (locks, counts, status): pure functions of one server's state machine, and the
+//! merging of several servers' replies. A *slot* is a shard of the lock table, served by one server.
 //!
 //! A query blocks the loop that owns the machine, and leases depend on that loop. So each step has a limit
 //! ([`LOOK_COST_MAX`]), and a view of all slots consists of pieces read at different times. The server uses [`scan`]

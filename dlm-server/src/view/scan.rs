@@ -1,4 +1,5 @@
-//! One pass over the tables of a server, in steps of bounded work.
+//! Visits a server's lock tables in short steps, so that inspection never blocks the event loop for long. There is one
+//! table per *slot* (shard), and a new *epoch* means that it was replaced. A *place* is a position in a table.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,6 +12,7 @@ use crate::machine::ServerMachine;
 /// The progress of a scan.
 #[derive(Clone, Debug, Default)]
 pub struct Scan {
+    /// The slot, epoch and position at which the next step resumes.
     next: Option<(SlotId, Epoch, usize)>,
     is_done: bool,
     /// The slots that were scanned completely.

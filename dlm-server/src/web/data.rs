@@ -1,4 +1,4 @@
-//! Fetches the page's data through the services that clients use, so the page shows what `dlm` shows.
+//! Fetches the data of the server's status web page through the clients' services, so it shows what `dlm` shows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -123,7 +123,8 @@ impl<L: Look> PageData<L> {
         self.status.get((), look).await
     }
 
-    /// Lists the mounts of all volumes that a session has open.
+    /// Lists the mounts of all shared filesystems (volumes). Mounts announce themselves by holding locks in a volume's
+    /// companion lockspace, `nodes_lockspace`.
     pub(super) async fn mounts(&self, status: &ClusterStatus) -> Mounts {
         let beside = nodes_lockspace("");
         let open = status.sessions.iter().flat_map(|one| &one.lockspaces);
@@ -140,6 +141,7 @@ impl<L: Look> PageData<L> {
         self.mounts.get((), look).await
     }
 
+    /// Lists the names of the resources that each session has locked in a lockspace.
     async fn held(&self, lockspace: String) -> Result<Held, Status> {
         let (request, mut held) = (
             wire::LocksRequest {

@@ -1,4 +1,5 @@
-//! Tests of a TCP connection with a gate at each end, as between two servers.
+//! Tests of network fault injection over TCP. A *gate* wraps one end of a connection, and applies faults until they are
+//! *healed* (removed). `Stall` holds bytes back, `Cut` also blocks connecting, and `Drop` is a cut that loses bytes.
 
 use std::io;
 use std::time::Duration;
@@ -20,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// but not cause a false failure.
 const SILENCE: Duration = Duration::from_millis(100);
 
+/// The gates of servers 1 and 2, and the listener of server 2.
 struct Pair {
     gates: [Gates; 2],
     incoming: Incoming,
@@ -39,7 +41,7 @@ impl Pair {
         }
     }
 
-    /// Connects server 1 to server 2, and identifies it there.
+    /// Connects server 1 to server 2, and tells server 2 who the peer is.
     async fn connect(&mut self) -> (Gated<TcpStream>, Gated<TcpStream>) {
         let dial = self.gates[0]
             .connector(ServerId(2))

@@ -1,4 +1,4 @@
-//! Selects the events that a watcher asked for.
+//! Selects the lock events that a client of `Inspect.Watch` asked for.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,7 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// # Errors
-    /// [`WireError::Enumeration`].
+    /// Parses a request, in which an empty field selects everything. Fails if an event kind is unknown.
     pub(super) fn read(request: &wire::WatchRequest) -> Result<Self, WireError> {
         let given = |text: &String| (!text.is_empty()).then(|| text.clone());
         let kinds = request.kinds.iter();
@@ -31,7 +30,8 @@ impl Filter {
         })
     }
 
-    /// Returns whether the event matches. Slot events match only if no lockspace, resource or session is selected.
+    /// Returns whether the event matches. Events of a whole slot (a shard of the lock table), such as its move to
+    /// another server, match only if no lockspace, resource or session is selected.
     pub(super) fn passes(&self, event: &Event) -> bool {
         if !self.kinds.is_empty() && !self.kinds.contains(&event.kind) {
             return false;

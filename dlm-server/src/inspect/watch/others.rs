@@ -1,5 +1,5 @@
-//! Reads the other servers' watch streams, with one task per server. An unreachable server is retried until it returns
-//! or is removed.
+//! Reads the other lock servers' streams of live events for one client of `Inspect.Watch` (the *watcher*), with one
+//! task per server. An unreachable server is retried until it returns or is removed from the cluster.
 
 use std::collections::BTreeSet;
 

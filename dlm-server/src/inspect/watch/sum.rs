@@ -1,4 +1,5 @@
-//! Tracks which slots a watch covers on each server.
+//! Adds up the *coverage* of a watch, a stream of live events from all lock servers: the slots (shards of the lock
+//! table) whose events it includes, and the servers that it cannot reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use crate::inspect::ask::late;
 pub(super) struct Sum {
     ours: BTreeSet<SlotId>,
     others: BTreeMap<ServerId, Result<BTreeSet<SlotId>, Unreachable>>,
+    /// The total that `news` last returned.
     told: Option<Coverage>,
 }
 

@@ -1,4 +1,5 @@
-//! Settings with certificates.
+//! Tests of the lock server's TLS settings and access rules, with certificates from a temporary authority. `BOTH` is
+//! the pair of key usages that a server needs: `ServerAuth`, then `ClientAuth`.
 
 use rcgen::{CertificateParams, KeyPair};
 
@@ -33,7 +34,7 @@ const NAMED: [&str; 5] = [
 ];
 
 #[test]
-fn a_server_of_a_cluster_with_tls() {
+fn a_cluster_member_loads_its_certificate_and_access_rules() {
     let authority = Authority::new();
     let file = authority.write("a.toml", RULES);
     let tls = flags(authority.issue("dlm2.example", &BOTH));
@@ -52,7 +53,7 @@ fn a_server_of_a_cluster_with_tls() {
 }
 
 #[test]
-fn certificates_that_the_others_would_refuse() {
+fn a_certificate_that_other_servers_would_reject_is_refused() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
     let more = [&NAMED[..], &[&config]].concat();
@@ -140,7 +141,7 @@ fn tls_needs_all_three_files_and_rules_and_excludes_insecure() {
 }
 
 #[test]
-fn a_key_is_never_shown() {
+fn the_private_key_is_never_printed() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
     let tls = flags(authority.issue("127.0.0.1", &BOTH));

@@ -1,4 +1,4 @@
-//! Tests with truncated, corrupted and removed files, and a comparison of the disk storage with the in-memory one.
+//! Tests of the Raft log on disk: with truncated, corrupted and removed files, and against the in-memory storage.
 
 mod power;
 
@@ -213,7 +213,9 @@ fn only_unsynced_writes_may_be_torn() {
 
 /// Generates random batches like those that a replica writes.
 struct Batches {
+    /// The random generator's state.
     stream: u64,
+    /// How many batches replaced the whole log with a snapshot.
     cleared: u64,
 }
 
@@ -345,7 +347,7 @@ fn snapshot(index: u64, term: u64, len: usize) -> Snapshot {
 }
 
 #[test]
-fn forcing_rewrites_the_storage_for_a_single_member() {
+fn force_single_member_leaves_a_committed_log_with_one_voter() {
     let dir = tempfile::tempdir().expect("a directory");
     let others = Members::new((1..=3).map(|number| {
         let identity = ServerIdentity(16 + u128::from(number));

@@ -1,4 +1,5 @@
-//! Merges several servers' replies into one cluster status.
+//! Merges several lock servers' status replies. A reply's `blocked` list says what keeps locks from being granted, and
+//! in how many slots (shards). Some causes are in the replicated state; others only one server knows.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use glockwork_proto::wire::blocked::By;
 use crate::view::blocked::is_a_servers_own;
 
 /// Returns the leader's status if the leader answered, and otherwise `ours`. Adds every server's report on itself, and
-/// the blocked work of its masters.
+/// the `blocked` entries that only that server knows.
 #[must_use]
 pub fn cluster(
     ours: wire::ClusterStatusReply,

@@ -1,4 +1,4 @@
-//! Sums the counts of several servers.
+//! Sums several lock servers' counts of locks and resources. `ours` is the queried server's own reply.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Merges several servers' locks into one view, for the cluster's lock graph.
+//! Merges several servers' locks into one view, for the cluster's wait-for graph. A *slot* is a shard of the lock
+//! table. Its *epoch* grows when it moves to another master (server), so the later epoch is current.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,7 @@ pub fn join(seen: impl IntoIterator<Item = (Epoch, ResourceView)>) -> Joined {
 }
 
 impl Joined {
-    /// Returns the slot in which a victim waits, and the epoch in which the wait was seen.
+    /// Returns the slot in which a deadlock's victim waits, and the epoch in which the wait was seen.
     #[must_use]
     pub fn place_of(&self, victim: Victim) -> Option<(SlotId, Epoch)> {
         let waits = |lock: &LockView| {
@@ -55,9 +56,9 @@ impl Joined {
     }
 }
 
-/// Completes a view that has only the resources with a waiter at a server. Adds those for which tasks wait only on
-/// their own node: if the node has a granted local holder, its lock must be granted at the server. The resulting graph
-/// equals the graph of all resources.
+/// Completes a view that has only the resources with a waiter at a server. Adds the resources for which a task waits
+/// only behind another task of its own node. The tasks of a node share one cached lock (*glock*), so if one of them
+/// holds it, the server must have granted it. The resulting graph equals the graph of all resources.
 #[must_use]
 pub fn with_local_waits(
     mut resources: Vec<ResourceView>,

@@ -1,4 +1,4 @@
-//! Merges the sorted lock lists of several servers into one sorted list.
+//! Merges several servers' sorted lock lists. Two may both list a moving resource; the later epoch is current.
 
 use std::collections::VecDeque;
 

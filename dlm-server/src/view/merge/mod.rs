@@ -1,6 +1,7 @@
-//! Merges several servers' replies into one.
+//! Merges several lock servers' replies to an inspection query into one.
 //!
-//! While a slot moves, two servers may briefly both report it. If both list a resource, the later epoch wins.
+//! While a slot (a shard of the lock table) moves between two servers, both may briefly report it. Each move raises the
+//! slot's epoch, so if both list a resource, the later epoch wins.
 
 mod cluster;
 mod counts;

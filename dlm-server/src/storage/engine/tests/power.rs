@@ -1,4 +1,4 @@
-//! Tests of the storage on a disk that loses unsynced data, and on a disk whose syncs fail.
+//! Tests of the Raft log's storage on a disk that loses unsynced data, and on a disk whose syncs fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,13 +8,14 @@ use rustix::io::Errno;
 
 use super::*;
 
-/// The data that syncs have made durable.
+/// A model of the disk: the data that syncs have made durable.
 #[derive(Default)]
 struct Platter {
     contents: BTreeMap<PathBuf, Vec<u8>>,
     log_names: BTreeSet<PathBuf>,
     /// The states that a restart may find: the last acknowledged one, and each later one.
     allowed: Vec<Stored>,
+    /// The number of power losses simulated so far.
     losses: usize,
 }
 
