@@ -1,8 +1,8 @@
 //! The libraries behind the `dlm` command, under one name.
 //!
-//! The default feature `command` brings the program, `dlm-admin`, the laboratory and all their dependencies. Without
-//! it, this package re-exports only [`dlm_locks`]. A program can also depend on `dlm-locks` or `dlm-admin` directly:
-//! the types are the same.
+//! The default feature `command` brings the program, `dlm-admin`, the workload generator and all their dependencies.
+//! Without it, this package re-exports only [`dlm_locks`]. A program can also depend on `dlm-locks` or `dlm-admin`
+//! directly: the types are the same.
 
 #[cfg(feature = "command")]
 pub use dlm_admin::{fault_injection as fault, *};

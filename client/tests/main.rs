@@ -49,6 +49,7 @@ async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     assert!(waited.is_ok(), "{what}: not within {PATIENCE:?}");
 }
 
+/// Asserts that the client batches concurrent requests into far fewer network messages (frames).
 async fn assert_operations_share_frames(space: &Lockspace) {
     let before = space.client().counters();
     let names: Vec<[u8; 4]> = (0..2000u32).map(u32::to_be_bytes).collect();

@@ -1,5 +1,5 @@
-//! A mock server that grants every request and records what it receives. A test can make it stop answering, end its
-//! streams, or redirect to another leader.
+//! A mock lock server for the client's tests, which grants every request and records what it receives. A test can make
+//! it stop answering, end its streams, or redirect to another leader.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -31,7 +31,9 @@ use crate::within;
 /// The default lease. It is longer than a busy machine may delay a keepalive.
 const LEASE_US: u64 = 10_000_000;
 
+/// The Raft log index at which every session joins. It is also the version of the map of masters.
 const JOINED: LogIndex = LogIndex(5);
+/// The epoch of every slot (shard of the lock table). It is constant, because no master changes.
 const EPOCH: Epoch = Epoch(1);
 
 pub(crate) async fn connect(servers: Servers) -> Result<Client, ConnectError> {

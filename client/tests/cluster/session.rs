@@ -1,4 +1,5 @@
-//! Tests of a session's life cycle against the mock server.
+//! Tests of a client session's life cycle, against a mock lock server (`Script`) that grants every request and records
+//! what it receives.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! Tests of a mount's special requests, against real servers: a longer lease, and the question whether it was evicted.
+//! Tests of two client features that filesystem mounts need: joining with a longer lease (`Terms`), and asking the lock
+//! servers whether a session was evicted.
 
 use std::time::Duration;
 

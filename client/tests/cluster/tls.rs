@@ -1,4 +1,4 @@
-//! Tests of TLS with server and client certificates.
+//! Tests of the client's TLS connection to a mock lock server, with server and client certificates.
 //!
 //! The certificates come from an authority that exists only in this file. They are valid for 127.0.0.1 and a hundred
 //! years. They were made with P-256 keys, `openssl req -x509` for the authority and `openssl x509 -req -CA` for the

@@ -16,7 +16,8 @@ use crate::{eventually, open, serve};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 
-/// Starts processes that are hard to find or to end. All share a lock on the file `held`, and end with the directory.
+/// Starts processes that are hard to find or to end. All share a lock on the file `held`, and exit once the test's
+/// directory is deleted.
 const WORK: &str = r#"exec 9>held 8>&1 >/dev/null 2>&1; flock 9
     work='echo >>started; while [ -e held ]; do sleep 0.2; done'
     echo 'trap "" TERM; [ -e held ] || exit; sleep 0.02; setsid sh hop &' >hop
@@ -29,6 +30,7 @@ const WORK: &str = r#"exec 9>held 8>&1 >/dev/null 2>&1; flock 9
     trap 'exit 0' HUP QUIT TERM
     echo ready >&8; wait"#;
 
+/// A temporary directory with the script `WORK`.
 struct Work(TempDir);
 
 impl Work {
@@ -48,6 +50,7 @@ impl Work {
     }
 }
 
+/// The fault that makes the command lose its lock: a network partition, or a signal to `dlm lock` or its watchdog.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Partition,
@@ -113,7 +116,8 @@ fn pid_in(text: &[u8]) -> Pid {
     Pid::from_raw(str::from_utf8(text).unwrap().trim().parse().unwrap()).unwrap()
 }
 
-/// Runs a script, in which `$0` is the program, and which prints a process that must survive. Returns standard error.
+/// Runs a script, in which `$0` is `dlm`, and which prints the id of a process that must survive. Returns that id and
+/// standard error.
 async fn leaves_alive(script: &str) -> (Pid, String) {
     let (_server, endpoint) = serve().await;
     let mut shell = Command::new("setsid");
@@ -123,7 +127,7 @@ async fn leaves_alive(script: &str) -> (Pid, String) {
     let pid = pid_in(&output.stdout);
     assert!(is_alive(pid), "{output:?}");
     kill_process(pid, Signal::KILL).unwrap();
-    eventually("it ends", || !is_alive(pid)).await;
+    eventually("the process ends", || !is_alive(pid)).await;
     (pid, String::from_utf8(output.stderr).unwrap())
 }
 

@@ -1,4 +1,5 @@
-//! Tests of `dlm dump`: its fs/dlm and gfs2 formats, and glocktop reading them.
+//! Tests of `dlm dump`, which prints the cluster's locks in the debugfs formats of Linux' fs/dlm and gfs2. One test
+//! lets the real glocktop read the output.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 use super::stage::{fails, succeeds};
 use crate::{join, serve};
 
+/// A stub for the data that glocks protect. It only supplies the inode line of a gfs2 dump.
 struct File;
 
 impl Objects for File {
@@ -82,7 +84,7 @@ impl Cluster {
                 .starts_with(&converts)
             {}
         };
-        timeout(PATIENCE, waits).await.expect("it waits");
+        timeout(PATIENCE, waits).await.expect("a lock waits");
         cluster
     }
 
@@ -222,7 +224,7 @@ async fn glocktop_reads_the_tree() {
     let space = cluster.nodes[1].0.lockspace("volume").await.unwrap();
     let waits = tokio::spawn(async move { space.lock(FILE.resource().as_bytes(), Mode::Ex).await });
     let waiters = async { while cluster.dump(&["--file", "waiters"]).await.lines().count() < 2 {} };
-    timeout(PATIENCE, waiters).await.expect("it waits");
+    timeout(PATIENCE, waiters).await.expect("a lock waits");
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().to_str().unwrap();
     cluster.dump(&["--tree", root, "--node", "node1"]).await;

@@ -1,4 +1,5 @@
-//! A mock container engine for the container fencer: Docker's socket API with fake containers.
+//! A mock container engine: Docker's socket API with fake containers. It serves the tests of `dlm fence agent`, which
+//! fences a node by killing its container.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `dlm fault` against a server that allows it, and one that does not.
+//! Tests of `dlm fault`, which injects network faults, against servers with and without `--allow-faults`.
 
 use std::time::Duration;
 

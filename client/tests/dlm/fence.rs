@@ -1,4 +1,5 @@
-//! Tests of `dlm fence agent` and `dlm fence call` against a mock container engine, and of `dlm health`.
+//! Tests of `dlm fence agent` (the fencer, which fences a node by killing its container) and of its client `dlm fence
+//! call`, against a mock container engine. Also tests `dlm health`.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::{eventually, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The variables that a server passes to its fence command: the cluster's id, the session's age and its remaining
-/// lease.
+/// lease. These describe a session that is a minute old, and whose lease has expired.
 const OLD: [(&str, &str); 3] = [
     ("GLOCKWORK_CLUSTER_ID", "000000000000000000000000000000a1"),
     ("GLOCKWORK_AGE_MS", "60000"),
@@ -94,7 +95,7 @@ async fn a_node_is_killed_once_and_started_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session() {
+async fn container_that_started_after_the_session_joined_is_not_killed() {
     let engine = FakeEngine::start([Fake::up("node1", Duration::from_secs(30))]);
     let agent = Agent::start(&engine, &[]).await;
     let said = agent.fences("7", "node1", &OLD).await;
@@ -109,7 +110,7 @@ async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session()
 }
 
 #[tokio::test]
-async fn fencer_starts_no_container_that_was_down_or_with_action_off() {
+async fn fencer_does_not_restart_a_container_that_was_down_or_if_the_action_is_off() {
     for state in [Run::Down, Run::Restarting] {
         let down = Fake {
             state,
@@ -124,13 +125,13 @@ async fn fencer_starts_no_container_that_was_down_or_with_action_off() {
     let engine = FakeEngine::start([Fake::up("node1", HOUR)]);
     let agent = Agent::start(&engine, &["--action", "off"]).await;
     agent.fences("7", "node1", &OLD).await;
-    // Orders run one at a time, so the first one has finished when this one returns.
+    // The fencer handles calls one at a time, so the first one has finished when this one returns.
     agent.fences("7", "node1", &OLD).await;
     assert_eq!(engine.kills_and_starts("node1"), (1, 0));
 }
 
 #[tokio::test]
-async fn session_without_a_container_is_waited_out_or_refused() {
+async fn without_a_container_the_fencer_waits_for_lease_expiry_or_refuses() {
     let elsewhere = Fake {
         cluster: "two",
         ..Fake::up("node1", HOUR)

@@ -1,4 +1,5 @@
-//! Nodes and mounts are found by their locks, also while the slots of those locks change their master.
+//! Tests the discovery of nodes and mounts, each of which announces itself by holding a lock. Discovery must miss none
+//! while the slots (shards of the lock table) of a stopped server move to new masters.
 
 use dlm_admin::nodes::{announce_mount, find, find_mounts};
 use dlm_client::{Mode, Servers};

@@ -1,4 +1,4 @@
-//! Tests of the output and exit statuses of `dlm graph` and `dlm status`.
+//! Tests of the output and exit statuses of `dlm graph` (the wait-for graph) and `dlm status`.
 
 use std::time::{Duration, Instant};
 
@@ -124,7 +124,7 @@ async fn usage_error_exits_with_2() {
 }
 
 #[tokio::test]
-async fn a_picture_goes_to_the_file_that_is_named() {
+async fn svg_is_written_to_the_output_file() {
     let (_server, endpoint) = serve().await;
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("graph.svg");

@@ -1,4 +1,4 @@
-//! Tests of the filters and the `--watch` option of `dlm graph`.
+//! Tests of the filters and the `--watch` option of `dlm graph`, which shows who holds and who waits for each lock.
 
 use std::fs;
 use std::time::Instant;
@@ -25,11 +25,11 @@ impl Scene {
         let mut guards = Vec::new();
         for (name, job) in [("holder", "nightly"), ("other", "daily")] {
             let client = join(&endpoint, name).await;
-            let jobs = client.lockspace("jobs").await.expect("it opens");
+            let jobs = client.lockspace("jobs").await.expect("the lockspace opens");
             guards.push(jobs.lock(job, Mode::Ex).await.expect("the lock is free"));
         }
         let waiter = join(&endpoint, "waiter").await;
-        let jobs = waiter.lockspace("jobs").await.expect("it opens");
+        let jobs = waiter.lockspace("jobs").await.expect("the lockspace opens");
         let waiting = tokio::spawn(async move {
             let _ = jobs.lock("nightly", Mode::Pr).await;
         });
@@ -108,7 +108,7 @@ async fn watch_keeps_the_output_file_up_to_date() {
     scene.waiting.abort();
     eventually("nobody waits", || shows("nobody waits")).await;
     // The file is replaced atomically, so the kill leaves at most one temporary file.
-    child.kill().await.expect("it runs");
+    child.kill().await.expect("dlm is running");
     let left = fs::read_dir(directory.path()).expect("a directory").count();
     assert!(left <= 2, "{left} files");
 }
@@ -128,7 +128,7 @@ async fn watch_on_a_pipe_prints_graphs_without_escape_codes() {
     drop(lines);
     // The command exits with 0 when the reader closes the pipe.
     let ended = timeout(PATIENCE, child.wait()).await.expect("in time");
-    assert_eq!(ended.expect("it ends").code(), Some(0));
+    assert_eq!(ended.expect("dlm exits").code(), Some(0));
 }
 
 #[tokio::test]

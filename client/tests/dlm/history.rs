@@ -49,7 +49,7 @@ async fn history_lists_events_in_order() {
 }
 
 #[tokio::test]
-async fn glocks_go_by_the_names_that_listings_show() {
+async fn history_accepts_the_glock_names_that_listings_show() {
     let (_server, endpoint) = serve().await;
     let node = Node::join(&endpoint, "node1").await;
     let _held = node.hold(0x2a, State::Ex).await;

@@ -1,4 +1,5 @@
-//! `dlm lock` as a job of an interactive bash.
+//! Tests job control (`fg`, `bg`, Ctrl-Z, Ctrl-C, `kill`) for `dlm lock`, which runs a command under a lock. Each test
+//! types into an interactive bash on a pseudo-terminal.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ const CTRL_C: &str = "\u{3}";
 const CTRL_D: &str = "\u{4}";
 const CTRL_Z: &str = "\u{1a}";
 
-/// The ways to start `$run`: alone, nested, in a pipeline, in a script.
+/// The ways to run the test command `$run`, which echoes its input, under a lock: alone, nested, in a pipeline, in a
+/// script.
 const JOBS: [&str; 4] = [
     r#"$dlm lock a -- sh -c "$run""#,
     r#"$dlm lock a -- $dlm lock b -- sh -c "$run""#,
@@ -43,12 +45,13 @@ impl Shell {
         }
     }
 
+    /// Types `keys`, and waits until the terminal shows `answer`.
     async fn answers(&mut self, keys: &str, answer: &str) {
         self.terminal.types(keys);
         self.terminal.next(answer).await;
     }
 
-    /// Starts a job, and returns its command.
+    /// Starts a job, and returns the process id of its command.
     async fn runs(&mut self, job: &str) -> Pid {
         self.answers(&format!("{job}\n"), "pid ").await;
         Pid::from_raw(self.terminal.next(".").await.parse().unwrap()).unwrap()
@@ -62,7 +65,7 @@ impl Shell {
 }
 
 #[tokio::test]
-async fn a_job_stops_and_goes_on_as_the_bare_command() {
+async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     for job in JOBS {
         let mut shell = Shell::start().await;
         let command = shell.stops_in_background(job).await;
@@ -124,7 +127,7 @@ async fn a_stopped_job_that_loses_its_lock_is_ended() {
 }
 
 #[tokio::test]
-async fn stop_acts_on_job_and_command_whichever_gets_it() {
+async fn sigstop_to_either_the_job_or_the_command_stops_both() {
     let mut shell = Shell::start().await;
     shell
         .answers(
@@ -160,7 +163,7 @@ async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
 }
 
 #[tokio::test]
-async fn interrupt_ends_the_loop_around_it() {
+async fn ctrl_c_ends_a_shell_loop_around_dlm_lock() {
     let in_script = r#"bash -c 'while :; do $dlm lock a -- sh -c "$run"; done'"#;
     for job in [JOBS[0], JOBS[1], in_script] {
         let mut shell = Shell::start().await;
@@ -179,7 +182,7 @@ async fn terminal_goes_to_the_process_that_reads_it() {
         "echo $($dlm lock a -- head -1)",
         "$dlm lock a -- sh -c 'read x; exec yes' | sh -c 'read x; head -1 /dev/tty'\nfirst",
     ] {
-        // The terminal shows what is typed, and then the command does.
+        // The typed line appears twice: as the terminal's echo, and as the command's output.
         shell.answers(&format!("{job}\ntyped\n"), "typed").await;
         shell.terminal.next("typed\r\n[status 0]").await;
     }

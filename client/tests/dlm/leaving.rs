@@ -1,4 +1,5 @@
-//! Tests of the cleanup and exit status of `dlm` if it is interrupted or its servers are gone.
+//! Tests of the cleanup and exit status of `dlm` if it is interrupted or its servers are gone. Status 75
+//! (`EX_TEMPFAIL`) means that `dlm lock` did not get the lock in time.
 
 use std::net::TcpListener;
 
@@ -33,7 +34,7 @@ async fn interrupted_waiter_closes_its_session_before_it_exits() {
 }
 
 #[tokio::test]
-async fn a_benchmark_leaves_no_session() {
+async fn interrupted_benchmark_leaves_no_session() {
     let (_server, endpoint) = serve().await;
     let mut bench = spawn(&endpoint, &["bench", "conc", "--clients", "3"]);
     wait_for_counts(&endpoint, 3, 0).await;
@@ -44,7 +45,7 @@ async fn a_benchmark_leaves_no_session() {
 }
 
 #[tokio::test]
-async fn a_command_that_ends_after_the_servers_keeps_its_status() {
+async fn commands_exit_status_is_passed_on_after_the_server_has_stopped() {
     let (server, endpoint) = serve().await;
     let mut held = Held::run(
         &endpoint,
@@ -75,7 +76,7 @@ async fn unresponsive_server_makes_a_limited_wait_exit_with_75() {
 }
 
 #[tokio::test]
-async fn a_timeout_outlasts_the_session_that_waited() {
+async fn waiter_with_a_timeout_exits_with_75_even_if_its_session_expires_first() {
     let (server, endpoint) = serve().await;
     let _held = Held::start(&endpoint, &["lock", "job", "--"]).await;
     let arguments = ["lock", "job", "--timeout=6s", "--", "true"];

@@ -52,7 +52,7 @@ async fn every_lock_is_listed_whatever_it_is_called() {
             }
         }
     };
-    let text = timeout(PATIENCE, listed).await.expect("it waits");
+    let text = timeout(PATIENCE, listed).await.expect("a lock waits");
     let header = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE";
     assert_eq!(text.lines().next(), Some(header));
     assert_eq!(text.lines().count(), 1 + 5, "{text}");

@@ -1,4 +1,5 @@
-//! Tests of `dlm lock`: its lock, its command's environment, and its exit status.
+//! Tests of `dlm lock`, which runs a command under a cluster lock: the locking, the command's environment, and the exit
+//! status. Status 75 (`EX_TEMPFAIL`) means that the lock was busy.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Names and variables that are empty, or not ASCII.
+//! Tests how `dlm` handles empty lock names and environment variables, and how its listings ("views") show names that
+//! are not ASCII.
 
 use dlm_client::{Mode, ResourceName, names};
 
@@ -6,7 +7,7 @@ use super::stage::{dlm, run, spawn, succeeds, wait_for_counts};
 use crate::{open, serve};
 
 #[tokio::test]
-async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {
+async fn empty_lock_name_is_refused_and_an_empty_variable_counts_as_unset() {
     let (_server, endpoint) = serve().await;
     let output = run(&endpoint, &["lock", "", "--", "true"]).await;
     assert_eq!(output.status.code(), Some(2));
@@ -44,7 +45,7 @@ fn invisible_characters_are_escaped_and_names_round_trip() {
 }
 
 #[tokio::test]
-async fn every_view_shows_text_and_takes_both_spellings() {
+async fn views_show_unicode_names_and_accept_them_plain_or_escaped() {
     let (name, spelled) = ("日büro", r"\xe6\x97\xa5b\xc3\xbcro");
     let (_server, endpoint) = serve().await;
     let lockspace = open(&endpoint, "holder", "default").await;

@@ -1,4 +1,5 @@
-//! Nested `dlm lock` commands in the lock graph.
+//! Tests that `dlm graph` finds deadlocks among nested `dlm lock` commands. An outer `dlm lock` waits for its command,
+//! and so for any inner `dlm lock` that the command runs.
 
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ async fn nested_commands_that_deadlock_are_a_cycle() {
 }
 
 #[tokio::test]
-async fn inner_commands_that_take_turns_or_are_detached_are_no_cycle() {
+async fn sibling_or_detached_inner_commands_are_not_a_deadlock() {
     let (_server, endpoint) = serve().await;
     let script = format!(
         "{DLM} lock b -- sleep 100 & {DLM} lock b -- sleep 100 &

@@ -1,4 +1,5 @@
-//! A node with glocks and one task, in the test's own process.
+//! A fixture for the tests of `dlm`: a minimal filesystem node in the test's own process. It has glocks (gfs2's cached
+//! cluster locks) and one task that takes them.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use dlm_client::{Client, GlockName, HolderFlags, Role, State};
 
 use crate::join;
 
+/// A stub for the data that glocks protect: there is nothing to write back or invalidate.
 struct Nothing;
 
 impl Objects for Nothing {

@@ -1,4 +1,5 @@
-//! A test session on the event interface, for storing values, ending tasks and leaving orphans.
+//! A fixture for the tests of `dlm`: a session on the low-level interface, which delivers fs/dlm-style callbacks
+//! (ASTs). With it a test can store lock value blocks, end tasks and leave orphan locks.
 
 use dlm_client::asts::{Ast, AstEvents, Asts};
 use dlm_client::{Client, Lockspace, Mode, Owner, RequestFlags};

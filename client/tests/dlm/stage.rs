@@ -1,4 +1,4 @@
-//! Helpers that start a server and run `dlm` against it.
+//! Test helpers that start a lock server, run the `dlm` program against it, and inspect the resulting processes.
 
 use std::fs;
 use std::io::Read;

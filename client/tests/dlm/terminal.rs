@@ -156,7 +156,7 @@ async fn interrupt_reaches_the_command_once() {
 }
 
 #[tokio::test]
-async fn without_a_shell_to_continue_it_a_command_is_not_suspended() {
+async fn ctrl_z_does_not_suspend_a_command_that_no_shell_could_resume() {
     let (_server, endpoint) = serve().await;
     let script = "exec $dlm lock job -- sh -c 'echo ready; read line; exit $line'";
     let mut terminal = Terminal::run(&endpoint, script);
@@ -166,7 +166,7 @@ async fn without_a_shell_to_continue_it_a_command_is_not_suspended() {
 }
 
 #[tokio::test]
-async fn the_command_inherits_limits_and_signals_as_the_bare_one() {
+async fn command_has_the_same_limits_and_signal_mask_as_without_dlm() {
     let (_server, endpoint) = serve().await;
     let script = r#"ulimit -Sn 200
         show() { "$@" grep -hE 'SigBlk|open files' /proc/self/status /proc/self/limits; }
@@ -177,7 +177,7 @@ async fn the_command_inherits_limits_and_signals_as_the_bare_one() {
 }
 
 #[tokio::test]
-async fn other_commands_raise_their_limit_on_open_files() {
+async fn dlm_watch_raises_its_limit_on_open_files() {
     let (_server, endpoint) = serve().await;
     let terminal = Terminal::run(
         &endpoint,

@@ -1,4 +1,5 @@
-//! `dlm top`: a frame for scripts, and the screen on a real terminal.
+//! Tests of `dlm top`, the live view of the cluster's locks: a single frame (`--once`), and the interactive screen on a
+//! pseudo-terminal.
 
 use std::fs;
 

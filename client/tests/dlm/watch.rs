@@ -18,7 +18,7 @@ struct Watching {
 }
 
 impl Watching {
-    /// Starts the command, and waits until it covers all slots.
+    /// Starts the command, and waits until it reports that it covers all 256 slots (shards) of the lock table.
     async fn start(endpoint: &str, arguments: &[&str]) -> Self {
         let arguments = [&["watch", "--json"], arguments].concat();
         let mut child = spawn(endpoint, &arguments);
@@ -48,8 +48,8 @@ impl Watching {
     }
 
     async fn interrupt(mut self) -> Option<i32> {
-        kill_process(pid_of(&self.child), Signal::INT).expect("it runs");
-        self.child.wait().await.expect("it ends").code()
+        kill_process(pid_of(&self.child), Signal::INT).expect("dlm is running");
+        self.child.wait().await.expect("dlm exits").code()
     }
 }
 
@@ -67,8 +67,8 @@ async fn watch_prints_matching_events_until_ctrl_c() {
     let mut watching = Watching::start(&endpoint, &asked).await;
     let client = join(&endpoint, "backup").await;
     let other = join(&endpoint, "other").await;
-    let jobs = client.lockspace("jobs").await.expect("it opens");
-    let others = other.lockspace("jobs").await.expect("it opens");
+    let jobs = client.lockspace("jobs").await.expect("the lockspace opens");
+    let others = other.lockspace("jobs").await.expect("the lockspace opens");
     drop(
         others
             .lock("nightly", Mode::Pr)
@@ -80,7 +80,10 @@ async fn watch_prints_matching_events_until_ctrl_c() {
             .await
             .expect("the lock is free"),
     );
-    let mut guard = jobs.lock("nightly", Mode::Ex).await.expect("it comes");
+    let mut guard = jobs
+        .lock("nightly", Mode::Ex)
+        .await
+        .expect("the lock is granted");
     guard.convert(Mode::Pr).await.expect("a down-conversion");
     let token = guard.token().0;
     drop(guard);

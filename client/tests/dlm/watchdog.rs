@@ -1,4 +1,5 @@
-//! Tests of what happens to a command when its lock is lost or `dlm lock` dies.
+//! Tests that the command run by `dlm lock` ends if its lock is lost, or if `dlm lock` or its watchdog dies or hangs.
+//! The watchdog is a child process of `dlm lock` that starts and supervises the command.
 
 use std::time::Duration;
 
@@ -61,13 +62,13 @@ async fn command_is_gone_before_the_next_holder_gets_the_lock() {
 }
 
 #[tokio::test]
-async fn a_dlm_that_is_killed_takes_the_command_with_it() {
+async fn command_ends_if_dlm_is_killed() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
     held.signal(Signal::KILL);
     for pid in pids {
-        eventually("it ends", || !is_alive(pid)).await;
+        eventually("the process ends", || !is_alive(pid)).await;
     }
     let lockspace = open(&endpoint, "other", "default").await;
     lockspace.lock("nightly", Mode::Ex).await.unwrap();
@@ -75,7 +76,7 @@ async fn a_dlm_that_is_killed_takes_the_command_with_it() {
 
 /// The lock is still held when the command ends, because the server has not expired the stopped client yet.
 #[tokio::test]
-async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_lock() {
+async fn command_of_a_stopped_dlm_ends_before_the_lock_expires() {
     let (_server, endpoint) = serve().await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let [dlm, watchdog, commands @ ..] = &held.pids()[..] else {
@@ -84,7 +85,7 @@ async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_
     assert_eq!(*dlm, held.pid());
     held.signal(Signal::STOP);
     for &pid in commands {
-        eventually("it ends", || !is_alive(pid)).await;
+        eventually("the process ends", || !is_alive(pid)).await;
     }
     assert_eq!(inspect::status(&servers(&endpoint)).await.unwrap().locks, 1);
     eventually("the watchdog ends", || !is_alive(*watchdog)).await;
@@ -99,7 +100,7 @@ async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_
 }
 
 #[tokio::test]
-async fn a_dlm_that_is_stopped_for_a_moment_goes_on() {
+async fn command_survives_a_brief_stop_of_dlm() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     held.signal(Signal::STOP);
@@ -109,7 +110,7 @@ async fn a_dlm_that_is_stopped_for_a_moment_goes_on() {
 }
 
 #[tokio::test]
-async fn a_watchdog_that_is_killed_takes_the_command_with_it() {
+async fn command_ends_if_the_watchdog_is_killed() {
     let (_server, endpoint) = serve().await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
@@ -118,7 +119,7 @@ async fn a_watchdog_that_is_killed_takes_the_command_with_it() {
     assert_eq!(status.code(), Some(1));
     assert!(said.contains("watchdog"), "{said}");
     for pid in pids {
-        eventually("it ends", || !is_alive(pid)).await;
+        eventually("the process ends", || !is_alive(pid)).await;
     }
 }
 
@@ -146,19 +147,19 @@ async fn leftover_processes_end_before_the_lock_is_released() {
 }
 
 #[tokio::test]
-async fn a_watchdog_that_hangs_takes_the_command_with_it() {
+async fn command_ends_if_the_watchdog_hangs() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
     // The watchdog starts its threads only after it has reported that the command runs.
     let threads = format!("/proc/{}/task", pids[1]);
-    eventually("it guards", || {
+    eventually("the watchdog has started its threads", || {
         std::fs::read_dir(&threads).unwrap().count() > 1
     })
     .await;
     rustix::process::kill_process(pids[1], Signal::STOP).unwrap();
     for pid in pids {
-        eventually("it ends", || !is_alive(pid)).await;
+        eventually("the process ends", || !is_alive(pid)).await;
     }
     let (status, said) = held.wait().await;
     assert_eq!(status.code(), Some(1));
@@ -171,8 +172,8 @@ async fn term_ends_a_command_that_is_stopped() {
     let held = Held::start(&endpoint, &LOCK).await;
     let command = held.pids()[2];
     rustix::process::kill_process(command, Signal::STOP).unwrap();
-    eventually("it stops", || is_stopped(command)).await;
+    eventually("the command stops", || is_stopped(command)).await;
     held.signal(Signal::TERM);
-    eventually("it ends", || !is_alive(command)).await;
+    eventually("the process ends", || !is_alive(command)).await;
     assert_eq!(held.wait().await.0.code(), Some(143));
 }

@@ -1,4 +1,5 @@
-//! Tests of requesting several glocks at once in no fixed order, as for a rename or a prefetch before a listing.
+//! Tests of requesting several glocks (gfs2's cached cluster locks) at once in no fixed order, as for a rename or a
+//! prefetch before a listing.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ async fn lock_together_acquires_all_glocks_or_none() {
     drop(held);
     let all = within(together(&a, [3, 1, 2], 3_600_000)).await.unwrap();
     let numbers: Vec<u64> = all.iter().map(|one| one.name().number).collect();
-    assert_eq!(numbers, [3, 1, 2], "in the order in which they were named");
+    assert_eq!(numbers, [3, 1, 2], "holders are in request order");
     drop(all);
 
     // A task that requests the same glock twice would wait for itself.

@@ -1,4 +1,5 @@
-//! Tests of the event interface to locks.
+//! Tests of the client's low-level lock interface, which delivers completions and blocking callbacks as a stream of
+//! events, like the ASTs of Linux' fs/dlm.
 
 use dlm_client::asts::{Ast, AstEvents, Ticket};
 use dlm_client::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
@@ -175,7 +176,7 @@ async fn event_streams_are_separate_and_end_with_the_session() {
 }
 
 #[tokio::test]
-async fn a_glock_that_is_taken_away_ends_the_session() {
+async fn session_ends_if_the_lock_under_a_cached_glock_is_purged() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let cached = space.cached("x").unwrap();

@@ -1,4 +1,5 @@
-//! Tests of cached locks: their message counts, their release, and their hooks.
+//! Tests of cached locks, which a session keeps after use until another session wants them: their message counts, their
+//! release, and their hooks, which write back and drop the application's cached data.
 
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
@@ -69,7 +70,7 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_is_waited_for_and_a_dropped_wait_leaves_nothing() {
+async fn request_waits_for_the_holder_and_a_cancelled_request_leaves_no_lock() {
     let (_server, a, b) = two_sessions().await;
     let mine = a.cached("x").unwrap();
     let held = mine.lock(Access::Exclusive).await.unwrap();

@@ -1,4 +1,5 @@
-//! Tests of a node's glock cache, and of when it releases glocks.
+//! Tests of a node's glock cache, against a real server. As in gfs2, a node keeps a glock after use until another node
+//! wants it. After a page fault it keeps the glock for a minimum hold time, so that the faulting task makes progress.
 
 use std::time::Duration;
 
@@ -113,7 +114,7 @@ async fn a_served_fault_keeps_the_glock_until_its_task_yields() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_hold_time_ends_by_itself() {
+async fn glock_is_given_up_when_the_hold_time_expires() {
     let server = server().await;
     let config = GlockConfig {
         hold: HoldTime::fixed(2_000),
@@ -126,7 +127,7 @@ async fn the_hold_time_ends_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_that_cannot_be_read_in_is_an_error() {
+async fn failed_instantiate_hook_fails_the_lock_request() {
     let server = server().await;
     let hooks = Hooks {
         instantiate_fails: true,
@@ -217,7 +218,7 @@ async fn new_glocks_push_out_the_least_recently_used_and_never_a_held_one() {
         drop(lock(2).await.unwrap());
         drop(lock(number).await.unwrap());
     }
-    assert_eq!(node.glocks.counters().cached, 1996, "glock 2 never left");
+    assert_eq!(node.glocks.counters().cached, 1996, "glock 2 stayed cached");
     let is_gone = || node.glocks.cached(GlockName::inode(3)) == State::Un;
     eventually("glock 3 is pushed out", is_gone).await;
     let left = node.glocks.dump().matches("G: ").count();
@@ -253,7 +254,7 @@ async fn a_glock_ages_until_it_is_used_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_keeps_no_glock_above_one_that_it_waits_for() {
+async fn waiting_for_a_glock_ends_the_hold_time_of_higher_numbered_glocks() {
     let server = server().await;
     let config = GlockConfig {
         hold: HoldTime::fixed(3_600_000_000),

@@ -1,4 +1,4 @@
-//! Tests of glock values across nodes.
+//! Tests of a glock's value (the lock value block of its DLM lock), which one node sets and others read.
 
 use dlm_client::glocks::{GlockConfig, GlockError, HolderRequest, VALUE_BYTES};
 use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOptions};

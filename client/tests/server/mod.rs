@@ -1,4 +1,4 @@
-//! The client against a real server in the same process: everything but the process boundary.
+//! Tests of the client library against a real lock server that runs in the test's own process.
 
 mod asked_together;
 mod asts;

@@ -1,4 +1,5 @@
-//! Tests of the paged dump of a session's glocks.
+//! Tests of `inspect::glocks`, which fetches the glocks that each session caches through the server, one page of
+//! results at a time.
 
 use std::collections::BTreeSet;
 
@@ -78,9 +79,10 @@ async fn paging_lists_every_glock_of_every_node_once() {
     assert_eq!((only.len(), &only[0].session_name[..]), (1, "b"));
 }
 
-/// Two tables on one lockspace can each have the same glock. The dump lists them as one session.
+/// Two glock caches (`Glocks`) of a session on one lockspace can each have the same glock. The dump lists them as one
+/// session.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_tables_of_a_session_are_one_list() {
+async fn dump_merges_two_glock_caches_of_one_session() {
     let server = server().await;
     let a = Node::start(&server, "a").await;
     let lockspace = a.client.lockspace("volume").await.unwrap();

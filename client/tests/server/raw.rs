@@ -1,4 +1,5 @@
-//! Raw locks: grants, tries, conversions, callbacks, and futures that are dropped.
+//! Tests of plain (uncached) DLM locks against a real server: grants, try-locks, conversions, blocking callbacks, and
+//! cancellation by dropping a future.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ async fn an_exclusive_lock_excludes_until_it_is_dropped() {
     let second = within(waits).await.unwrap().unwrap();
     assert!(
         second.token() > token,
-        "a later grant that excludes has a larger token"
+        "a later conflicting grant has a larger fencing token"
     );
 }
 

@@ -1,4 +1,4 @@
-//! A node dies, and another one replays its journal before its locks are released.
+//! Tests that the lock service keeps a dead node's locks until another node has replayed its filesystem journal.
 
 use dlm_client::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, ReplayOrder};
 use dlm_server::embedded::Server;
@@ -21,6 +21,7 @@ async fn volume(server: &Server, name: &str) -> Lockspace {
     client.lockspace_with("volume", journaled()).await.unwrap()
 }
 
+/// The error for a session that reports a replay that is not assigned to it.
 const NOT_NAMED: LockError = LockError::ReplayRefused(CommandRefusal::NoSuchReplay);
 
 #[tokio::test(flavor = "multi_thread")]

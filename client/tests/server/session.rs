@@ -1,4 +1,4 @@
-//! Tests of how a session ends, and of failures to connect.
+//! Tests of how a client's session with a real lock server ends, and of failures to connect.
 
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{ConnectError, LockError, Mode, Servers, State};
@@ -8,7 +8,7 @@ use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, two_no
 use crate::{connect, within};
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_named_in_one_line() {
+async fn connect_error_names_the_unreachable_server_in_one_line() {
     let free = free_address();
     let servers = Servers::parse(&free).unwrap();
     let error = connect(servers.clone(), "a").await.err().unwrap();

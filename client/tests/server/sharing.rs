@@ -1,4 +1,5 @@
-//! Tests of competing nodes: exclusion, tries, interrupts, and the holders in the lock graph.
+//! Tests of nodes that compete for a glock (gfs2's cached cluster lock): exclusion, try-locks, interrupts, fairness,
+//! and how the wait-for graph shows the holders.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -53,7 +54,7 @@ async fn two_nodes_lose_no_update_of_a_shared_counter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn direct_io_and_sharing_exclude_each_other() {
+async fn the_df_and_sh_states_exclude_each_other() {
     let (_server, a, b) = two_nodes().await;
     let shared = a.lock(State::Sh).await.unwrap();
     drop(within(b.lock(State::Sh)).await.unwrap());
@@ -86,7 +87,10 @@ async fn repeated_try_with_a_callback_gets_an_unused_glock() {
         }
     })
     .await;
-    assert!(tries > 0, "the first one sends the callback");
+    assert!(
+        tries > 0,
+        "the first try fails, and only sends the callback"
+    );
     assert_eq!(b.glocks.counters().try_failed, 1 + tries);
     let busy = a.lock_with(State::Sh, HolderFlags::NOBLOCK).await;
     assert_eq!(busy.unwrap_err(), GlockError::TryFailed);
@@ -124,7 +128,8 @@ async fn a_dropped_wait_leaves_the_queue() {
             () = b.shows("f:W") => {}
         }
     }
-    // If the wait outlasted a newcomer's time limit, the glock stays cached with a lock in NL.
+    // A first request that waits for long is replaced by a conversion from NL. If that happened here, the glock is
+    // still listed, as unlocked.
     let is_idle = |line: &str| line.starts_with("G:  s:UN") && line.contains(" t:UN");
     eventually("nobody waits", || b.glocks.dump().lines().all(is_idle)).await;
     drop(held);

@@ -1,4 +1,5 @@
-//! Helpers that start a server, and nodes that record the calls of their hooks.
+//! Test helpers that start a lock server, sessions and nodes. A node is a session with a cache of glocks (gfs2's
+//! cluster locks). Its hooks, by which a filesystem would write back and invalidate data, only record their calls.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,5 @@
-//! Tasks of the library that die or hang, and futures that are dropped.
+//! Tests that a session ends properly if one of the client library's tokio tasks dies or hangs, or if the future that
+//! connects is dropped. The driver is the task that talks to the servers and renews the lease.
 
 use std::sync::{Arc, Mutex, mpsc};
 
@@ -33,7 +34,7 @@ async fn holders_are_notified_if_the_driver_stops() {
 }
 
 #[tokio::test]
-async fn a_session_ends_with_the_timer_of_its_glocks() {
+async fn session_ends_if_the_glock_timer_task_stops() {
     let (server, runtime) = (server().await, runtime());
     let lockspace = lockspace(&server, "a").await;
     let node = {

@@ -1,4 +1,5 @@
-//! Tests of value blocks, orphans, tasks, lockspace options, and leaving a lockspace.
+//! Tests of the client's fs/dlm features against a real server: lock value blocks, orphan locks, tasks (lock owners),
+//! lockspace options, and leaving a lockspace.
 
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};

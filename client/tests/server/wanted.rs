@@ -1,4 +1,5 @@
-//! Tests of the `wanted` hook, with the protocol by which gfs2 deletes a file that is open on another node.
+//! Tests of the `wanted` hook, which tells a node that another node has requested one of its glocks. They follow the
+//! protocol by which gfs2 deletes a file that is open on another node.
 //!
 //! A node that has a file open holds its iopen glock in SH. The node that removes the last link requests that glock in
 //! EX. The grant proves that no other node has the file open.
@@ -91,5 +92,8 @@ async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
     drop(within(b.lock(State::Ex)).await.unwrap());
     a.hooks.is_wanted(FILE, State::Un).await;
     // Node b may get its grant before node a gets the answer to its demotion.
-    eventually("it is gone", || a.glocks.cached(FILE) == State::Un).await;
+    eventually("the glock is unlocked", || {
+        a.glocks.cached(FILE) == State::Un
+    })
+    .await;
 }

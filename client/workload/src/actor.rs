@@ -1,4 +1,6 @@
-//! Performs a scenario's actions on schedule, and undoes the remaining faults at the end.
+//! Injects the faults of a scenario (a timed list of actions such as kill, partition and heal) while `dlm workload`
+//! runs, and undoes the remaining faults at the end. A member (`Who`) is a lock server or a filesystem node. A verb is
+//! the kind of an action.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -175,8 +177,8 @@ impl Actor {
             .map(|node| node.session)
     }
 
-    /// Waits until a restarted member has rejoined. A node needs a new session. A server needs slots, and all other
-    /// slots must be served too.
+    /// Waits until a restarted member has rejoined. A node needs a new session. A server needs to be the master of some
+    /// slots (shards of the lock table), and all other slots must be served too.
     async fn until_recovered(&self, who: &Who, before: Option<u64>) -> Result<(), String> {
         let until = Instant::now() + RECOVERY_MAX;
         loop {

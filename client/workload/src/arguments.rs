@@ -1,4 +1,5 @@
-//! The command line.
+//! The command-line arguments of `dlm workload`, which runs an I/O load on a cluster's filesystem nodes, injects
+//! faults, and checks the result.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! The `workload` command: one run, a comparison of several policies, or a run of the user's program.
+//! The entry point of `dlm workload`, which runs an I/O load on a cluster's filesystem nodes and checks the result. It
+//! does one run, compares several direct I/O locking policies, or runs the user's own program (`--exec`).
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -21,7 +22,8 @@ use crate::injector::Control;
 /// The exit status that a shell reports after Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Checks the right to give orders. Returns the named lockspace, or else that of the only volume.
+/// Checks that the caller has the access right to send commands to nodes. Returns the named lockspace, or else that of
+/// the only volume.
 async fn lockspace(servers: &Servers, named: Option<&String>) -> Result<String, WorkloadError> {
     rights::require(servers, Right::Orders, named.map_or("", String::as_str)).await?;
     match named {
@@ -77,7 +79,7 @@ async fn execute(
     }
 }
 
-/// The signals that end a run in good order.
+/// The signals that end a run gracefully.
 struct Signals([Signal; 2]);
 
 impl Signals {
@@ -190,7 +192,7 @@ fn verdict(runs: &[Run]) -> ExitCode {
     ExitCode::from(worst.unwrap_or_default())
 }
 
-/// Prints a report or a JSON document. Compared runs share one.
+/// Prints a report or a JSON document. Compared runs share one report or document.
 fn print(runs: &[Run], compares: bool, json: bool) -> Result<(), WorkloadError> {
     let text: String = if json {
         let rendered = match runs {

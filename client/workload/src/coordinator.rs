@@ -1,4 +1,5 @@
-//! One run, from finding the nodes to the verdict.
+//! Coordinates one run of `dlm workload`: finds the filesystem nodes, starts the I/O load on them, injects the
+//! scenario's faults, has the written data read back, and builds the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ const END_MAX: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(250);
-/// More nodes do not fit on the progress line.
+/// The maximum number of nodes that fit on the progress line.
 const NODES_SHOWN_MAX: usize = 6;
 
 /// A workload and the cluster to run it on.
@@ -257,7 +258,7 @@ async fn wait_until_idle(shared: &Shared) {
             }
         });
     }
-    // A node that takes longer reports that it is busy on the next order.
+    // A node that takes longer refuses the next run as busy.
     let _ = timeout(END_MAX, all_end(&mut ending)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Detects deadlocks among the run's tasks and interrupts them.
+//! Detects a deadlock among the I/O tasks that `dlm workload` runs on the nodes, and breaks it by interrupting them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::shared::Shared;
 
 /// The interval between checks of the lock graph.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// After this long without an operation, check even under a policy that should never deadlock.
+/// Only the direct I/O policy `Block` is expected to deadlock. Under any other, the graph is checked only after this
+/// long without a completed operation.
 const SUSPICIOUS: Duration = Duration::from_secs(2);
 /// How long the servers may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -44,8 +45,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// Orders all nodes to stop. With `interrupt`, tasks also give up waiting for locks. An unreachable node has died or
-/// stops at the end of its time.
+/// Orders all nodes to stop. With `interrupt`, tasks also give up waiting for locks. An unreachable node is skipped: it
+/// has died, or will stop by itself when the run's time is up.
 pub(crate) async fn stop(shared: &Shared, interrupt: bool) {
     let handles = shared.state().handles.clone();
     for (handle, _) in handles {

@@ -1,4 +1,4 @@
-//! Output during a run: one line per event, and a progress line on a terminal.
+//! The output of `dlm workload` while it runs: one line per event, and a progress line on a terminal.
 
 use std::io::{IsTerminal, Write};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! The errors of the `workload` command.
+//! The errors of `dlm workload`, which runs an I/O load and a scenario of faults on a cluster's filesystem nodes.
 
 use std::io;
 

@@ -1,6 +1,8 @@
-//! Runs the user's own program on all nodes during a scenario, and starts it again on a node that comes back.
+//! `dlm workload --exec`: runs the user's own program on all filesystem nodes while faults are injected, and starts it
+//! again on a node that comes back.
 //!
-//! The control command starts the program. The node itself executes nothing.
+//! The control command (`--control`, a script that manages the cluster's containers or machines) starts the program.
+//! The node itself executes nothing.
 
 use std::collections::VecDeque;
 use std::process::Stdio;
@@ -24,8 +26,8 @@ use crate::shared::Shared;
 
 /// How long programs may go on after the run's end. Covers a lease, a fence and a process start.
 const GRACE: Duration = Duration::from_secs(30);
-/// How long a node must keep its session after its program has failed, for the failure to be the program's own. A node
-/// answers EIO shortly before it exits.
+/// How long a node must keep its session after its program has failed, before the failure is blamed on the program. A
+/// dying node answers EIO shortly before it exits.
 const SETTLE: Duration = Duration::from_secs(3);
 /// The polling interval for a node whose program has failed.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -223,7 +225,7 @@ sh -c "$1" 2>&1 3<&-
 echo "glockwork-status $?" >&2
 kill $!; wait; kill -s KILL 0"#;
 
-/// The most that is read of the control command's own messages.
+/// The maximum number of bytes read from the control command's standard error.
 const MESSAGES_BYTES_MAX: u64 = 64 << 10;
 
 /// A running program. Dropping it kills the program.

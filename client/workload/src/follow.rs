@@ -1,4 +1,6 @@
-//! Follows one node until it reports its result, even if it loses its session and restarts.
+//! Collects one filesystem node's progress reports during a run of `dlm workload`, until the node reports its result.
+//! If the node loses its session and restarts, the workload is resumed on it. A life is the part of the run that one
+//! session of the node performs.
 
 use std::sync::Arc;
 use std::time::Duration;

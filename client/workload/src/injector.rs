@@ -1,4 +1,6 @@
-//! Injects faults, either through the servers and nodes themselves or through the `--control` command.
+//! Injects one fault of a `dlm workload` scenario into a member of the cluster (a lock server or a filesystem node),
+//! either through the member's own fault injection or through the user's `--control` command. A verb is the kind of
+//! fault or of its repair, such as kill or heal.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;

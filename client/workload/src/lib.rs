@@ -1,8 +1,9 @@
-//! Runs a workload on all nodes of a cluster, injects faults, and judges the result.
+//! The `workload` command: runs an I/O load on all filesystem nodes of a cluster, injects faults, and checks the
+//! result.
 //!
-//! The coordinator does not join the cluster. It finds the nodes by the locks that they hold
-//! ([`dlm_admin::nodes::find`]), sends them orders and records their reports. [`glockwork_runs`] turns those into a
-//! document.
+//! This process, the coordinator, does not join the cluster. It finds the nodes by the locks that they hold
+//! ([`dlm_admin::nodes::find`]), tells them what to run, and records their reports. [`glockwork_runs`] turns those into
+//! a document.
 //!
 //! | file | topic |
 //! |---|---|

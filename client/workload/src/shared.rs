@@ -1,4 +1,5 @@
-//! The state that the coordinator's tasks share.
+//! The state of one run of `dlm workload`, shared by the tasks that follow the nodes, inject faults and look for
+//! deadlocks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,6 +33,7 @@ pub(crate) struct State {
     pub(crate) ledgers: BTreeMap<usize, Vec<Ledger>>,
     pub(crate) events: Vec<Event>,
     pub(crate) deadlock: Option<Deadlock>,
+    /// The errors found by reading back the files. `None` if they were not read, or could not be.
     pub(crate) checked: Option<Errors>,
     pub(crate) last_result_us: u64,
     /// When a node last reported a completed operation.

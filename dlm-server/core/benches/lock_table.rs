@@ -1,4 +1,4 @@
-//! The cost of the lock table: time per operation and bytes per held lock.
+//! Benchmarks of the lock server's in-memory lock table: time per operation and bytes per held lock.
 //!
 //! `cargo bench -p dlm-core` runs all benchmarks and prints the bytes first.
 
@@ -56,7 +56,7 @@ struct Bench {
     table: LockTable,
     out: Outputs,
     ops: u64,
-    /// The longest request, conversion, unlock, cancel or end of a session outside criterion's loops.
+    /// The duration of the slowest step (one operation or the end of a session). Measured only if `timed` is set.
     longest: Duration,
     timed: bool,
 }

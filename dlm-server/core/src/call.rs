@@ -1,4 +1,5 @@
-//! Calls to the cluster, which read or change its replicated state. Any server accepts them.
+//! The calls by which clients and operators read or change the lock servers' Raft-replicated state, and their answers.
+//! Any server accepts them. A slot is a shard of the lock table; the slot map names the master server of each.
 
 use alloc::vec::Vec;
 

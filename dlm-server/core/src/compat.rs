@@ -1,6 +1,7 @@
-//! Adapters for callers that use [`Input`] and [`Output`]. Each call finishes all work that it starts.
+//! A simple interface to the lock table and to a slot's master (a slot is a shard of the table): each call takes one
+//! [`Input`], finishes all the work that it starts, and appends each [`Output`] to a list.
 //!
-//! The server does not use them: see [`LockTable::operate`] and [`SlotMaster::operate`].
+//! The server does not use this interface: see [`LockTable::operate`] and [`SlotMaster::operate`].
 
 use alloc::vec::Vec;
 

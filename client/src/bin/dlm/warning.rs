@@ -1,4 +1,4 @@
-//! Warnings on standard error.
+//! Prints the warnings of the `dlm` command on standard error.
 
 use std::fmt::Display;
 
@@ -10,7 +10,7 @@ pub(crate) fn say(what: impl Display) {
     Stderr::line(format_args!("dlm: {what}"));
 }
 
-/// Prints one warning for each gap in a view's coverage.
+/// Warns if a listing lacks part of the lock table, for example because a server was unreachable: one line per cause.
 pub(crate) fn incomplete(coverage: &Coverage) {
     for complaint in coverage.complaints() {
         say(format_args!("the output is incomplete: {complaint}"));

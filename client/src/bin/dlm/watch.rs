@@ -1,4 +1,4 @@
-//! `dlm watch`.
+//! `dlm watch`: prints the cluster's lock events and deadlocks as they happen, as text or JSON.
 
 use std::fmt::Write;
 use std::process::ExitCode;

@@ -1,4 +1,6 @@
-//! The commands in the Raft log, and their replies.
+//! The commands in the lock servers' Raft log, and their replies. A slot is a shard of the lock table, with one master
+//! server; its epoch grows whenever it gets a new master. An incarnation is one run of a server's process. A claim is a
+//! client's report of its locks, from which a new master rebuilds a lost table.
 //!
 //! Only the leader proposes commands. Each names the state that it was based on (an incarnation, an epoch, a session),
 //! so that a stale command from a deposed leader is refused and changes nothing.
@@ -83,7 +85,8 @@ pub enum Command {
         /// The new master; `None` keeps the current one.
         to: Option<ServerId>,
     },
-    /// A slot is running out of tokens in this epoch. Its master keeps the table and continues in the next epoch.
+    /// A slot is running out of fencing tokens in this epoch. Its master keeps the table and continues in the next
+    /// epoch.
     SlotEpochExhausted { slot: SlotId, epoch: Epoch },
     /// Recovers from the permanent loss of a majority, and thus of entries that this log never had. Every server
     /// process is lost, every session dies, and all ids and epochs jump far beyond any that may have been used. The
@@ -187,6 +190,7 @@ pub enum CommandRefusal {
     /// The session never existed, or was purged.
     NoSuchSession,
     SessionDead,
+    /// The session is still alive, so it cannot be fenced.
     SessionLives,
     /// The session is fenced already.
     Fenced,
@@ -219,6 +223,7 @@ pub enum CommandRefusal {
     },
     /// The slot is recovering or moving.
     NotServing,
+    /// The slot is already on the target server.
     SlotThere,
     /// The limit on concurrent slot moves is reached.
     Moves,

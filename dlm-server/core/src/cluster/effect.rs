@@ -1,5 +1,6 @@
-//! The effects of an applied command. Every server gets all of them in order and does its part: the leader runs fences,
-//! a master handles its slots, and all servers handle session changes.
+//! The effects of applying a command from the lock servers' Raft log. Every server gets all effects in order and does
+//! its part: the leader runs fences, a master handles its slots (shards of the lock table), and all servers handle
+//! session changes.
 
 use super::fencing::{FenceNeed, Replay};
 use super::sessions::Death;

@@ -1,7 +1,9 @@
-//! Remembers which sessions an operator has evicted, so that a client that was away at the time stays out too.
+//! The part of the lock servers' replicated state that remembers which sessions an operator has evicted. A client that
+//! was disconnected at the time can so learn of its eviction, and does not rejoin. A session is identified by the nonce
+//! that it joined with.
 //!
-//! Servers of earlier versions remember nothing, so replicas may differ in this. No other part of the state may depend
-//! on it.
+//! Servers of earlier versions remember nothing, so this list may differ between replicas. No other part of the state
+//! may depend on it.
 
 use alloc::vec::Vec;
 
@@ -32,7 +34,8 @@ impl ClusterState {
         self.evicted.push_back(nonce);
     }
 
-    /// Evicts a session. One that has died in another way keeps its cause and its fence.
+    /// Evicts a session. If it is already dead, only the eviction is remembered: its cause of death and its fencing do
+    /// not change.
     pub(super) fn evict(
         &mut self,
         at: LogIndex,

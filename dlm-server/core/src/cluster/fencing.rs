@@ -1,4 +1,5 @@
-//! The steps from a session's death to the release of its locks.
+//! The steps from a client session's death to the release of its locks, in the lock servers' replicated state. A replay
+//! is the recovery of a dead node's filesystem journal by another node.
 //!
 //! The order is dead, fenced, replayed, purged. Each step is a log entry, so that a new leader can continue its
 //! predecessor's work. [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`] list the unfinished work.
@@ -42,7 +43,8 @@ pub enum FenceOutcome {
 pub enum Fenced {
     /// The configured command succeeded.
     Command,
-    /// Its lease expired, on its own clock before the cluster's. No command is required or configured.
+    /// The session's lease expired, which the session notices before the cluster does. No command is required or
+    /// configured.
     Lease,
     /// An operator confirmed it.
     Operator,
@@ -220,7 +222,7 @@ impl ClusterState {
     }
 
     /// Assigns each of these journals to a survivor, if there is one. No other journal can be unassigned while a live
-    /// session has its lockspace open (`replays-in-shape`).
+    /// session has its lockspace open (the invariant `replays-in-shape`).
     pub(super) fn name_replayers(
         &mut self,
         journals: BTreeSet<(SessionId, LockspaceId)>,
@@ -318,7 +320,8 @@ impl Survivors {
     /// Chooses the lockspace's live session with the fewest replays. The oldest wins a tie.
     fn choose(&mut self, state: &ClusterState, lockspace: LockspaceId) -> Option<SessionId> {
         let queue = self.queues.entry(lockspace).or_insert_with(|| {
-            // All three are ordered by session, so one pass over each is enough.
+            // The members, the assignments and the sessions are all ordered by session id, so one pass over each is
+            // enough.
             let mut members = state.lockspaces[&lockspace].sessions.iter().peekable();
             let mut named = state.indexes.named.iter().map(|&(by, ..)| by).peekable();
             let sessions = state.sessions.iter();

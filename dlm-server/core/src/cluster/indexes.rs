@@ -1,4 +1,5 @@
-//! Indexes of the cluster's state, so that an entry about one session does not walk all the others.
+//! Indexes of the lock servers' replicated state, so that applying a Raft log entry about one session does not scan all
+//! sessions. A replay is the recovery of a dead session's filesystem journal by a live session.
 //!
 //! They are derived from the rest of the state, and are not part of snapshots.
 
@@ -15,7 +16,7 @@ pub(super) struct Indexes {
     pub(super) dead: BTreeSet<SessionId>,
     /// Assigned replays: the replaying session, the lockspace, the dead session.
     pub(super) named: BTreeSet<(SessionId, LockspaceId, SessionId)>,
-    /// Unassigned replays.
+    /// Unassigned replays: the lockspace and the dead session.
     pub(super) nameless: BTreeSet<(LockspaceId, SessionId)>,
 }
 

@@ -1,4 +1,7 @@
-//! The invariants of the cluster's state, which hold between any two log entries.
+//! The invariants of the lock servers' replicated state, which hold between any two Raft log entries. A slot is a shard
+//! of the lock table, with one master server and an epoch that grows when the master changes. A replay is the recovery
+//! of a dead session's journal. A lockspace's id consists of a base, which stays with its name, and a generation, which
+//! grows each time the lockspace is created again.
 //!
 //! | name | statement | who relies on it |
 //! |---|---|---|

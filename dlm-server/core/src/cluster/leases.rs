@@ -1,8 +1,9 @@
-//! The length of each lease. A session or server keeps the length that it began with, so the leader reads it from the
-//! log and not from its own settings, which may have changed since.
+//! Records the length of each session's and server's lease in the lock servers' replicated state. A session or server
+//! keeps the length that it began with, so the leader reads it from the log and not from its own settings, which may
+//! have changed since.
 //!
 //! - A session's lease is in the entry of its `Join`.
-//! - A server process's lease is in its announcement.
+//! - A server process's lease is in its announcement, the `ServerStarted` entry.
 //!
 //! Older versions recorded neither, and required the same settings on all servers. A session that they admitted is
 //! assumed to have the lease that an older server has reported. If none could be asked, the setting may have been
@@ -12,8 +13,9 @@ use super::ClusterState;
 use super::timing::Timing;
 use crate::ids::{Incarnation, ServerId, SessionId};
 
-/// The minimum for a session whose lease is unknown: three times what the largest cluster needs. A dead session blocks
-/// others this long, so assuming the settings' maximum of an hour would stall clusters that changed no setting.
+/// The shortest lease that is assumed for a session whose lease is unknown: three times the lease that the largest
+/// cluster needs. A dead session blocks others this long, so assuming the settings' maximum of an hour would stall
+/// clusters that changed no setting.
 pub const ASSUMED_LEASE_US_MIN: u64 = 60_000_000;
 
 /// The length of a session's lease.
@@ -117,8 +119,8 @@ impl ClusterState {
         }
     }
 
-    /// Lists the servers that, as leaders, time each session by its own lease. An older server uses its setting for
-    /// all.
+    /// Lists the servers that, as leaders, expire each session by the lease in the log. An older server applies its own
+    /// setting to all sessions.
     pub fn lease_readers(&self) -> impl Iterator<Item = ServerId> {
         self.lease_readers.iter().copied()
     }
@@ -139,7 +141,7 @@ impl ClusterState {
         };
     }
 
-    /// Fixes the lease of each session that has none, so that later changes of the settings do not shorten it.
+    /// Stores an assumed lease for each session that has none, so that later changes of the settings do not shorten it.
     pub(super) fn assume_leases(&mut self) {
         if self.leases.len() == self.sessions.len() || self.lease_settings().next().is_none() {
             return;

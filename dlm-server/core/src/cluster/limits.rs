@@ -1,49 +1,52 @@
-//! Limits on the cluster's state. A command that would exceed one is refused.
+//! Limits on the lock servers' replicated state. A command that would exceed one is refused. A slot is one of the 256
+//! shards of the lock table. Its epoch grows when it moves to another server, and is part of each fencing token.
 
 use crate::ids::{BASES, Epoch};
 use crate::slot::SLOTS;
 
-/// The most servers, running or not ([`CommandRefusal::Servers`](super::CommandRefusal::Servers)). At this limit each
-/// has four slots. More than seven voters make Raft slower but no safer, so further servers are learners.
+/// The maximum number of servers, running or not ([`CommandRefusal::Servers`](super::CommandRefusal::Servers)). At this
+/// limit each server has four slots. More than seven voters make Raft slower but no safer, so further servers are
+/// learners.
 pub const SERVERS_MAX: usize = 64;
 
-/// The most sessions, including dead ones until they are purged
+/// The maximum number of sessions, including dead sessions until they are purged
 /// ([`CommandRefusal::Sessions`](super::CommandRefusal::Sessions)). A node is one session, however many tasks it has.
 /// Each slot's recovery waits for all sessions.
 pub const SESSIONS_MAX: usize = 4096;
 
-/// The most evicted sessions that are remembered. Beyond that, the oldest eviction is forgotten.
+/// The maximum number of evicted sessions that are remembered. Beyond that, the oldest eviction is forgotten.
 pub const EVICTIONS_MAX: usize = 1024;
 
-/// The most lockspaces ([`CommandRefusal::Lockspaces`](super::CommandRefusal::Lockspaces)). Each filesystem or service
-/// uses one.
+/// The maximum number of lockspaces ([`CommandRefusal::Lockspaces`](super::CommandRefusal::Lockspaces)). Each
+/// filesystem or service uses one lockspace.
 pub const LOCKSPACES_MAX: usize = 1024;
 
-/// The most ended lockspaces whose names are remembered, so that their tokens keep growing if they are reopened. Beyond
-/// that, the lockspace that ended first is forgotten.
+/// The maximum number of deleted lockspaces whose names are remembered, so that their tokens keep growing if they are
+/// reopened. Beyond that, the lockspace that was deleted first is forgotten.
 pub const ENDED_LOCKSPACES_MAX: usize = LOCKSPACES_MAX;
 
-/// The most lockspaces that one session has open
+/// The maximum number of lockspaces that a session has open
 /// ([`CommandRefusal::LockspacesOfSession`](super::CommandRefusal::LockspacesOfSession)).
 pub const LOCKSPACES_OF_SESSION_MAX: usize = 64;
 
-/// The most concurrent planned moves ([`CommandRefusal::Moves`](super::CommandRefusal::Moves)). It is small because a
-/// slot's requests wait while it moves, and above one because each move takes two log rounds.
+/// The maximum number of concurrent planned slot moves ([`CommandRefusal::Moves`](super::CommandRefusal::Moves)). It is
+/// small because a slot's requests wait while it moves, and above one because each move takes two log rounds.
 pub const MOVES_MAX: usize = 8;
 
 /// The last epoch, since a token has 24 bits for it. A slot that moves every second reaches it after half a year. A
 /// slot that moves only on server failures never does.
 pub const EPOCH_MAX: Epoch = Epoch((1 << 24) - 1);
 
-/// How much [`Command::ForceNewEpochs`](super::Command::ForceNewEpochs) adds to every epoch. It exceeds the moves of
-/// any slot in the log entries that were lost with the majority. 24 bits allow four thousand such steps.
+/// How much [`Command::ForceNewEpochs`](super::Command::ForceNewEpochs) adds to every epoch. That command recovers from
+/// the loss of a Raft majority, so the step must exceed the moves of any slot in the lost log entries. 24 bits allow
+/// four thousand such steps.
 pub const FORCED_EPOCHS: u32 = 1 << 12;
 
 /// How much that command adds to the next session id, for the same reason.
 pub const FORCED_SESSIONS: u64 = 1 << 32;
 
-/// How much that command adds to the next generation of every lockspace base, for the same reason. 20 bits allow 256
-/// such steps.
+/// How much that command adds to the next generation of every lockspace base, for the same reason. (A lockspace id
+/// consists of a base, which stays with the name, and a generation.) 20 bits allow 256 such steps.
 pub const FORCED_GENERATIONS: u32 = 1 << 12;
 
 // Every server can have a slot.

@@ -1,4 +1,4 @@
-//! The lockspaces, and which sessions have them open.
+//! The lockspaces in the lock servers' replicated state, and which sessions have them open.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,9 +16,10 @@ use crate::message::LockspaceOptions;
 pub struct ClusterOptions {
     /// The options for the lock table.
     pub locks: LockspaceOptions,
-    /// Whether a dead session's locks are released only after the fence command succeeds or the session is vouched for,
-    /// even if no command is configured. If this is false and there is no command, lease expiry is the only fence. That
-    /// is enough for clients that check tokens, or write nothing that others read.
+    /// Whether a dead session's locks are released only after the fence command succeeds or an operator or the client
+    /// confirms that the session has stopped, even if no command is configured. If this is false and there is no
+    /// command, lease expiry is the only fence. That is enough for clients that check fencing tokens, or write nothing
+    /// that others read.
     pub fenced: bool,
     /// Whether a dead session's locks are released only after another session has replayed its journal.
     pub replayed: bool,

@@ -1,8 +1,9 @@
 //! The cluster's state, which Raft replicates to every server: servers, sessions, slot assignments, and the recovery of
 //! dead sessions.
 //!
-//! It contains no locks. A slot's master keeps those, and they are rebuilt from the clients' claims if it is lost. This
-//! state changes when servers and clients come and go.
+//! It contains no locks. The lock table is split into slots, each kept by one server, its master. If a master is lost,
+//! its slots are rebuilt from the clients' claims (reports of the locks that they hold). The replicated state changes
+//! when servers and clients come and go.
 //!
 //! [`ClusterState::apply`] takes one log entry and produces a reply for the proposer and a list of effects. It reads no
 //! clock: the leader times the leases and proposes their expiry. The same entries always produce the same state and the
@@ -94,9 +95,10 @@ pub struct ClusterState {
     numbers: LockspaceNumbers,
     servers: BTreeMap<ServerId, Server>,
     sessions: BTreeMap<SessionId, Session>,
-    /// Lacks only the sessions of older servers, until a newer one has started.
+    /// The length of each session's lease. Sessions admitted by a server of an older version are missing, until a
+    /// server of this version has started.
     leases: BTreeMap<SessionId, SessionLease>,
-    /// The servers whose last process announced its leases, and so reads the sessions' from the log.
+    /// The servers whose last process announced its leases. Such a server takes each session's lease from the log.
     lease_readers: BTreeSet<ServerId>,
     /// The nonces of the last evicted sessions, oldest first. Unlike ids, they do not recur in another cluster.
     evicted: VecDeque<u128>,

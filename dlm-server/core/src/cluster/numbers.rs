@@ -1,8 +1,10 @@
-//! Allocates lockspace ids. No id is issued twice, and a name that is reopened keeps its base.
+//! Allocates lockspace ids, as part of the lock servers' replicated state. An id consists of a base, which a reopened
+//! name keeps, and a generation, which grows each time so that no id is issued twice.
 //!
 //! A lockspace ends with its last session, which may be after every lock (`dlm lock` in a script). The base determines
-//! the slots of its resources, and a slot's tokens only grow. So a resource's tokens grow as long as its lockspace's
-//! name keeps the same base. Only a limited number of ended names is remembered; the oldest is forgotten first.
+//! the slots (shards of the lock table) of its resources, and a slot's fencing tokens only grow. So a resource's tokens
+//! grow as long as its lockspace's name keeps the same base. Only a limited number of ended names is remembered; the
+//! oldest is forgotten first.
 //!
 //! A base's next generation is never forgotten. So giving the base to another name cannot repeat an id that a master
 //! may still know.
@@ -20,7 +22,8 @@ pub struct LockspaceNumbers {
     pub base_next: LockspaceBase,
     /// The first generation of a base that was never used.
     pub generation_first: u32,
-    /// The next generation of each used base. All issued ones are lower. Above [`GENERATION_MAX`], the base is used up.
+    /// The next generation of each used base. All issued generations are lower. Above [`GENERATION_MAX`], the base is
+    /// used up.
     pub generations: BTreeMap<LockspaceBase, u32>,
     /// The remembered ended lockspaces, by the base that each gets if it is reopened. At most [`ENDED_LOCKSPACES_MAX`].
     pub ended: BTreeMap<LockspaceBase, EndedLockspace>,

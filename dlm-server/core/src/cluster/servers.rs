@@ -1,4 +1,5 @@
-//! The servers of the cluster, and their processes.
+//! The lock servers and their processes in the replicated state, and the Raft commands that add, start, lose and remove
+//! them. An incarnation identifies one run of a server's process. A slot is a shard of the lock table.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,5 @@
-//! How sessions join, end and die. `fencing` handles them after their death.
+//! The client sessions in the lock servers' replicated state: how they join, end and die. `fencing` handles them after
+//! their death. To attest is for a rejoining client to confirm that its earlier session has stopped all activity.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -59,7 +60,7 @@ pub enum Death {
     LeaseRanOut,
     /// An operator evicted it.
     Evicted,
-    /// It did not send its claims for a recovering slot in time.
+    /// It did not report ("claim") its locks in time to a server that was rebuilding a lost part of the lock table.
     NotReasserted,
     /// It did not answer blocking callbacks in time.
     NotAnswering,
@@ -69,7 +70,8 @@ pub enum Death {
     ReplayFailed,
     /// Its client declared it ended.
     Attested,
-    /// It was live when new epochs were forced, and a lost log entry may have ended it.
+    /// It was live when an operator recovered the cluster from the loss of a majority, and a lost log entry may have
+    /// ended it.
     Forced,
 }
 

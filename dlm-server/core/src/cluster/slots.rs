@@ -1,4 +1,6 @@
-//! Which server masters which slot.
+//! Assigns the slots (shards of the lock table) to their master servers, as part of the replicated state. In a planned
+//! move the old master sends the slot's table. In a recovery the new master rebuilds it from claims, the clients'
+//! reports of their locks.
 //!
 //! Slots move only by these three rules:
 //!
@@ -181,7 +183,7 @@ impl ClusterState {
     }
 
     /// Gives a slot a new master or epoch. A slot that has run out of epochs gets no master: its requests wait forever,
-    /// which is safer than issuing a token twice.
+    /// which is safer than issuing a fencing token twice.
     fn assign(
         &mut self,
         at: LogIndex,
@@ -254,7 +256,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns the slot if it is in this epoch and has another one left.
+    /// Returns the slot if it is in this epoch and has not run out of epochs.
     fn slot_in(&self, id: SlotId, epoch: Epoch) -> Result<&Slot, CommandRefusal> {
         let slot = self.slot(id);
         if slot.epoch != epoch {

@@ -1,6 +1,8 @@
-//! Scripted tests of how commands change servers, slots and sessions.
+//! Tests of the lock servers' replicated state machine: how Raft commands change servers, slots (shards of the lock
+//! table) and sessions.
 //!
-//! This file has the shared fixture, and the tests of forced epochs, duplicate entries and limits.
+//! This file has the shared fixture, and the tests of `ForceNewEpochs` (recovery from a lost majority), duplicate
+//! entries and limits.
 
 mod bad_states;
 mod fencing;
@@ -190,6 +192,7 @@ impl Cluster {
         }))
     }
 
+    /// Lists the unfinished journal replays, each with the session assigned to it.
     fn named(&self) -> Vec<Replay> {
         self.state.replays_wanted().collect()
     }

@@ -1,21 +1,22 @@
-//! Bounded, printable text from users and programs: names, addresses and reasons.
+//! The string type of the lock servers' replicated state, for names, addresses and failure reasons: printable, and of
+//! bounded length.
 
 use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
 
 /// 1 to `BYTES_MAX` bytes of UTF-8 without control characters, so it is printed unescaped. Clones share the bytes,
-/// because every slot map names an address 256 times.
+/// because the map of the lock table's 256 shards has a server's address for each.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text<const BYTES_MAX: usize>(Arc<str>);
 
-/// The most bytes in the name of a session or a lockspace (fs/dlm's `DLM_LOCKSPACE_LEN`).
+/// The maximum length of the name of a session or a lockspace (fs/dlm's `DLM_LOCKSPACE_LEN`).
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// The most bytes in an address: up to 253 for a domain name, plus a port.
+/// The maximum length of an address: up to 253 for a domain name, plus a port.
 pub const ENDPOINT_BYTES_MAX: usize = 260;
 
-/// The most bytes in a stored reason: a line or two of a command's output.
+/// The maximum length of a stored reason: a line or two of a command's output.
 pub const REASON_BYTES_MAX: usize = 200;
 
 /// The human-readable name of a session or a lockspace.

@@ -1,4 +1,5 @@
-//! All durations of the cluster, and why they fit together.
+//! All timeouts and lease lengths of the lock service, and why they fit together. A slot is a shard of the lock table.
+//! If its master server fails, a new master rebuilds it from claims, the clients' reports of their locks.
 //!
 //! **Leases.** The leader acknowledges a renewal only after a majority round that began after the renewal arrived. The
 //! holder counts from when it *sent* the renewal, and subtracts a margin and the clock drift. The leader counts the
@@ -18,24 +19,25 @@
 //!
 //! - the followers wait for the longest election timeout: 500 ms, seen at the next tick: 10 ms;
 //! - two rounds (pre-vote and vote) elect a new leader: 20 ms;
-//! - it restarts all leases. The dead leader gets what the votes show to be left of its own, but at least a heartbeat:
-//!   50 ms. If a voter is too old to tell, it gets the whole 350 ms. Then a tick: 10 ms;
+//! - the new leader restarts all leases. The dead leader gets the rest of its lease, as the voters report it, but at
+//!   least a heartbeat: 50 ms. If a voter's version is too old to report that, the dead leader gets the whole 350 ms.
+//!   Then a tick: 10 ms;
 //! - one log round, and the claims: 110 ms.
 //!
 //! That is 700 ms in the worst case, or 1000 ms with an old voter, which the rules below allow for. The first of two
 //! followers times out after 333 ms on average. After a split vote, each candidate retries after a random 50 to
 //! 150 ms. The 250 ms spread of the timeouts makes that rare, and the sum leaves it out.
 //!
-//! `failover` measures both cases and other faults; see docs/performance.md. It also measures how often a healthy
-//! server loses its lease to overload: not once in 20 s on two cores shared with eight busy processes.
+//! The benchmark program `failover` measures both cases and other faults; see docs/performance.md. It also measures how
+//! often a healthy server loses its lease to overload: not once in 20 s on two cores shared with eight busy processes.
 //!
 //! A session easily survives a failover. It sent its last acknowledged keepalive at most one interval and one call
 //! timeout before the server died, and the next is answered once there is a leader, even after one split vote.
 
 use crate::ids::Tick;
 
-/// Two clocks drift apart by at most one part in this many. Quartz is off by 1/20000 at worst, and time synchronization
-/// may slew a clock by 1/2000.
+/// Two clocks are assumed to drift apart by at most `1 / DRIFT_ONE_IN`. Quartz is off by 1/20000 at worst, and time
+/// synchronization may slew a clock by 1/2000.
 pub const DRIFT_ONE_IN: u64 = 1000;
 
 /// The assumed cost of a round: a round trip with a synchronous write at the far end. That write takes well under 1 ms

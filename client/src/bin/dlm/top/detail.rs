@@ -1,4 +1,4 @@
-//! The detail view of one resource: its queues, and the time that it spent in each state.
+//! The detail view of `dlm top` for one lock resource: its queues, and the time that it spent in each state.
 
 use dlm_admin::graph::{Lock, Object, time};
 use dlm_admin::inspect::Queue;

@@ -1,5 +1,5 @@
-//! Draws the screen into a buffer: deadlocks on top, then the hottest resources, the longest waiters, and the nodes'
-//! caches.
+//! Draws the screen of `dlm top` into a buffer: deadlocks on top, then the hottest resources, the longest waiters, and
+//! the nodes' caches.
 
 use dlm_admin::graph::{Cycle, time};
 use ratatui::buffer::Buffer;
@@ -19,7 +19,7 @@ const WARNING: Style = Style::new().fg(Color::Yellow);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const SORTED: Style = Style::new().add_modifier(Modifier::BOLD.union(Modifier::UNDERLINED));
 
-/// The most warnings shown, to leave room for the lists.
+/// The maximum number of warnings shown, to leave room for the lists.
 const COMPLAINTS_MAX: usize = 3;
 
 /// Draws the whole screen.

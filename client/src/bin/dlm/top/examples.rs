@@ -1,4 +1,4 @@
-//! Sample server replies for tests.
+//! Sample server replies (lock events, wait-for graphs, status) for the tests of `dlm top`.
 
 use dlm_admin::events::{Event, EventKind};
 use dlm_admin::graph::{Edge, GraphSnapshot, Holder, Lock, Object, Resource, Task};
@@ -122,6 +122,7 @@ pub(super) fn deadlock() -> GraphSnapshot {
     }
 }
 
+/// Builds the coverage of a reply to which all servers contributed, so that no slot of the lock table is missing.
 pub(super) fn whole() -> Coverage {
     Coverage {
         slots: SLOTS,
@@ -166,6 +167,7 @@ pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
     }))
 }
 
+/// Builds an item of the event stream that contains `events`.
 pub(super) fn heard(events: Vec<Event>) -> Feed {
     Feed::News(News::Heard(Heard {
         events,

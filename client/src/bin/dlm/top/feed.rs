@@ -1,4 +1,5 @@
-//! Feeds the model: one task watches events, and another polls every second.
+//! Fetches the data that `dlm top` shows: one task follows the servers' lock events, and another polls the wait-for
+//! graph, the cache counters and the status every second.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::model::{Feed, Polled};
 /// The pause between polls, and before a retry.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// The most queued updates. A slow display receives updates less often, with a notice of the events that it missed.
+/// The maximum number of queued updates. A slow display receives updates less often, with a notice of the events that
+/// it missed.
 const QUEUED_MAX: usize = 16;
 
 /// The updates from both tasks. Dropping it stops them.

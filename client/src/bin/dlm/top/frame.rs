@@ -1,4 +1,4 @@
-//! Renders a frame without a terminal, as plain text or SVG.
+//! Renders one screen of `dlm top` as plain text or SVG, for `--once`, which needs no terminal.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::Span;
 
-/// A character's size in a picture.
+/// The width and height of a character in the SVG image, in pixels.
 const WIDE: usize = 8;
 const HIGH: usize = 17;
 

@@ -1,10 +1,10 @@
-//! Handles keys: sorting, filtering and selection.
+//! Handles key presses in `dlm top`: sorting, filtering and selection.
 
 use dlm_admin::graph::Object;
 
 use super::model::{List, Model, Sort, View};
 
-/// Longer than any resource name.
+/// The maximum length of the filter in bytes, which exceeds that of any resource name.
 const FILTER_MAX: usize = 128;
 
 /// The keys that `dlm top` uses.

@@ -1,4 +1,4 @@
-//! `dlm top`.
+//! `dlm top`: a live terminal view of the cluster's deadlocks, busiest lock resources, waiters and node caches.
 //!
 //! | file | topic |
 //! |---|---|

@@ -68,11 +68,13 @@ pub(super) struct View {
     pub(super) filter: String,
     /// While the user types a filter: the previous one, which Escape restores.
     pub(super) before: Option<String>,
-    /// The selection is a resource and not a row number, because sorting moves the rows.
+    /// The selection in the list of hottest resources. It is a resource and not a row number, because sorting moves the
+    /// rows.
     pub(super) hot: Option<Object>,
     pub(super) waiter: Option<(Task, Object)>,
     /// The resource in the detail view.
     pub(super) detail: Option<Object>,
+    /// Whether the user has quit.
     pub(super) ended: bool,
 }
 
@@ -101,6 +103,7 @@ pub(super) struct Model {
     has_polled: bool,
     status: ServerStatus,
     cluster: Option<ClusterStatus>,
+    /// The part of the lock table that the event stream covers. `None` until the stream has reported it.
     heard: Option<Coverage>,
     watch_error: Option<String>,
     poll_error: Option<String>,
@@ -117,6 +120,7 @@ pub(super) struct Waiter {
     /// The first task that blocks it.
     pub(super) behind: Task,
     pub(super) holds: Mode,
+    /// The number of further tasks that block it.
     pub(super) more: usize,
     pub(super) in_cycle: bool,
 }

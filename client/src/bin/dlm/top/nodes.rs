@@ -1,4 +1,4 @@
-//! Per-second rates from the nodes' glock counters.
+//! The node table of `dlm top`: per-second rates, computed from the counters of each node's glock (cached lock) layer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +18,7 @@ pub(super) struct NodeRow {
     pub(super) requests: Option<f64>,
     pub(super) demotions: Option<f64>,
     pub(super) callbacks: Option<f64>,
+    /// Whether the node failed to answer the last poll.
     pub(super) silent: bool,
 }
 

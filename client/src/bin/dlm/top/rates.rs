@@ -1,4 +1,4 @@
-//! Event rates over a sliding window, counted in one-second buckets.
+//! Event rates for `dlm top`, over a sliding window, counted in one-second buckets.
 
 /// The window's length in seconds. A rate is the average over this time.
 pub(super) const WINDOW_S: u64 = 5;

@@ -1,4 +1,4 @@
-//! Statistics for each resource that has waiters or recent events.
+//! The statistics that `dlm top` keeps for each lock resource that has waiters or recent events.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A resource's time breakdown: how long it is held in each mode, and how long it has waiters. Built from events and
-//! corrected by each graph snapshot, because a lock that predates monitoring has no event.
+//! A lock resource's time breakdown in `dlm top`: how long it is held in each mode, and how long it has waiters. Built
+//! from events and corrected by each graph snapshot, because a lock that predates monitoring has no event.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The model and its screen, without a terminal.
+//! Tests of `dlm top` without a terminal: they feed sample data and keys to its state (`Model`), and check the screen.
 
 use dlm_admin::events::EventKind;
 use dlm_admin::graph::{Cycle, GraphSnapshot};
@@ -45,7 +45,7 @@ fn drawn_on(screen: TestBackend, model: &Model, now_us: u64) -> Buffer {
         let area = to.area();
         draw::screen(model, now_us, area, to.buffer_mut());
     });
-    drawn.expect("it can be drawn").buffer.clone()
+    drawn.expect("drawing succeeds").buffer.clone()
 }
 
 fn shown(model: &Model, now_us: u64) -> String {

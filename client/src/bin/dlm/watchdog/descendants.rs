@@ -1,4 +1,5 @@
-//! Signals all processes that a command has started, whatever process group or session they are in.
+//! Signals all processes that the command run by `dlm lock` has started, whatever process group or session they are in,
+//! so that none keeps running after the lock is gone.
 //!
 //! The signalling process is a subreaper (prctl(2)): it becomes the parent of each descendant whose own parent ends. So
 //! no descendant can leave its tree, and none is left once it has no child. The kernel does not reuse the process and
@@ -22,10 +23,10 @@ pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a killed process may take to end, as in a write to a slow disk, before it is reported instead.
 pub(crate) const DYING_MAX: Duration = Duration::from_secs(10);
 
-/// The most children that are reaped in one go, since they may end as fast as they are reaped.
+/// The maximum number of children that are reaped in one call, since they may end as fast as they are reaped.
 const REAPED_MAX: usize = 4096;
 
-/// The most processes that a message names.
+/// The maximum number of processes that a message names.
 const NAMED_MAX: usize = 16;
 
 /// Which processes a signal is for.

@@ -1,6 +1,7 @@
-//! The protocol between `dlm lock` and its watchdog: 17-byte messages (a letter and two numbers) over a private socket
-//! pair. The first message carries the command's standard input, because the watchdog's own is the socket. On a
-//! terminal, the front and keeper processes use the same protocol.
+//! The protocol between `dlm lock`, which runs a command under a lock, and its watchdog process, which ends the command
+//! if the lock is lost: 17-byte messages (a letter and two numbers) over a private socket pair. The first message
+//! carries the command's standard input, because the watchdog's own is the socket. On a terminal, `dlm lock` is two
+//! processes, which use the same protocol: the front, which is the shell's job, and the keeper, which holds the lock.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;

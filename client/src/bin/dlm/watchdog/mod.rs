@@ -5,7 +5,8 @@
 //! file has only the blocking threads and the system calls.
 //!
 //! The watchdog is the command's parent, and adopts its orphans ([`descendants`]). So it misses no event and no process
-//! if `dlm lock` is stopped or killed.
+//! if `dlm lock` is stopped or killed. On a terminal, `dlm lock` is two processes: the front, which is the shell's job,
+//! and the keeper, which holds the lock and starts the watchdog.
 
 use std::ffi::OsString;
 use std::io;
@@ -72,7 +73,7 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     };
     let orders = link.try_clone()?;
     let descendants = Descendants::adopt()?;
-    // The command must not inherit this setting from the keeper.
+    // The command must not inherit the keeper's blocked SIGTTOU.
     terminal::allow_from_background(false);
     let started = command.stdin(stdin).process_group(0).spawn();
     terminal::allow_from_background(true);

@@ -1,4 +1,5 @@
-//! Reads the state and the ancestry of other processes from `/proc`.
+//! Reads the state and the ancestry of other processes from `/proc`. `dlm lock` uses this to find and signal the
+//! processes that its command has started.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reused_id_makes_no_descendant() {
+    fn a_reused_process_id_is_not_mistaken_for_a_descendant() {
         let this = Process::read(getpid()).unwrap();
         let pid = |id| Pid::from_raw(id).unwrap();
         let process = |(id, parent, started)| Process {

@@ -1,7 +1,8 @@
-//! Handing the terminal from one process group to another.
+//! Hands the terminal from one process group to another, for the command that `dlm lock` runs under a lock.
 //!
-//! The command has a process group of its own, so that all of it can be killed at once. That group is not the one
-//! that the shell puts in the foreground, so the job lends it the terminal; `lock/front.rs` decides when.
+//! The command has a process group of its own, so that all of it can be killed at once. That group is not the one that
+//! the shell puts in the foreground, so the shell's job (`dlm lock`) passes the terminal on to the command's group;
+//! `lock/front.rs` decides when.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -43,8 +44,9 @@ pub(crate) fn allow_from_background(allowed: bool) {
     changed.expect("the set is valid");
 }
 
-/// Takes the terminal from the job's group, which is the first argument, and execs the command. Any other process could
-/// hand the terminal over only after the command has started, and perhaps has already checked for it.
+/// Takes the terminal from the job's group, which is the first argument, and execs the command. This happens in the
+/// command's own process, because any other could hand the terminal over only after the command has started, and
+/// perhaps has already checked whether it is in the foreground.
 pub(crate) fn exec_in_foreground(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let job = arguments.next().and_then(|group| pid(&group));
     let (Some(job), Some(program)) = (job, arguments.next()) else {

@@ -1,4 +1,5 @@
-//! Decides when to terminate the command: a state machine without clock or I/O.
+//! Decides when the watchdog process terminates the command that `dlm lock` runs under a lock: a state machine without
+//! clock or I/O.
 //!
 //! The lock belongs to the session, which ends by its own clock a margin (half a second by default) before the cluster
 //! gives its locks away. Every heartbeat carries [`Limits`], derived from when the session will end unless it is
@@ -30,7 +31,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// The heartbeat timeout. It spans several heartbeats, so that a busy machine is not mistaken for a stopped process.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1300);
 
-/// The most time that a command gets to clean up between TERM and KILL.
+/// The maximum time that a command gets to clean up between TERM and KILL.
 pub(crate) const TERM_TO_KILL: Duration = Duration::from_secs(2);
 
 /// The signals that ask a job to end.
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dlm_that_is_killed_after_term_leaves_the_command_no_more_time() {
+    fn command_is_killed_at_once_if_dlm_dies_after_forwarding_term() {
         let mut watch = watch();
         step(&mut watch, ms(1), Input::Order(Order::Signal(Signal::TERM)));
         assert_eq!(step(&mut watch, ms(2), Input::Closed), [KILL]);

@@ -1,4 +1,5 @@
-//! Tests each invariant on states that violate it.
+//! Tests that each invariant of the lock servers' replicated state detects a violation. A test corrupts a valid
+//! snapshot (`Parts`) and checks which invariant rejects it.
 
 use std::vec::Vec;
 
@@ -21,6 +22,7 @@ fn good() -> Parts {
     cluster.state.parts()
 }
 
+/// Applies `change` to the valid state, and returns the name of the violated invariant, or "none".
 fn broken_by(change: impl FnOnce(&mut Parts)) -> &'static str {
     let mut parts = good();
     change(&mut parts);
@@ -30,11 +32,13 @@ fn broken_by(change: impl FnOnce(&mut Parts)) -> &'static str {
     }
 }
 
+/// The ids of the sessions and lockspaces in `good()`.
 const LIVE: SessionId = SessionId(1);
 const DEAD: SessionId = SessionId(2);
 const FENCED: SessionId = SessionId(3);
 const FS: LockspaceId = LockspaceId(1);
 const LOCKS: LockspaceId = LockspaceId(1 << GENERATION_BITS | 1);
+/// A base (the part of a lockspace id that stays with its name) that `good()` does not use.
 const OLD: LockspaceBase = LockspaceId(2 << GENERATION_BITS).base();
 
 fn replays(parts: &mut Parts) -> &mut Replays {
@@ -71,7 +75,7 @@ fn a_state_is_restored_from_its_parts() {
 }
 
 #[test]
-fn masters() {
+fn slots_without_a_running_master_are_rejected() {
     let stranger = Master {
         server: ServerId(1),
         incarnation: Incarnation(1),
@@ -100,7 +104,7 @@ fn masters() {
 }
 
 #[test]
-fn moves() {
+fn too_many_slot_moves_are_rejected() {
     let many = |parts: &mut Parts| {
         let from = parts.slots[0].master.unwrap();
         let to = ClusterState::from_parts(parts.clone()).unwrap();
@@ -115,7 +119,7 @@ fn moves() {
 }
 
 #[test]
-fn numbers() {
+fn ids_and_epochs_that_were_never_issued_are_rejected() {
     let property = "numbers-are-fresh";
     assert_eq!(broken_by(|parts| parts.session_next = FENCED), property);
     let given_out =
@@ -140,7 +144,7 @@ fn numbers() {
 }
 
 #[test]
-fn duplicates() {
+fn duplicate_nonces_names_and_incarnations_are_rejected() {
     let property = "one-of-each";
     let nonce = |parts: &mut Parts| parts.sessions.get_mut(&DEAD).unwrap().nonce = 1;
     assert_eq!(broken_by(nonce), property);
@@ -169,7 +173,7 @@ fn duplicates() {
 }
 
 #[test]
-fn lockspaces() {
+fn lockspaces_without_sessions_or_with_unknown_ones_are_rejected() {
     let property = "lockspaces-have-sessions";
     assert_eq!(broken_by(|parts| members(parts, LOCKS).clear()), property);
     let stranger = |parts: &mut Parts| {
@@ -179,7 +183,7 @@ fn lockspaces() {
 }
 
 #[test]
-fn replays_under_way() {
+fn inconsistent_replay_assignments_are_rejected() {
     let property = "replays-in-shape";
     assert_eq!(broken_by(|parts| replays(parts).clear()), property);
     let named = |by| move |parts: &mut Parts| _ = replays(parts).insert(FS, by);
@@ -202,7 +206,7 @@ fn replays_under_way() {
 }
 
 #[test]
-fn versions() {
+fn servers_without_a_common_version_are_rejected() {
     let versions = |parts: &mut Parts| {
         let versions = Some(Versions { min: 2, max: 2 });
         parts.servers.get_mut(&ServerId(1)).unwrap().versions = versions;
@@ -211,7 +215,7 @@ fn versions() {
 }
 
 #[test]
-fn counts() {
+fn counts_beyond_the_limits_are_rejected() {
     let slots = |parts: &mut Parts| _ = parts.slots.pop();
     assert_eq!(broken_by(slots), "within-limits");
     let servers = |parts: &mut Parts| {
@@ -239,7 +243,7 @@ fn counts() {
 
 /// Each state here is valid by itself, so only `check_step` can find the violation.
 #[test]
-fn steps_backwards() {
+fn epochs_ids_and_phases_that_go_backwards_are_rejected() {
     let state = |parts| ClusterState::from_parts(parts).expect("a valid state");
     let step = |change: fn(&mut Parts)| {
         let before = good();

@@ -1,4 +1,5 @@
-//! Tests of how dead sessions are fenced, replayed and purged.
+//! Tests of how the lock servers' replicated state handles a dead session: it is fenced, another session replays its
+//! filesystem journals, and it is purged, which releases its locks.
 
 use std::vec;
 use std::vec::Vec;
@@ -81,7 +82,7 @@ fn a_journal_is_replayed_before_the_purge_and_other_lockspaces_do_not_wait() {
 }
 
 #[test]
-fn a_replayer_that_dies_is_fenced_before_another_is_named() {
+fn a_replayer_that_dies_is_fenced_before_the_replay_is_reassigned() {
     let mut cluster = Cluster::new(1);
     let (dead, second, third) = (cluster.join(1), cluster.join(2), cluster.join(3));
     let mut journal = LockspaceId(0);
@@ -157,7 +158,7 @@ fn without_survivors_the_next_session_to_open_replays() {
 }
 
 #[test]
-fn a_client_that_ended_itself_attests_and_is_not_fenced() {
+fn no_fence_is_needed_if_a_rejoining_client_attests_that_its_old_session_stopped() {
     let mut cluster = Cluster::new(1);
     let (one, two) = (cluster.join(1), cluster.join(2));
     let (lockspace, _) = cluster.open(one, "fs", true);

@@ -1,4 +1,6 @@
-//! The lengths of leases, with and without older servers.
+//! Tests of how the lock servers' replicated state records the length of each lease. A server process announces its
+//! lease settings in its nonce. Servers of older versions record no leases, so a length is assumed for their sessions:
+//! the one that was "inherited" (reported by an older server), or else at least 60 s.
 
 use super::*;
 
@@ -82,6 +84,7 @@ fn an_older_servers_snapshot_keeps_the_inherited_lease() {
     assert_eq!(lease_s(&cluster, session), 600);
 }
 
+/// A lease reader is a server that is new enough to take each session's lease from the log.
 #[test]
 fn a_servers_last_process_decides_whether_it_is_a_lease_reader() {
     let mut cluster = Cluster::new(2);

@@ -1,4 +1,5 @@
-//! Tests of the ids of lockspaces that end and are reopened.
+//! Tests of how the lock servers allocate lockspace ids. A lockspace ends when its last session leaves. Its id consists
+//! of a base, which a reopened name keeps, and a generation, which grows so that no id is issued twice.
 
 use super::*;
 use crate::ids::{BASES, GENERATION_BITS, GENERATION_MAX, LockspaceBase};
@@ -149,7 +150,7 @@ fn opening_is_refused_and_changes_nothing_if_no_id_is_left() {
 }
 
 #[test]
-fn forced_epochs_go_beyond_numbers_that_lost_entries_may_have_used() {
+fn force_new_epochs_skips_generations_that_lost_log_entries_may_have_used() {
     let (mut cluster, session) = cluster();
     cluster.visit(session, "a");
     cluster.apply(Command::ForceNewEpochs);

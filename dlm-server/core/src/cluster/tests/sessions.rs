@@ -1,4 +1,5 @@
-//! Tests of how sessions join, end and open lockspaces.
+//! Tests of how sessions join, end and open lockspaces in the lock servers' replicated state. A purge is the final
+//! removal of a session, which releases its locks.
 
 use super::*;
 
@@ -93,7 +94,7 @@ fn evict(cluster: &mut Cluster, session: SessionId) -> Reply {
 }
 
 #[test]
-fn an_eviction_outlasts_the_purge_even_if_the_session_was_dead_before() {
+fn an_eviction_is_remembered_after_the_purge_even_if_the_session_was_already_dead() {
     let mut cluster = Cluster::new(1);
     let [live, dead, spared] = [1, 2, 3].map(|nonce| cluster.join(nonce));
     cluster.expire(dead);

@@ -1,4 +1,6 @@
-//! Tests of slot assignment as servers start, fail and leave.
+//! Tests of how slots (the 256 shards of the lock table) are assigned to master servers as servers start, fail and
+//! leave. In a planned move the old master sends the slot's table; in a recovery the new master rebuilds it from the
+//! clients' locks. Both start a new epoch of the slot.
 
 use std::vec;
 
@@ -95,7 +97,7 @@ fn a_server_that_leaves_is_emptied_before_it_is_removed() {
 }
 
 #[test]
-fn a_removal_is_not_taken_back_and_one_voter_stays() {
+fn a_server_removal_cannot_be_undone_and_the_last_voter_cannot_leave() {
     let mut cluster = Cluster::new(2);
     let refused = |why| Reply::Refused(why);
     assert_eq!(
@@ -108,7 +110,7 @@ fn a_removal_is_not_taken_back_and_one_voter_stays() {
     for role in [Role::Learner, Role::Voter] {
         assert_eq!(cluster.add(1, role), refused(CommandRefusal::Leaving));
     }
-    // The third one has no vote yet.
+    // Server 3 has no vote yet.
     let last = refused(CommandRefusal::LastServer);
     assert_eq!(cluster.add(2, Role::Leaving), last);
     assert_eq!(cluster.add(3, Role::Voter), Reply::Done);
