@@ -1,4 +1,7 @@
-//! The invariants of a glock between two steps.
+//! The invariants of a glock (a cluster lock that a node caches) between two steps of its state machine.
+//!
+//! A *demand* is a pending request to demote. A *loan* lends the glock to a cache outside the process, and is
+//! *recalled* when that cache must give it back. A *try* is a holder that fails instead of waiting.
 //!
 //! | name | invariant | needed for |
 //! |---|---|---|

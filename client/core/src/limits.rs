@@ -1,6 +1,6 @@
-//! The limits of the glock machine, each with its reason.
+//! The limits of the glock state machine, each with its reason.
 
-/// The most holders, granted and waiting, that one glock may have at once. A further one fails with
+/// The maximum number of holders of one glock, granted or waiting. A further holder fails with
 /// [`crate::Failure::QueueLength`].
 ///
 /// Every holder is a task of this node with an operation on the object, so a node with a few thousand threads never
@@ -8,7 +8,8 @@
 pub const HOLDERS_PER_GLOCK_MAX: usize = 4096;
 
 /// How long a request for a new lock may wait, in microseconds, before the glock takes the lock in NL and converts it
-/// instead. Other nodes hold a glock for some milliseconds each, so this covers a few turns and few requests reach it.
+/// instead; conversions are granted first and could starve the request. Other nodes hold a glock for some milliseconds
+/// each, so this time covers a few of them, and few requests wait that long.
 pub const NEWCOMER_WAITS_US_MAX: u64 = 20_000;
 
 /// If a holder waits longer than this, in microseconds, the glock increases its minimum hold time (gfs2: one second).

@@ -1,7 +1,7 @@
 //! Hash maps for ids that are assigned in sequence.
 //!
 //! Operations sent together are mostly answered together, so lookups come in sequence too. An ordinary hash would miss
-//! the cache each time; this one keeps consecutive ids next to each other.
+//! the CPU cache each time; this one keeps consecutive ids next to each other.
 
 use core::hash::{BuildHasher, Hash, Hasher};
 

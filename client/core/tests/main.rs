@@ -1,4 +1,4 @@
-//! Random histories of glocks, on one node and in a cluster.
+//! Property tests that run random sequences of events on the glock state machine, on one node and in a cluster.
 
 mod cluster;
 mod one_node;

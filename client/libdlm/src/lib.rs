@@ -1,5 +1,6 @@
-//! fs/dlm's C library, on top of `dlm agent`. This file has the functions of `libdlm.h`, where their arguments are
-//! explained. It is built twice: as `libdlm.so.3` with the feature `threads`, and as `libdlm_lt.so.3` without.
+//! A replacement for fs/dlm's C library. It sends each call to `dlm agent`, the local daemon that holds the session
+//! with the lock servers. This file has the functions of `libdlm.h`, where their arguments are explained. It is built
+//! twice: as `libdlm.so.3` with the feature `threads`, and as `libdlm_lt.so.3` without.
 //!
 //! # Safety
 //! Every pointer must be null or as `libdlm.h` describes it. A status block, a callback and its argument must stay
@@ -33,7 +34,7 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// The version of the kernel's interface since Linux 3.19. With an older one, lvmlockd works around a kernel bug.
 const VERSION: [u32; 3] = [6, 0, 2];
-/// Each machine is node 1 to its own programs.
+/// The node id that programs use for their own computer. It is the same on every computer.
 const NODE: c_int = 1;
 
 fn set_errno(errno: Errno) {
@@ -49,7 +50,8 @@ fn address(callback: Callback) -> u64 {
     callback.map_or(0, |function| function as usize as u64)
 }
 
-/// Returns a name's bytes. Truncates an overlong name so that it fits into a message, but the agent still refuses it.
+/// Returns a name's bytes. Truncates an overlong name so that it fits into a message but is still long enough for the
+/// agent to refuse it.
 unsafe fn text(name: *const c_char) -> Result<Vec<u8>> {
     if name.is_null() {
         return Err(Errno::INVAL);
@@ -462,7 +464,7 @@ pub unsafe extern "C" fn lock_resource(
     };
     let (mode, flags) = (mode.cast_unsigned(), flags.cast_unsigned());
     let (bytes, length, none) = (name.as_ptr().cast(), name.len() as c_uint, ptr::null_mut());
-    // SAFETY: the caller passes room for a number, which holds one for a conversion. The block outlives the wait.
+    // SAFETY: the caller passes room for a lock id, which is initialized for a conversion. The block outlives the wait.
     unsafe {
         let known = if flags & CONVERT == 0 {
             0

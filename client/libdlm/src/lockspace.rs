@@ -1,4 +1,5 @@
-//! A program's handle of a lockspace, and the two ways to wait for an operation.
+//! The lockspace handle that libdlm gives a C program: a connection to the local `dlm agent`. A call that waits for its
+//! operation runs the callbacks itself in the build without threads, and otherwise leaves them to a callback thread.
 
 use std::ffi::c_int;
 use std::ptr;

@@ -1,4 +1,4 @@
-//! The program's status blocks and callbacks: all memory of the program that the library writes or calls.
+//! A C program's lock status blocks (`struct dlm_lksb`) and callbacks: all its memory that libdlm writes or calls.
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;

@@ -18,7 +18,7 @@ use crate::status_block;
 pub(crate) struct Dispatcher(AtomicPtr<Running>);
 
 struct Running {
-    /// A child process inherits this record, but not the thread.
+    /// A child process inherits this struct but not the thread, so it holds the id of the process that has the thread.
     process: u32,
     thread: JoinHandle<()>,
     shared: Arc<Shared>,
@@ -34,7 +34,7 @@ struct Shared {
 
 impl Dispatcher {
     fn running(&self) -> Option<&Running> {
-        // SAFETY: only `stop` frees the record, and it takes the dispatcher with it.
+        // SAFETY: only `stop` frees `Running`, and it consumes the dispatcher.
         unsafe { self.0.load(SeqCst).as_ref() }.filter(|it| it.process == process::id())
     }
 

@@ -1,5 +1,5 @@
-//! The driver of a session without servers, for a filesystem that one machine mounts alone. It answers from a lock
-//! table in this process. No other session can get the locks, so there is no lease.
+//! The driver (event loop) of a session without servers, for a filesystem that only one computer mounts. It answers
+//! from a lock table in this process. No other session can get the locks, so there is no lease.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -76,7 +76,7 @@ impl LocalTable {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic of the table ends the session, and later listings grant nothing.
+        // A panic of the table ends the session, and a listing only reads, so poisoning is harmless.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

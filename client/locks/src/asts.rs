@@ -120,7 +120,7 @@ impl Asts {
     /// Converts a lock to `mode`, and stores `value` if the flags and modes allow it.
     ///
     /// # Errors
-    /// A value that is too long for any lockspace is [`LockError::Refused`], and as [`Asts::request`].
+    /// [`LockError::Refused`] if the value is too long for any lockspace, and the errors of [`Asts::request`].
     pub fn convert(
         &self,
         lock: LockId,

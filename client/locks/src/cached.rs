@@ -1,7 +1,7 @@
-//! Cached locks: the session keeps an unused lock until another one requests it.
+//! Cached locks: the session keeps an unused lock until another session requests it.
 //!
 //! Taking a cached lock costs no message. Data read or computed under it may stay in memory between uses. Two closures
-//! run before the lock is given up: one writes back, one forgets.
+//! run before the lock is given up: one writes changes back, the other drops the cached data.
 //!
 //! Each cached lock is a glock whose number [`Objects::resource`] maps to the lock's name.
 
@@ -267,7 +267,7 @@ impl Cached {
         if let Some(table) = self.table.get() {
             let glocks = table.glocks.clone();
             let released = tokio::task::spawn_blocking(move || glocks.release_all());
-            // It is cancelled only if the runtime stops, which cancels this task too.
+            // The blocking task is cancelled only if the runtime stops, which cancels this task too.
             let _ = released.await;
         }
     }

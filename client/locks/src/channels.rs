@@ -1,6 +1,7 @@
 //! Connections to the servers, and the calls and keepalives that use them.
 //!
-//! A session has one connection per server. It connects on first use and again after a failure.
+//! A session has one connection per server. It connects on first use and again after a failure. Calls use gRPC. The
+//! stream of lock operations prefers a *plain link*, a lighter connection that carries its frames without gRPC.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU32;
@@ -36,7 +37,9 @@ const LATE_US_MAX: u64 = 1_000_000;
 #[derive(Clone, Copy)]
 enum Health {
     Untried,
+    /// The last call was answered.
     Answers,
+    /// All calls have timed out since this time.
     LateSince(Tick),
 }
 
@@ -53,7 +56,7 @@ pub(crate) struct Connection {
 /// After this many silent attempts at a plain link, the next stream tries gRPC: a proxy may swallow the preface.
 const SILENT_LINKS_MAX: u32 = 2;
 
-/// Set this variable to `grpc` to use no plain link.
+/// Set this environment variable to `grpc` to use no plain link.
 const LINK_VARIABLE: &str = "GLOCKWORK_LINK";
 
 impl Connection {
@@ -222,7 +225,7 @@ where
 
 type KeepaliveStream = (mpsc::Sender<KeepAliveRequest>, Streaming<KeepAliveReply>);
 
-/// Sends keepalives over a stream that stays open. A server without that service gets one call for each.
+/// Sends keepalives over a stream that stays open. A server without that service gets one call for each keepalive.
 #[derive(Default)]
 struct Keepalives {
     /// A stream on which every request was answered. A keepalive takes it out and puts it back only with its answer,

@@ -1,4 +1,4 @@
-//! The client: joining a cluster, naming tasks, and closing the session.
+//! `Client`, a program's session with the lock servers: joining the cluster, naming tasks, and closing the session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,17 +35,17 @@ pub struct ConnectOptions {
 /// How a session begins.
 #[derive(Clone, Debug)]
 pub enum Beginning {
-    /// Joins, and may vouch for an earlier session that cannot have written anything.
+    /// Joins as a new session. With an `Attest`, it vouches that an earlier session cannot have written anything.
     Join(Option<Attest>),
-    /// Continues a session.
+    /// Continues a session that an earlier process has saved.
     Resume(Box<SavedSession>),
 }
 
 /// Optional settings of a session. The defaults are those of [`Client::connect`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// How long the session waits after its lease for a leader to renew it. Meanwhile all its calls work or wait, and
-    /// [`Lease::left`] is zero. **The session's owner must check the lease before it acts on a lock.**
+    /// How long the session waits after its lease expires for a leader to renew the lease. Meanwhile all its calls work
+    /// or wait, and [`Lease::left`] is zero. **The session's owner must check the lease before it acts on a lock.**
     pub pause_max: Duration,
     /// The lease to ask for if the servers' default is shorter. A lease above the servers' limit fails with
     /// [`ConnectError::Tls`].
@@ -120,7 +120,8 @@ pub fn local_locks(client: &Client, lockspace: &str) -> Option<Vec<LocalLock>> {
     Some(client.table.as_ref()?.list(lockspace))
 }
 
-/// Names owner 0 in the lock graph, for a session that takes all its locks as that owner and caches none.
+/// Names owner 0 in the lock graph (the servers' view of who waits for whom), for a session that takes all its locks as
+/// that owner and caches none.
 pub fn name_only_task(client: &Client, name: &str) {
     let name = glockwork_proto::Name::lossy(name);
     client.session.shared.tasks().insert(Owner(0), name);

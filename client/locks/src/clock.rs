@@ -1,5 +1,6 @@
-//! The session's clock. It keeps running while the process is stopped, while the machine is suspended and, if that can
-//! be measured, while a hypervisor pauses it. All of that counts against the lease.
+//! The clock by which a client session measures its lease. It keeps running while the process is stopped, while the
+//! computer is suspended and, if that can be measured, while a hypervisor pauses the computer. All of that counts
+//! against the lease.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +15,8 @@ use rustix::time::{
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::unix::pipe;
 
-/// How long an alarm sleeps at most if the clock can jump past the time that it is set for.
+/// The longest sleep of an alarm if the clock can jump, as after a hypervisor's pause. A kernel timer misses such a
+/// jump.
 const SLEEP_US_MAX: u64 = 200_000;
 
 /// Returns the time, in microseconds since the machine was started.

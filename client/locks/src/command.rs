@@ -1,7 +1,7 @@
-//! Commands for the driver, and the delivery of their results.
+//! Commands for the driver, which is the session's event loop, and the delivery of their results.
 //!
-//! A request carries its [`ReplyTo`] through the session machine, and a granted lock keeps its [`Listener`] there.
-//! So the driver has no table of operations or locks.
+//! A request carries its [`ReplyTo`] through the session's state machine, and a granted lock keeps its [`Listener`]
+//! there. So the driver has no table of operations or locks.
 
 use std::any::Any;
 use std::sync::{Arc, Weak};
@@ -76,7 +76,7 @@ pub(crate) enum ReplyTo {
     Ignore,
 }
 
-/// An event of a session whose owner keeps its own record of the locks.
+/// An event of a session whose owner, such as `dlm agent`, tracks the locks itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum Report {
@@ -182,8 +182,10 @@ pub(crate) trait GlockListener: Any + Send + Sync {
 /// The receiver of a lock's answers and callbacks.
 #[derive(Clone)]
 pub(crate) enum Listener {
+    /// The guard of an uncached lock.
     Raw(Arc<RawLock>),
     Glock(Weak<dyn GlockListener>, GlockName),
+    /// The libdlm-style event interface.
     Asts(Arc<AstQueue>, Ticket),
 }
 

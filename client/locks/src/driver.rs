@@ -1,4 +1,5 @@
-//! The driver: the one loop around the session machine. It waits, steps the machine, and executes its actions.
+//! The driver: the event loop of a client session. In each iteration (a *turn*) it waits for inputs, passes them to the
+//! session's state machine (*the machine*), and executes the resulting actions.
 //!
 //! Every input carries the current time, and the machine checks its lease first. So a process that was stopped for
 //! longer than its lease sees the session's end before any event that arrived meanwhile. The driver reads the clock
@@ -39,8 +40,8 @@ mod sharing;
 mod tests;
 mod turns;
 
-/// The most unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a program
-/// can drop a million guards at once.
+/// The maximum number of unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a
+/// program can drop a million guards at once.
 const UNLOCKS_UNDER_WAY_MAX: usize = 1 << 15;
 
 /// The refusal that the driver passes to the machine if a server denies the right to open a lockspace. No server
@@ -83,7 +84,7 @@ pub(crate) struct Driver {
     close_by: Option<Tick>,
     end_announced: bool,
     actions: Vec<Action<ReplyTo>>,
-    /// Present if the session's owner keeps its own record of the locks.
+    /// Present if the session's owner tracks the locks itself.
     reports: Option<mpsc::UnboundedSender<Report>>,
 }
 
@@ -164,7 +165,7 @@ impl Driver {
             // Another task has seen the lease expire, and may have acted on that.
             self.fail(lost.why.clone());
         }
-        // Actions stay in the driver until their turn, so that a failure or a panic still finds their waiters.
+        // Actions stay in the driver until they are executed, so that a failure or a panic still finds their waiters.
         self.actions.reverse();
         while let Some(action) = self.actions.pop() {
             if let Err(why) = self.act(action) {
@@ -405,7 +406,7 @@ impl Driver {
                 _ => None,
             };
             self.step(Incoming::Received { stream, message });
-            // The machine ignores the event if it has claimed the orphan at a newer master.
+            // The machine ignores the event if it has already reported the orphan to a newer master.
             if let Some(lock) = purged.filter(|&lock| self.machine.grant(lock).is_none()) {
                 self.report(Report::Purged(lock));
             }
@@ -543,7 +544,8 @@ impl Driver {
     }
 }
 
-/// Returns whether a message may be delayed: no caller waits for it, and no other session is known to.
+/// Returns whether a message may be delayed: no caller waits for it, and no other session is known to wait for its
+/// lock.
 fn may_wait(message: &ToServer, machine: &SessionMachine<ReplyTo>) -> bool {
     match message {
         ToServer::Acknowledge { .. } => true,

@@ -1,4 +1,4 @@
-//! Errors. Each message is one line with what happened and what to do.
+//! The errors of the lock client. Each message is one line with what happened and what to do.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -156,7 +156,7 @@ pub enum LockError {
          lock again"
     )]
     Gone,
-    /// The operation would not store the value. Only one from PW or EX to the same or a weaker mode does.
+    /// The operation would not store the value. Only a change from PW or EX to the same or a weaker mode does.
     #[error(
         "a conversion from {from} to {to} stores no value; hold PW or EX, and convert to a \
          mode that is not stronger"
@@ -216,7 +216,8 @@ fn not_opened(why: &CommandRefusal) -> String {
      in `lockspaces` and, to be fenced there, the session's name in `sessions`".into()
 }
 
-/// Returns the server's message if it has denied a right. tonic also uses that code for a firewall and for HTTP 403.
+/// Returns the server's message if it has denied a right. tonic also uses `PermissionDenied` for a firewall and for
+/// HTTP 403.
 pub(crate) fn denial(status: &Status) -> Option<String> {
     let is_denied = status.code() == Code::PermissionDenied && is_denial(status.message());
     is_denied.then(|| status.message().into())

@@ -1,4 +1,5 @@
-//! Asks the cluster whether a session was evicted. The question needs no live session.
+//! Asks the lock servers whether an operator has evicted a session, which its secret nonce identifies. The question
+//! needs no live session.
 
 use std::time::Duration;
 
@@ -15,9 +16,11 @@ use crate::limits::LATE_ANSWER_MAX;
 /// The pause before the next round, if no server has given the answer.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks until the leader answers; see [`crate::internal::was_evicted`].
+/// Asks each server in turn until the leader answers. Returns `None` if the call is denied, or the cluster is of an
+/// earlier version that lacks it. See [`crate::internal::was_evicted`].
 pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
     loop {
+        // An old server does not implement the call. A new one sets `head` in its reply if it cannot answer itself.
         let (mut any_old, mut any_new) = (false, false);
         for endpoint in servers.endpoints() {
             let mut reply = check(servers, endpoint, nonce).await;

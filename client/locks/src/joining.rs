@@ -1,4 +1,5 @@
-//! Joining a cluster: the session's random identity, the attempts so far, and when to give up.
+//! A client's progress in joining the lock servers: the session's random identity, the attempts so far, when to give
+//! up, and which error to report then.
 
 use std::io;
 

@@ -35,7 +35,7 @@
 //!
 //! # Reading the source
 //!
-//! A request travels from `guard.rs` through `mailbox.rs` to `driver.rs`, the loop around the pure machine of
+//! A request travels from `guard.rs` through `mailbox.rs` to `driver.rs`, the loop around the state machine of
 //! [`glock_core::session`], and leaves through `stream.rs`. `command.rs` delivers the answer.
 
 #![warn(missing_docs)]
@@ -83,7 +83,7 @@ pub use raw::Value;
 pub use session::{Counters, Lease, ReplayOrder};
 pub use tls::Tls;
 
-/// Shared with `dlm-admin`, `dlm-agent`, `fs-node` and the laboratory. May change in any version.
+/// Shared with `dlm-admin`, `dlm-agent`, `fs-node` and its test workloads (the laboratory). May change in any version.
 #[doc(hidden)]
 pub mod internal {
     pub use dlm_core::cluster::Attest;

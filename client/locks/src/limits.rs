@@ -1,16 +1,17 @@
-//! The limits of the client library, each with its reason.
+//! The limits of the client library, each with its reason. The *driver* is a session's event loop, which steps the
+//! session's state machine. A *frame* is a batch of messages to or from a server.
 
 use std::time::Duration;
 
 use glock_core::session::{ENDPOINTS_MAX, OPERATIONS_MAX};
 
-/// The most operations that may queue for the session before new locks are refused.
+/// The maximum number of operations that may queue for the session before new locks are refused.
 ///
 /// The driver takes operations as they come and sends thousands per frame, so a full queue means that the process is
 /// overloaded. Unlocks and demotions are exempt: there is at most one per held lock, and other sessions wait for them.
 pub const OPERATIONS_QUEUED_MAX: usize = 1 << 15;
 
-/// The most unanswered operations per session, including those that wait for locks.
+/// The maximum number of unanswered operations per session, including those that wait for locks.
 ///
 /// It is half of the session machine's limit, which leaves room for unlocks and demotions; these are exempt. A grant
 /// and a callback for every such operation also fit into [`ASTS_QUEUED_MAX`].
@@ -18,7 +19,7 @@ pub const OPERATIONS_IN_FLIGHT_MAX: usize = 1 << 16;
 
 const _: () = assert!(2 * OPERATIONS_IN_FLIGHT_MAX <= OPERATIONS_MAX);
 
-/// The most events that wait for the reader of an [`crate::asts::AstEvents`]; one more ends the session.
+/// The maximum number of events that wait for the reader of an [`crate::asts::AstEvents`]; one more ends the session.
 pub const ASTS_QUEUED_MAX: usize = 1 << 18;
 
 const _: () = assert!(
@@ -30,30 +31,31 @@ const _: () = assert!(
 /// per session.
 pub const GLOCKS_MAX_DEFAULT: usize = 1 << 20;
 
-/// The most tasks that have names in reports. Further tasks appear under their numbers.
+/// The maximum number of tasks that have names in reports. Further tasks appear under their numbers.
 pub const TASK_NAMES_MAX: usize = 1 << 14;
 
-/// The most unanswered queries for pages of glocks from one server. Further ones may get no answer. Servers have the
-/// same limit.
+/// The maximum number of unanswered queries from one server for pages of this session's glock dump. Further ones may
+/// get no answer. Servers have the same limit.
 pub const GLOCKS_QUERIES_MAX: usize = 16;
 
-/// The most connections that are kept: one to each server that a session knows, and some to servers that
+/// The maximum number of connections that are kept: one to each server that a session knows, and some to servers that
 /// were named as the leader.
 pub const CHANNELS_MAX: usize = 2 * ENDPOINTS_MAX;
 
-/// The most frames and other stream events queued for the driver. Further ones wait in their stream, which slows the
-/// server down.
+/// The maximum number of frames and other stream events queued for the driver. Further ones wait in their stream, which
+/// slows the server down.
 pub const HAPPENED_MAX: usize = 64;
 
-/// The most machine steps before the driver yields and handles the results of calls. They take a fraction of a
-/// millisecond, so keepalives stay on time under any load.
+/// The maximum number of state machine steps before the driver yields and handles the results of calls. They take a
+/// fraction of a millisecond, so keepalives stay on time under any load.
 pub const STEPS_AT_ONCE_MAX: usize = 256;
 
 /// How long connecting may take in total, over all servers.
 pub const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// The most sessions of a process that start joining at once. A lease runs from the first call, and a process that
-/// started thousands together could renew none in time. [`CONNECT_MAX`] counts from a session's turn.
+/// The maximum number of sessions of a process that start joining at once. A lease runs from the first call, and a
+/// process that started thousands together could renew none in time. [`CONNECT_MAX`] counts from when a session may
+/// start.
 pub const JOINS_AT_ONCE_MAX: usize = 32;
 
 /// How long an unfinished join may delay the next session of its process.
@@ -75,16 +77,17 @@ const _: () = assert!(UNLOCKS_MAX.as_millis() < CLOSE_MAX.as_millis());
 /// How long a connection may be silent before the client pings the server.
 pub const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// Like [`SILENCE_MAX`], for a session's connections, of which a server has thousands. TCP probes those every second.
+/// Like [`SILENCE_MAX`], for a session's connections, of which a server has thousands. TCP keepalive probes them every
+/// second.
 pub const SESSION_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a call's reply is still accepted after the call was retried. If clients discarded a busy server's late
 /// replies, their retries would keep it busy until their leases expired.
 pub const LATE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// How long a ping may take before the connection is closed. It is long enough for a busy server. Together with
-/// [`SILENCE_MAX`] it is shorter than a lease, which leaves time to reconnect.
+/// How long the answer to a ping (the *sign of life*) may take before the connection is closed. It is long enough for a
+/// busy server. Together with [`SILENCE_MAX`] it is shorter than a lease, which leaves time to reconnect.
 pub const SIGN_OF_LIFE_MAX: Duration = Duration::from_secs(2);
 
-/// The most operations whose trace contexts are kept. Traces are sampled, so there are few.
+/// The maximum number of operations whose trace contexts are kept. Traces are sampled, so there are few.
 pub const TRACES_MAX: usize = 1024;

@@ -1,4 +1,5 @@
-//! A session whose owner keeps its own record of every lock, so that another process can continue it.
+//! `Line`, the low-level session that `dlm agent` uses for the locks of local programs. Every answer and callback
+//! arrives as a `Report`, so the owner can save each lock's state and another process can continue the session.
 //!
 //! Unlike a [`Client`], it sends no goodbye if it is dropped: its locks belong to other programs.
 
@@ -18,7 +19,8 @@ use crate::limits::TASK_NAMES_MAX;
 pub struct Line {
     /// The handle for reading the lease and closing the session.
     pub client: Client,
-    /// The channel closes when the session ends. It stays short, because each request and each lock adds few reports.
+    /// The channel closes when the session ends. It is unbounded, but stays short because each request and each lock
+    /// adds few reports.
     pub reports: mpsc::UnboundedReceiver<Report>,
 }
 
@@ -34,7 +36,7 @@ impl Line {
     ) -> Result<Self, ConnectError> {
         let (sender, reports) = mpsc::unbounded_channel();
         let client = Client::begin(options, terms, beginning, Some(sender)).await?;
-        // A name for owner 0 tells the lock graph that each lock is its owner's, and not a cached one.
+        // If owner 0 has a name, the servers' wait-for graph treats each lock as held by its owner, and none as cached.
         let tasks = BTreeMap::from([(Owner(0), Name::lossy("agent"))]);
         *client.session.shared.tasks() = tasks;
         Ok(Self { client, reports })

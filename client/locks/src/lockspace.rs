@@ -260,8 +260,8 @@ impl Lockspace {
         session.purge(kind).await
     }
 
-    /// Creates a lock on `name` (up to 64 arbitrary bytes) that this session keeps until another one requests it. No
-    /// message is sent before its first use.
+    /// Creates a lock on `name` (up to 64 arbitrary bytes) that this session keeps until another session requests it.
+    /// No message is sent before its first use.
     ///
     /// # Errors
     /// [`LockError::Refused`] if the name is too long.

@@ -1,7 +1,9 @@
-//! The driver's queues: commands from the session's handles, events from its streams, and results of its calls.
+//! The input queues of the driver, a client session's event loop: commands from the session's handles, events from its
+//! streams to the servers, and results of its calls.
 //!
-//! The driver takes all commands at once by swapping vectors, so the same few cache lines are reused. A channel walks
-//! through its blocks, which costs a process with many sessions more than the commands do.
+//! The driver takes all commands at once by swapping vectors, so the same few cache lines are reused. A tokio channel
+//! moves through new memory as it goes, and in a process with many sessions those cache misses cost more than the
+//! commands.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -69,6 +71,7 @@ impl Queues for Queued {
     }
 }
 
+/// Holds the queues and the driver itself, so that a stream's task can run the driver while the driver's task sleeps.
 type Cell = Arc<LoopCell<Queued, Box<dyn Turns>, 1>>;
 
 /// The session's end of the mailbox. Dropping it closes the session.
@@ -143,7 +146,7 @@ impl TaskSender {
     }
 }
 
-/// A panic in a stream or call ends the session. Otherwise it would keep its lease and miss all callbacks.
+/// A panic in a stream or call ends the session. Otherwise the session would keep its lease and miss all callbacks.
 impl Drop for TaskSender {
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -1,4 +1,5 @@
-//! The state of an uncached lock, shared by its guard and the driver, and the value that it read.
+//! The state of an uncached lock, shared by its guard and the driver (the session's event loop), and the value block
+//! that the lock has read.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -78,7 +79,7 @@ struct RawState {
     busy: Busy,
     /// The guard was dropped, so the lock must be released.
     abandoned: bool,
-    /// The lock is gone, with its session or without.
+    /// The lock is gone, because its session, task or lockspace has ended.
     lost: bool,
     answer: Option<oneshot::Sender<Status>>,
     /// Unread blocking callbacks, at most one per mode.
@@ -250,8 +251,8 @@ impl RawLock {
         }
     }
 
-    /// Records that the guard was dropped, and returns the operation to send. If one is in progress, [`RawLock::done`]
-    /// unlocks after its answer.
+    /// Records that the guard was dropped, and returns the operation to send. If an operation is in progress,
+    /// [`RawLock::done`] unlocks after its answer.
     pub(crate) fn abandon(&self) -> Option<OperationKind> {
         let mut state = self.state();
         let lock = state.lock;
@@ -270,7 +271,7 @@ impl RawLock {
     }
 }
 
-/// Builds the unlock for a dropped guard. No task waits for its answer, so the server may delay that.
+/// Builds the unlock for a dropped guard. No task waits for its answer, so the server may delay the answer.
 const fn lazy_unlock(lock: LockId) -> OperationKind {
     OperationKind::Unlock {
         lock,

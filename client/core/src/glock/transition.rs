@@ -1,5 +1,5 @@
-//! One change of the cached state, from the first hook to the lock manager's reply (gfs2's `do_xmote` and
-//! `finish_xmote`).
+//! One change of a glock's cached state, from the first hook to the lock manager's reply (gfs2's `do_xmote` and
+//! `finish_xmote`). The *hooks* are the caller's functions that write back, drop or load the cached data.
 //!
 //! The order is fixed: sync, invalidate, message. The glock never gives up a mode before the data cached under it is
 //! written back and dropped.
@@ -136,8 +136,8 @@ impl Glock {
         let (flags, owner, may_wait) = match self.queue.first_waiter() {
             Some(first) if change.why == Why::Promote => {
                 let mut flags = promote_flags(self.linked, from, change.to, first.flags);
-                // Other nodes' conversions wait for a kept glock. Queued behind them, it would deadlock and lose its
-                // turn.
+                // While the node keeps the glock for an operation on several glocks, other nodes' conversions wait.
+                // Queued behind them, this conversion would deadlock, and the node would lose the glock.
                 if self.kept.is_some() {
                     flags.remove(RequestFlags::QUECVT);
                 }
@@ -147,6 +147,7 @@ impl Glock {
             _ => (demote_flags(from, change.to), Owner(0), false),
         };
         let flags = flags | self.value_flags(mode);
+        // If a request for a new lock has starved, take the lock in NL first and convert it afterwards.
         let joins = may_wait && !self.linked && self.newcomer == Newcomer::Joins;
         let may_wait = may_wait && !joins;
         let message = if joins {
@@ -225,7 +226,7 @@ impl Glock {
             self.refused(now, change, Failure::Refused(refusal), out);
         } else if state == change.to {
             if change.why == Why::Promote {
-                // Grant first, so that the lock is used before a demand can take it away.
+                // Grant first, so that the lock is used before a demotion can take it away.
                 self.grant(now, out);
             }
             self.run(now, out);

@@ -1,8 +1,10 @@
-//! Bulk operations, which remove many locks. Each goes to every master until all slots have applied it.
+//! A client session's bulk operations, which remove many locks: those of an ended task, a lockspace's orphans, or all
+//! in a lockspace. The protocol calls them `Everywhere`, because each goes to every master until all slots (shards of
+//! the lock resources) have applied it.
 //!
-//! A server applies it to the slots that it masters at that moment. The session counts a slot as done if the server was
-//! known to master it before the send, and its epoch is unchanged at the answer. If a slot has moved meanwhile, the
-//! session sends the operation to its new master.
+//! A server applies the operation to the slots that it masters at that moment. The session counts a slot as done if the
+//! server was known to master it before the send, and the slot's epoch is unchanged at the answer. If a slot has moved
+//! meanwhile, the session sends the operation to its new master.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,7 +19,7 @@ use super::link::{EverywhereKind, ToServer};
 use super::locks::Lock;
 use super::{SessionMachine, fail, report_gone};
 
-/// The most bulk operations at once. Each ends a task or a lockspace.
+/// The maximum number of bulk operations in progress. Each ends a task or a lockspace.
 pub const EVERYWHERE_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +28,11 @@ pub(super) struct BulkOp<T> {
     pub(super) kind: EverywhereKind,
     /// Slots that are not known to have applied it.
     pub(super) missing: BTreeSet<SlotId>,
-    /// The servers that owe an answer, with the slots and epochs that it will cover.
+    /// The servers that owe an answer, with the slots and epochs that the answer will cover.
     under_way: BTreeMap<ServerId, Vec<(SlotId, Epoch)>>,
     /// Slots that may have applied it.
     sent: BTreeSet<SlotId>,
+    /// The number of locks removed so far.
     locks: u64,
 }
 
@@ -143,6 +146,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Handles a server's answer to bulk operation `op`, for which it has removed `locks` locks.
     pub(super) fn purged(
         &mut self,
         server: ServerId,
@@ -174,7 +178,7 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     fn bulk_ended(&mut self, now: Tick, op: OpId, one: BulkOp<T>, out: &mut Vec<Action<T>>) {
-        // The lock book still has the locks with a pending operation, and persistent ones whose `Orphaned` event is
+        // The session still has the locks with a pending operation, and persistent ones whose `Orphaned` event is
         // late.
         let gone = match one.kind {
             EverywhereKind::OwnerEnded { owner } => self

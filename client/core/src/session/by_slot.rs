@@ -1,4 +1,5 @@
-//! An index of locks or operations by slot, in the order of their arrival. It is read when a slot's master changes.
+//! An index of a session's locks or operations by slot (a shard of the lock resources), in the order of their arrival.
+//! The session reads it when a slot's master changes.
 //!
 //! That is rare, while locks come and go all the time. So a removal is only counted, and a list is compacted when half
 //! of its entries are stale.

@@ -1,4 +1,4 @@
-//! Calls to the cluster: finding the leader, timeouts and retries.
+//! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -10,13 +10,13 @@ use dlm_core::{LockspaceId, SessionId, Tick};
 use super::call::{Call, CallAnswer, CallId};
 use super::event::{Action, Tag};
 
-/// The most servers that are remembered: the given ones, and those of the map.
+/// The maximum number of server addresses that a session remembers, from its configuration and from the slot map.
 pub const ENDPOINTS_MAX: usize = 64;
 
 /// A call pauses after this many redirects: the servers disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
 
-/// How many abandoned attempts per call can still be answered.
+/// How many timed-out or failed attempts of a call are remembered, so that a late answer still counts.
 const GIVEN_UP_MAX: usize = 8;
 
 /// Why a call is made.
@@ -55,6 +55,7 @@ enum State {
 pub(super) struct Calls {
     jobs: BTreeMap<Job, Pending>,
     endpoints: Vec<Endpoint>,
+    /// The index of the endpoint to try if the leader is unknown.
     at: usize,
     leader: Option<Endpoint>,
     next: u64,

@@ -1,5 +1,6 @@
-//! The session with plain numbers as tags, and one enum each for all inputs and outputs. It suits callers that log
-//! or compare them, such as the simulator.
+//! A second interface to the client's session state machine, with one enum each for all inputs and outputs. Its tags,
+//! which match an answer to its request, are plain numbers. It suits callers that log or compare inputs and outputs,
+//! such as the simulator.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

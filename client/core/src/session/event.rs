@@ -1,4 +1,5 @@
-//! The inputs and outputs of a session.
+//! The inputs and outputs of the state machine of a session, which is a client's membership in a cluster of lock
+//! servers. The session makes *calls* to the leader, and sends lock operations on a *stream* to each master.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -116,7 +117,7 @@ pub enum Action<T: Tag> {
     },
     /// A request has ended. Each tag comes back exactly once.
     Answer { tag: T, answer: Outcome },
-    /// Something happened to a lock. It has no listener before its grant is reported, or while it is an orphan.
+    /// Something happened to a lock. The lock has no listener before its grant is reported, or while it is an orphan.
     Notify {
         listener: Option<T::Listener>,
         lock: LockId,
@@ -215,7 +216,7 @@ impl core::error::Error for Failure {}
 /// Why a session was lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its lease expired: the cluster did not answer in time, or this machine was stalled.
+    /// Its lease expired: the cluster did not answer in time, or this computer was stalled.
     Lease,
     /// The cluster has declared it dead.
     Dead,

@@ -1,14 +1,17 @@
-//! The invariants of a session. Tests check them, and so does every step with debug assertions.
+//! The invariants of a client's session state machine. Tests check them, and so does every step with debug assertions.
+//!
+//! The *lock book* is the session's table of its locks. If the master of a *slot* (a shard of the resources) is lost,
+//! the session reports each lock to the new master in a *claim*, with the fencing *token* of its grant.
 //!
 //! | name | invariant | purpose |
 //! |---|---|---|
 //! | `silent-when-over` | an ended session has no lock, operation or stream | no task works under a lost lock |
-//! | `lease-while-live` | a session that lives has a lease | the end comes before the cluster's |
-//! | `book-indexed` | the lock book's table and lists agree | claims name every lock |
-//! | `ops-indexed` | so do those of the operations | nothing is left out when a slot moves |
+//! | `lease-while-live` | a live session has a lease | it ends before the cluster declares it dead |
+//! | `book-indexed` | the lock book's table and its index by slot agree | claims name every lock |
+//! | `ops-indexed` | the operations' table, index and counts agree | all are resent when a slot moves |
 //! | `pending-known` | pending operations exist and match their lock and slot | a claim reflects what was sent |
 //! | `lock-has-reason` | a lock holds a mode, or something is in progress on it | only real locks are claimed |
-//! | `held-has-token` | a lock that holds a mode has a token | the new master believes the claim |
+//! | `held-has-token` | a lock that holds a mode has a token | the new master accepts the claim |
 //! | `sent-or-unsent` | an operation was sent, or waits to be | every operation is answered |
 //! | `numbers-in-order` | unanswered messages have consecutive numbers, up to the last one sent | each is applied once |
 

@@ -1,11 +1,11 @@
-//! The lease on the client's own clock.
+//! The lease of a client's session, by the client's own clock. The client may use its locks only during the lease.
 //!
 //! The leader counts the lease from when it acknowledges a keepalive. The client counts from when it *sent* that
 //! keepalive, minus a margin and the drift of clocks ([`Timing::session_ends`]). So the client stops first, whatever
 //! the network does.
 //!
-//! The first lease counts from the first `Join`, because a repeated one renews nothing. If that was long ago, the
-//! session waits for a keepalive.
+//! The first lease counts from the first `Join`, because a repeated `Join` renews nothing. If the first was sent long
+//! ago, the session waits for a keepalive.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Timing;
@@ -43,8 +43,8 @@ impl Lease {
     }
 }
 
-/// Adapts the timing to the lease that the cluster granted. A multiple of the usual lease is renewed proportionally
-/// less often, which makes thousands of idle sessions cheap.
+/// Adapts the timing to the lease that the cluster granted. A lease longer than the configured one is renewed
+/// proportionally less often, which makes thousands of idle sessions cheap.
 pub(super) fn with_lease(timing: Timing, lease_us: u64) -> Timing {
     let stretch = (lease_us / timing.session_lease_us.max(1)).clamp(1, STRETCH_MAX);
     Timing {

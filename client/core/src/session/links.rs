@@ -1,4 +1,7 @@
-//! The session's streams to all masters, and the messages that arrive on them.
+//! A client session's streams to all lock masters, and the messages that arrive on them.
+//!
+//! A *slot* is a shard of the lock resources, with one server as its master in each *epoch*. If a master is lost, the
+//! session *claims* its locks: it reports them to the new master.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,5 @@
-//! The *lock book*, a session's record of its locks: for each, the data of its claim and the caller's listener.
+//! The *lock book*, a client session's table of its locks. An entry has the data for the lock's *claim*, which reports
+//! it to a new master after a failure, and the *listener*, the caller's own data for callbacks.
 //!
 //! A lock takes 120 bytes, plus its listener, name, value and index entries. Entries are boxed, so growing the table
 //! moves only pointers and does not stall a session with a million locks.
@@ -14,8 +15,8 @@ use super::link::{Done, OperationKind};
 use crate::numbered::{IdMap, fit};
 use dlm_core::recovery::KnownValue;
 
-/// The most locks of a session, held or requested. It equals a lock table's default limit per session, so that a single
-/// server can hold them all.
+/// The maximum number of locks of a session, held or requested. It equals a lock table's default limit per session, so
+/// that a single server can hold them all.
 pub const LOCKS_MAX: usize = dlm_core::limits::LOCKS_PER_SESSION_MAX_DEFAULT;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,9 +34,9 @@ pub(super) struct Lock {
     pub(super) wanted: bool,
     pub(super) token: Token,
     pub(super) orphan: bool,
-    /// A request or conversion that was accepted came with `VALBLK`: values can be stored through it.
+    /// A request or conversion that was accepted came with `VALBLK`: the lock can store values.
     pub(super) uses_values: bool,
-    /// A conversion with `VALBLK` was refused: values can be stored from the next one on, as in fs/dlm.
+    /// A conversion with `VALBLK` was refused: values can be stored from the next accepted conversion on, as in fs/dlm.
     pub(super) asked_values: bool,
     pub(super) value_sequence: u64,
     pub(super) value: Option<Box<KnownValue>>,
@@ -98,7 +99,7 @@ impl Lock {
                 self.accepted(flags, owner, done);
                 match done.status {
                     Status::Unlocked => self.granted = None,
-                    // A master that recovers answers a try without looking at the lock.
+                    // During recovery, a master answers a try without looking at the lock.
                     _ => {
                         self.granted = done.mode.or(self.granted);
                         self.told = done.mode.or(self.told);
@@ -226,7 +227,7 @@ fn is_there<L>(locks: &Locks<L>, (first, id): (OpId, LockId)) -> bool {
         .is_some_and(|entry| entry.lock.first == first)
 }
 
-/// The most boxes kept for reuse.
+/// The maximum number of boxed entries kept for reuse.
 const SPARE_MAX: usize = 1 << 10;
 
 #[derive(Clone, Debug)]

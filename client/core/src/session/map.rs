@@ -1,4 +1,7 @@
-//! The client's copy of the slot map, and the claims that it owes to each slot's master.
+//! The client's copy of the slot map, which names the master of each *slot* (a shard of the lock resources).
+//!
+//! Each change of master begins a new *epoch* of the slot. If the old master's lock table was lost, the client owes the
+//! new master its *claims*: a report of its locks in that slot.
 
 use alloc::vec::Vec;
 
@@ -11,6 +14,7 @@ use super::link::{MasterPlace, PlaceOrigin, SlotMap, SlotPlace};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Slot {
     pub(super) epoch: Epoch,
+    /// The Raft log entry that began the epoch.
     pub(super) since: LogIndex,
     pub(super) master: Option<MasterPlace>,
     pub(super) serving: bool,
@@ -24,10 +28,10 @@ pub(super) struct Slot {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Claims {
-    /// None are owed, or all were sent.
+    /// No claims are owed, or all were sent.
     #[default]
     None,
-    /// They are owed, and none was sent.
+    /// Claims are owed, and none was sent.
     Owed,
 }
 
@@ -36,7 +40,7 @@ pub(super) struct Map {
     slots: Vec<Slot>,
     /// The log index of the newest map received.
     pub(super) index: LogIndex,
-    /// The log entry of the join. Older maps are ignored.
+    /// The log entry with which the session joined the cluster. Older maps are ignored.
     pub(super) joined: LogIndex,
 }
 
@@ -44,6 +48,7 @@ pub(super) struct Map {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moved {
     pub(super) slot: SlotId,
+    /// Whether the lock table was lost instead of handed over.
     pub(super) lost: bool,
 }
 
@@ -101,7 +106,7 @@ impl Map {
         let lost = place.origin == PlaceOrigin::Lost;
         // A session that joined after the epoch began owes no claims. A planned move leaves claims owed for an earlier
         // epoch unchanged: a slot moves with its table only while it is served.
-        // If the first map shows the slot served, an earlier process of this session has claimed.
+        // If the first map shows the slot served, an earlier process of this session has sent the claims.
         let asked = place.since > self.joined && !(is_first && place.serving);
         if lost {
             slot.claims = if asked { Claims::Owed } else { Claims::None };

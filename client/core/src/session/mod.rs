@@ -1,4 +1,8 @@
-//! The client's side of a session, as a pure machine. Locks are safe only if the client follows these rules too.
+//! The client's side of a session with the lock servers, as a state machine without I/O or a clock. Locks are safe only
+//! if the client fulfils the duties below.
+//!
+//! A *slot* is a shard of the lock resources, with one server as its master in each *epoch*. The *lock book* is the
+//! session's table of its locks, and a *claim* reports one of them to a new master.
 //!
 //! | file | topic |
 //! |---|---|
@@ -200,8 +204,8 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Lets the session wait for `us_max` after its lease for a leader to renew it. The caller must then check
-    /// [`Self::lease_ends`] before it acts on a lock.
+    /// Lets the session wait up to `us_max` after its lease expires for a leader to renew the lease. The caller must
+    /// then check [`Self::lease_ends`] before it acts on a lock.
     pub const fn allow_pause(&mut self, us_max: u64) {
         self.pause_us_max = us_max;
     }
@@ -335,8 +339,8 @@ impl<T: Tag> SessionMachine<T> {
         (self.book.len(), self.ops.len())
     }
 
-    /// Ends the session if its time has come, and returns whether it is over. Every step starts with this: after
-    /// the process was stopped, other sessions may hold the locks.
+    /// Ends the session if its lease and any pause have run out, and returns whether it is over. Every step starts with
+    /// this: after the process was stopped, other sessions may hold the locks.
     fn is_over(&mut self, now: Tick, out: &mut Vec<Action<T>>) -> bool {
         if self.ends_at().is_some_and(|at| now >= at) {
             match self.phase {
@@ -540,12 +544,12 @@ impl<T: Tag> SessionMachine<T> {
             CommandRefusal::NoSuchSession | CommandRefusal::SessionDead
         );
         match job {
-            // There may be room later.
+            // The cluster has too many sessions, and may have room later.
             Job::Join if why == CommandRefusal::Sessions => self.call_again(now, job),
             Job::Join => self.lose(Loss::Join(why), out),
             // The nonce or the session belongs to another client.
             _ if why == CommandRefusal::NotYours => self.lose(Loss::Join(why), out),
-            // It died before it was used.
+            // The session was declared dead before it became live.
             _ if gone && self.phase == SessionPhase::Joining => self.lose(Loss::Join(why), out),
             _ if gone => self.lose(Loss::Dead, out),
             Job::Open(_) => self.refuse_caller(job, why, out),

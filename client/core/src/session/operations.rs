@@ -1,4 +1,7 @@
-//! Operations on single locks, from the caller's request to the master's answer.
+//! A client session's operations on single locks, from the caller's request to the master's answer.
+//!
+//! A *slot* is a shard of the lock resources, with one server as its master. The *lock book* is the session's table of
+//! its locks. If a master is lost, the session reports each lock to the new one in a *claim*.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -12,7 +15,7 @@ use super::locks::{LOCKS_MAX, Lock, Pending};
 use super::{SessionMachine, report_gone};
 use crate::numbered::fit;
 
-/// The most operations in progress at once, those that wait for a lock included. A node has one operation for each
+/// The maximum number of operations in progress, those that wait for a lock included. A node has one operation for each
 /// glock that it waits for, and has a few thousand tasks.
 pub const OPERATIONS_MAX: usize = 1 << 17;
 
@@ -24,7 +27,7 @@ pub(super) struct Op<T> {
     pub(super) slot: SlotId,
     /// Whether a master may have applied it or received it in a claim.
     pub(super) sent: bool,
-    /// How often it was sent, to any master.
+    /// How many times it was sent, to any master.
     pub(super) times: u32,
     /// The number of the message in which it was sent last.
     pub(super) number: u64,

@@ -1,4 +1,5 @@
-//! Claims: after a slot's master is lost, the session sends its locks to the new one.
+//! Lock recovery on the client. If the master of a slot (a shard of the lock resources) is lost, the session sends the
+//! new master a *claim* for each of its locks there, from which that master rebuilds the lock table.
 //!
 //! The table at [`Claim`] gives the rule for each operation that was sent and not answered. Afterwards a lock holds no
 //! more than was claimed.
@@ -17,11 +18,11 @@ use super::operations::Op;
 use super::{SessionMachine, report_gone};
 use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
 
-/// The most claims in a message. With the longest names and values, they take about 400 kilobytes.
+/// The maximum number of claims in a message. With the longest names and values, they take about 400 kilobytes.
 pub const CLAIMS_PER_MESSAGE_MAX: usize = 1024;
 
-/// The most slots whose claims are in flight to one server. A session with a million locks has four thousand in each
-/// slot, and this limit keeps it from building all their claims in memory at once.
+/// The maximum number of slots whose claims are in flight to one server. A session with a million locks has four
+/// thousand in each slot, and this limit keeps it from building all their claims in memory at once.
 pub const CLAIMED_SLOTS_MAX: usize = 16;
 
 /// One lock's claim and its consequences.
@@ -65,7 +66,7 @@ impl<T: Tag> SessionMachine<T> {
         let Some(stream) = self.stream_of(slot) else {
             return;
         };
-        // A slot without locks takes no memory, and so is not worth a round trip.
+        // An empty list of claims takes no memory, so it does not count towards `CLAIMED_SLOTS_MAX`.
         if !claims.is_empty() {
             stream.claiming.insert(slot);
         }

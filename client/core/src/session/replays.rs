@@ -1,7 +1,7 @@
-//! Orders to replay the journals of dead sessions.
+//! The cluster's orders to this session to replay the filesystem journals of dead sessions.
 //!
-//! Each answer to a keepalive lists all orders. A hint on a stream only triggers a keepalive at once, so a lost hint or
-//! leader costs at most one keepalive period.
+//! Each answer to a keepalive lists all orders. A server's hint that there are new orders only triggers a keepalive at
+//! once, so a lost hint or leader costs at most one keepalive period.
 //!
 //! **A stale order is never passed on.** After a replay is reported, other sessions get the dead one's locks, and a
 //! second replay would overwrite their writes. So the session ignores the orders of a keepalive that was sent before

@@ -1,4 +1,4 @@
-//! Continues a session in another process, from what its predecessor saved.
+//! Continues a client's session with the lock servers in a new process, from what the previous process saved.
 //!
 //! The new process knows neither the message numbers nor the fate of the operations that were under way. It takes the
 //! numbers from each server's welcome, and its caller repeats the operations. The session is live only after a
@@ -26,7 +26,7 @@ pub struct Identity {
     pub lease_us: u64,
 }
 
-/// The state of a held lock, as its claim needs it.
+/// The state of a held lock, as the session needs it to report the lock to a new master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The mode that is certainly held.
@@ -53,7 +53,7 @@ pub struct SavedLock {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedSession {
     pub identity: Identity,
-    /// At least 1, and larger than that of every earlier process of the session.
+    /// The number of this process within the session: at least 1, and larger than that of every earlier process.
     pub run: u32,
     pub lockspaces: Vec<(LockspaceId, ValueLength)>,
     /// In the order in which they were requested.

@@ -1,4 +1,6 @@
-//! The stream to one server. It is reopened whenever it breaks, and no message is lost or applied twice.
+//! A client session's stream to one lock server. It is reopened whenever it breaks, and no message is lost or applied
+//! twice. The session's *messages* and the server's *events* are numbered. On opening, the session's *hello* and the
+//! server's *welcome* each name the last number that was received.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -9,7 +11,8 @@ use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
-/// The stream and operation ids of a session's process start at its `SavedSession::run`, shifted by this many bits.
+/// A process that resumes a session starts its stream and operation ids at its own number (`SavedSession::run`),
+/// shifted left by this many bits.
 pub(super) const RUN_SHIFT: u32 = 40;
 
 /// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
@@ -29,6 +32,7 @@ pub(super) struct Stream {
     /// The server process that last sent a welcome. The fields below refer to it.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) state: State,
+    /// Failures in a row.
     pub(super) failed: u32,
     /// The number of the last message.
     pub(super) number: u64,
@@ -40,7 +44,7 @@ pub(super) struct Stream {
     acknowledge_at: Option<Tick>,
     /// The newest slot map that the server is known to have.
     pub(super) map_index: LogIndex,
-    /// Slots whose claims were sent and not taken yet.
+    /// Slots (shards) for which the session has reported its locks to this new master, and awaits the confirmation.
     pub(super) claiming: BTreeSet<SlotId>,
     /// An earlier process of the session may have received the first events.
     continues: bool,

@@ -1,4 +1,5 @@
-//! Helpers for scripted tests, which feed inputs to a session and check its outputs.
+//! Helpers for scripted tests of the client's session state machine. A test plays the lock servers: it feeds inputs to
+//! a session through `Stage`, and checks the outputs.
 
 mod broken;
 mod cluster;
@@ -169,6 +170,7 @@ impl Stage {
         stage
     }
 
+    /// Sets the clock.
     pub(super) fn at(&mut self, ms: u64) -> &mut Self {
         self.now = Tick(ms * 1000);
         self
@@ -277,7 +279,7 @@ impl Stage {
         self.event(1, ("a", 1), granted(lock, lock, mode, 9));
     }
 
-    /// Builds the claims for the slot of "a".
+    /// Builds the claims (the locks to report to a new master) for the slot that resource "a" belongs to.
     pub(super) fn claims(&mut self) -> Vec<Claim> {
         let slot = SlotId::of(SPACE, &name("a"));
         self.session.claims_of(slot, &mut Vec::new())

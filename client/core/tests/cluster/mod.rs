@@ -1,4 +1,5 @@
-//! Runs competing nodes against a real lock table, and checks exclusion, cache coherence and liveness.
+//! Runs the glocks of competing nodes against a real lock table, with events in random order, and checks exclusion,
+//! cache coherence and liveness. `World` holds the nodes, the table, and the messages between them.
 
 mod world;
 
@@ -22,18 +23,21 @@ enum Action {
     Interrupt {
         which: usize,
     },
+    /// Delivers the node's next message to the lock table; `ToNode` does the reverse.
     ToTable {
         node: usize,
     },
     ToNode {
         node: usize,
     },
+    /// Completes the node's oldest running hook (write-back, invalidation or load).
     Hook {
         node: usize,
     },
     Advance {
         micros: u64,
     },
+    /// Delays the demotion of all the node's glocks, as for an operation that needs them together.
     Keep {
         node: usize,
     },

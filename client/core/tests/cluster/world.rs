@@ -1,5 +1,5 @@
-//! Several nodes with their glocks over one real lock table. Messages, hooks and timers are queued, so the test chooses
-//! their order.
+//! A simulated cluster (`World`) for the property tests of glocks: several nodes over one real lock table. Messages,
+//! timers and hooks (the calls that write back, drop or load a cache) are queued, so the test chooses their order.
 //!
 //! Each glock protects one word on a shared disk, which each node may cache. A holder in SH or EX must see the last
 //! write of any node, and a holder in DF must find it on the disk. Each holder in EX also sets the lock's value block,
@@ -30,6 +30,7 @@ enum Hook {
     Instantiate,
 }
 
+/// The state of a task's request for a glock. `Gone` means released.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Waits,
@@ -68,6 +69,7 @@ pub(crate) struct World {
     nodes: Vec<Node>,
     pub(crate) tasks: BTreeMap<u64, Task>,
     disk: [u64; GLOCKS],
+    /// The last word written under each glock, which every holder must see.
     written: [u64; GLOCKS],
     values: [GlockValue; GLOCKS],
     now: Tick,

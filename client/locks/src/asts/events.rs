@@ -1,4 +1,5 @@
-//! The events, and the queue that carries them from the driver to their reader.
+//! The events of the libdlm-style interface, completions (*asts*) and blocking callbacks, and the queue that carries
+//! them from the session's event loop to their reader.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -44,8 +45,8 @@ pub enum Ast {
         /// The mode of the blocked request.
         mode: Mode,
     },
-    /// The lock's server was lost during a conversion, and the result with it. Until the conversion is answered, the
-    /// lock holds a weaker mode than before.
+    /// The lock's server was lost during a conversion, so the conversion's result is unknown. Until the conversion is
+    /// answered, the lock holds a weaker mode than before.
     Weakened {
         /// The affected lock of this session.
         lock: LockId,

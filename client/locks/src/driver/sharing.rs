@@ -1,4 +1,4 @@
-//! Lets an unlock wait for the next frame to its server.
+//! Decides whether the client delays an unlock, so that it shares the next frame (batch of messages) to its server.
 //!
 //! With one server, the unlock of a dropped guard shares a frame with the next request. With three, that request
 //! usually goes elsewhere, and a frame for the unlock alone costs both ends as much as a request. So a session that
@@ -54,7 +54,7 @@ impl Sharing {
         goes_on && self.due.is_none_or(|due| now < due)
     }
 
-    /// Notes whether the flush has left any message behind.
+    /// Notes whether the flush has held any message back.
     pub(super) fn flushed(&mut self, now: Tick, has_left: bool) {
         self.due = has_left.then(|| self.due.unwrap_or_else(|| now.plus(DELAY_US_MAX)));
     }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_unlock_a_pause_or_a_callback_ends_the_delay() {
+    fn the_delay_ends_if_requests_stop_or_slow_down_or_a_callback_arrives() {
         assert!(!unlock(&mut delaying(), 10_101, false));
         assert!(!unlock(&mut delaying(), 10_100 + BUSY_US, true));
         let mut sharing = delaying();

@@ -1,4 +1,5 @@
-//! Tests of the driver under load.
+//! Tests that the driver, a client session's event loop, stays responsive under load. A *turn* is one iteration of the
+//! loop, a *frame* is a batch of messages from a server, and *the machine* is the session's state machine.
 
 mod delivery;
 
@@ -114,7 +115,7 @@ async fn answer_to_a_call_overtakes_queued_frames() {
 }
 
 #[tokio::test]
-async fn a_long_frame_is_read_in_pieces_and_others_have_their_turns() {
+async fn a_long_frame_is_read_in_pieces_so_that_other_tasks_can_run() {
     let (mut driver, _, _session) = driver();
     let turns = Arc::new(AtomicUsize::new(0));
     let others = Arc::clone(&turns);

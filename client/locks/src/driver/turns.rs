@@ -1,4 +1,5 @@
-//! The driver's turns: when it runs, and in which order it handles its inputs.
+//! The iterations (*turns*) of the driver, a client session's event loop: when it runs, and in which order it handles
+//! its inputs. A *frame* is a batch of messages from a server.
 //!
 //! Load must not cost the lease or starve the process. So each turn starts with all results of calls, which include
 //! keepalives, and a long frame or command queue is handled in pieces.
@@ -111,7 +112,7 @@ impl Driver {
         self.taken.commands.is_empty() && self.close_by.is_none() && !self.end_announced
     }
 
-    /// Sets the alarm to the earliest deadline of the machine and the driver.
+    /// Sets the alarm to the earliest deadline of the session's state machine and the driver.
     fn set_alarm(&mut self) {
         self.due = self.machine.wake_at();
         let times = [

@@ -43,15 +43,15 @@ pub trait Objects: Send + Sync + 'static {
     /// file holds its iopen glock in SH, and learns here that another node wants to delete the file. Tries with
     /// [`glock_core::HolderFlags::TRY_1CB`] cause a call too.
     ///
-    /// Remember the call: another is guaranteed only for a stronger request or after a new grant, though duplicates may
-    /// occur. It runs on the task that reads the servers' messages, so it must not wait. It may drop a
-    /// [`super::Holder`], interrupt waits or wake a task. A panic ends the session.
+    /// Remember the request: a further call is guaranteed only for a stronger request or after a new grant, though
+    /// duplicates may occur. The method runs on the task that reads the servers' messages, so it must not wait. It may
+    /// drop a [`super::Holder`], interrupt waits or wake a task. A panic ends the session.
     fn wanted(&self, name: GlockName, to: State) {
         let _ = (name, to);
     }
 
-    /// Asks for a glock back that was lent with [`super::Glocks::lend`]. Any call of the table can cause this, so it
-    /// must only wake another thread.
+    /// Asks an outside cache, such as the kernel's, to give back a glock that was lent to it ([`super::Glocks::lend`]).
+    /// Any call of the table can cause this, so it must only wake another thread.
     fn recall(&self, name: GlockName) {
         let _ = name;
     }
@@ -88,7 +88,7 @@ pub struct GlockConfig {
     pub hold: HoldTime,
     /// Whether [`Objects::instantiate`] is called. Turning it off saves a thread switch on first use.
     pub instantiate: bool,
-    /// The most glocks cached; one more is [`super::GlockError::Limit`].
+    /// The maximum number of cached glocks; a further one fails with [`super::GlockError::Limit`].
     pub glocks_max: usize,
 }
 

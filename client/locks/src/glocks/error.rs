@@ -1,4 +1,4 @@
-//! Why a glock was not granted.
+//! The errors of a glock table: why a task's request for a glock (a *holder*) was not granted.
 
 use dlm_core::{Owner, Refusal};
 use glock_core::limits::HOLDERS_PER_GLOCK_MAX;
@@ -79,7 +79,7 @@ impl From<NoRoom> for GlockError {
     }
 }
 
-/// Converts the machine's failure, adding the details that only the table has.
+/// Converts a failure of the glock state machine, adding the details that only the table has.
 pub(super) fn from_failure(
     why: Failure,
     name: GlockName,

@@ -1,4 +1,4 @@
-//! The guard of a granted glock.
+//! `Holder`, the guard that a task gets for a granted glock (a cluster lock that the node caches).
 
 use std::fmt;
 use std::sync::atomic::AtomicU32;
@@ -85,7 +85,7 @@ impl Holder {
         self.inner.session.shared.lost().is_some()
     }
 
-    /// Changes the role that the lock graph shows.
+    /// Changes the hold's purpose as shown in the lock graph, the servers' view of who waits for whom.
     pub fn set_role(&self, role: Role) {
         self.label().set_role(role);
     }

@@ -1,8 +1,8 @@
 //! Glocks: cluster locks that this node caches and hands out to its own tasks.
 //!
-//! [`Glocks`] is a table of the pure machines of [`glock_core`] for one lockspace. Each event (a request, a release, a
-//! message from the server, a finished hook, a timer) is one step of a machine under a mutex (`table.rs`). Nothing
-//! waits while it holds that mutex.
+//! [`Glocks`] is a table of one lockspace's glocks, each a state machine of [`glock_core`]. Each event (a request, a
+//! release, a message from the server, a finished hook, a timer) is one step of a machine under a mutex (`table.rs`).
+//! Nothing waits while it holds that mutex.
 //!
 //! # Example
 //! ```
@@ -231,7 +231,7 @@ impl Glocks {
     /// Waits with [`HolderFlags::FAULT`] continue, because a load or store cannot return an error. The fault handler
     /// holds nothing, so its wait ends once the tasks ahead of it are interrupted.
     pub fn interrupt_all(&self, on: bool) {
-        // Set the flag first: a new waiter then either sees it or is found by the sweep.
+        // Set the flag first: a new waiter then either sees it or is found by `cancel_waits`.
         self.inner.interrupted.store(on, Ordering::SeqCst);
         if on {
             self.inner.cancel_waits(false);
@@ -256,14 +256,14 @@ impl Glocks {
         self.inner.counters().0
     }
 
-    /// Returns how often a task has waited for a state that was not cached. A [`Glocks::fetch`] counts once.
+    /// Returns how many times a task has waited for a state that was not cached. A [`Glocks::fetch`] counts once.
     #[must_use]
     pub fn round_trips(&self) -> u64 {
         self.inner.shards().map(|shard| shard.round_trips).sum()
     }
 
-    /// Lends a glock in SH or EX to a cache that needs holders to empty itself, or ends the loan with UN. To begin or
-    /// raise a loan, the caller must hold the glock in that state.
+    /// Lends a glock in SH or EX to an outside cache, such as the kernel's, that needs new holders to empty itself, or
+    /// ends the loan with UN. To begin or raise a loan, the caller must hold the glock in that state.
     ///
     /// A lent glock keeps that state and goes on granting holders. If it has to change, it calls [`Objects::recall`].
     pub fn lend(&self, name: GlockName, state: State) {
@@ -286,7 +286,7 @@ impl Glocks {
         self.inner.step(name, Input::Free);
     }
 
-    /// Makes new glocks push out the least recently used ones once the table has about `count`. These go as by
+    /// Makes new glocks push out the least recently used ones once the table has about `count`. They are freed as by
     /// [`Glocks::free`]; a glock with a holder stays. Without this call the table grows until
     /// [`GlockConfig::glocks_max`] refuses more.
     pub fn shrink_above(&self, count: usize) {
@@ -294,9 +294,9 @@ impl Glocks {
         self.inner.kept_per_shard.store(share, Ordering::Relaxed);
     }
 
-    /// Makes each glock without a holder one call older, and returns those for which `is_old` accepts the cached state
-    /// and the age. A holder resets the age. Call it at a steady pace, and [`Glocks::free`] what is no longer worth
-    /// caching. `is_old` runs under a mutex of the table, so it must not lock anything.
+    /// Adds one to the age of each glock without a holder, and returns those for which `is_old` accepts the cached
+    /// state and the age. A holder resets the age. Call it at a steady pace, and [`Glocks::free`] what is no longer
+    /// worth caching. `is_old` runs under a mutex of the table, so it must not lock anything.
     #[must_use]
     pub fn age_unused(&self, is_old: impl Fn(State, u32) -> bool) -> Vec<GlockName> {
         self.inner.age_unused(is_old)

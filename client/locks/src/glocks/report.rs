@@ -1,4 +1,5 @@
-//! Reports this node's holders and waiters, for the server's lock graph and in the format of gfs2's dump.
+//! Reports this node's glocks with their holders and waiters: for the servers' lock graph (who waits for whom), for
+//! their paged queries, and as text in the format of gfs2's glock dump.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -30,7 +30,7 @@ pub struct HolderRequest {
     pub flags: HolderFlags,
     /// The task, or 0 for none. See [`super::Glocks::task`].
     pub owner: Owner,
-    /// The purpose, shown in the lock graph.
+    /// The purpose, shown in the lock graph (the servers' view of who waits for whom).
     pub role: Role,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Shard {
     holders: Range<u64>,
 }
 
-/// A glock machine and the table's own data about it.
+/// A glock's state machine and the table's own data about it.
 pub(super) struct Entry {
     pub(super) glock: Glock,
     /// A new id each time the lock is created at the server; 0 before the first.
@@ -150,7 +150,8 @@ impl HolderSlot {
 }
 
 impl Entry {
-    /// Returns the context of the first traced waiter. A request sent after other holders release is sent for it.
+    /// Returns the context of the first traced waiter. A request that follows another holder's release belongs to that
+    /// trace.
     pub(super) fn trace(&self) -> Option<TraceContext> {
         let mut waiting = self.slots.iter().filter(|slot| slot.waiting.is_some());
         waiting.find_map(|slot| slot.trace)

@@ -1,4 +1,5 @@
-//! Operations on many glocks of a table: shrinking, ageing, interrupting waits, and waiting until all are released.
+//! Operations on many glocks of a glock table: evicting the least recently used, ageing the unused, interrupting waits,
+//! and waiting until all are released.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -9,7 +10,7 @@ use super::GlockTable;
 use super::shard::Shard;
 use super::table::Effects;
 
-/// A shard is searched for glocks to free each time it may have grown by this fraction.
+/// A shard is searched for glocks to free each time it may have grown by 1/`SHRINK_FRACTION` of its size.
 const SHRINK_FRACTION: usize = 64;
 
 impl GlockTable {

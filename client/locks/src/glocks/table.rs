@@ -1,7 +1,7 @@
-//! The table of glock machines: steps them under a shard's mutex and executes their outputs.
+//! A lockspace's table of glocks: steps each glock's state machine under its shard's mutex and executes the outputs.
 //!
-//! Messages are queued for the driver under that mutex, so they leave in the order of the steps. Tasks are woken and
-//! hooks are started after it is released.
+//! Messages are queued for the driver (the session's event loop) under that mutex, so they leave in the order of the
+//! steps. Tasks are woken and hooks are started after the mutex is released.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
 use crate::{clock, traces};
 
-/// More shards than a node has processors.
+/// The number of shards, each with its own mutex. It exceeds a node's number of processors.
 pub(super) const SHARDS: usize = 64;
 
 /// The work that a step leaves for after the shard is unlocked.
@@ -70,6 +70,7 @@ pub(crate) struct GlockTable {
     pub(super) runtime: Handle,
     pub(super) timers: mpsc::UnboundedSender<(Instant, GlockName)>,
     pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
+    /// The glocks that the node keeps together for operations that need several.
     pub(super) turns: Turns,
     pub(super) interrupted: AtomicBool,
     pub(super) closed: AtomicBool,
@@ -188,7 +189,7 @@ impl GlockTable {
         self.finish(effects);
     }
 
-    /// Changes a glock's loan or its deadlines, and lets it act on that.
+    /// Applies `change`, which lends the glock to an outside cache or moves its deadlines, and then steps the glock.
     pub(super) fn adjust(self: &Arc<Self>, name: GlockName, change: &dyn Fn(&mut Glock)) {
         let mut effects = Effects::default();
         let mut shard = self.shard(name);

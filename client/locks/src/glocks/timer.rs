@@ -1,4 +1,4 @@
-//! The timers of a table: one task and one heap.
+//! The timers of a glock table, for deadlines such as a delayed demotion. One task serves them all from a heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,8 +1,9 @@
 //! Lets nodes take turns with the glocks that their operations need together.
 //!
-//! A node keeps such glocks for a while. If two nodes each kept some and waited for the other's, both would idle until
-//! that time is over. So keeping follows the lock order: **a node keeps no glock above one that it waits for.** The node
-//! with the lowest glock then collects the others, and the rest queue for that one.
+//! A node *keeps* such glocks for a while: it delays their demotion. If two nodes each kept some and waited for the
+//! other's, both would idle until that time is over. So keeping follows the lock order: **a node keeps no glock above
+//! one that it waits for**, that is, none of the same type with a higher number. The node with the lowest glock then
+//! collects the others, and the rest queue for that one.
 //!
 //! This file and `table.rs` import each other, since the table owns the state.
 
@@ -57,7 +58,7 @@ impl Glocks {
         }
     }
 
-    /// Runs a task's `wait` for a glock. If that is not cached, the node keeps no higher one meanwhile.
+    /// Runs a task's `wait` for a glock. If the glock is not cached, the node keeps no higher glock meanwhile.
     pub(super) fn giving_way<T>(&self, name: GlockName, wait: impl FnOnce() -> T) -> T {
         let table = &self.inner;
         if table.cached(name) != State::Un {

@@ -1,4 +1,5 @@
-//! Lets the user of a glock table name the programs and files behind its locks, for the servers' lock graph.
+//! Lets the user of a glock table name the programs and files behind its locks, for the servers' lock graph (who waits
+//! for whom). The names travel as task names under reserved owner ids (`Note`), so a long path is split into pieces.
 
 use dlm_core::Owner;
 use glock_core::GlockName;

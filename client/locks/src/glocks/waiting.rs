@@ -81,8 +81,8 @@ impl Glocks {
         asked.into_iter().map(waits).collect()
     }
 
-    /// Brings glocks into the cache ahead of their use, and holds none of them. Their requests share frames, so they
-    /// cost one round trip together.
+    /// Brings glocks into the cache ahead of their use, and holds none of them. Their requests are sent together, so
+    /// they cost one round trip in all.
     ///
     /// Waits for at most `within`, and returns for each glock whether it was granted by then. The other requests stay
     /// queued. Unless `within` is zero, it blocks the calling thread, which must not be a runtime thread.

@@ -1,4 +1,5 @@
-//! Waits that end early: interrupted, refused, lost.
+//! Tests of a glock whose waiters end without a grant: they are interrupted, the lock manager refuses the request, or
+//! the session is lost. `Play` drives one glock, and each of its steps returns the glock's outputs.
 
 use dlm_core::Refusal;
 

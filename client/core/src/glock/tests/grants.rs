@@ -1,4 +1,5 @@
-//! Which holders are granted from the cached state, in what order, and which requests are sent.
+//! Tests of which holders a glock grants from its cached state, in what order, and which requests it sends to the lock
+//! manager. `Play` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 
@@ -20,7 +21,7 @@ fn shared_holders_share_and_an_exclusive_one_waits_for_them() {
 }
 
 #[test]
-fn direct_io_excludes_sharing_within_the_node_too() {
+fn df_and_sh_holders_exclude_each_other_within_the_node_too() {
     let mut play = Play::cached(State::Df);
     assert_eq!(play.enqueue(1, State::Df, PLAIN), vec![granted(1)]);
     assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![]);
@@ -47,7 +48,7 @@ fn exclusive_cache_serves_both_shared_states_one_after_the_other() {
 }
 
 #[test]
-fn exact_takes_no_stronger_state_and_any_takes_either_shared_one() {
+fn the_exact_flag_rejects_cached_ex_and_the_any_flag_accepts_df_for_sh() {
     let mut play = Play::cached(State::Ex);
     assert_eq!(
         play.enqueue(1, State::Sh, HolderFlags::EXACT),

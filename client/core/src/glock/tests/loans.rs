@@ -1,8 +1,13 @@
-//! A glock that is lent to a cache outside the process.
+//! Tests of a glock that is *lent* to a cache outside the process, such as the kernel's page cache.
+//!
+//! A lent glock cannot give up its state. A *demand* (a request to demote) or a promotion first *recalls* the loan: it
+//! asks the cache to empty itself. That needs new holders, so the glock grants them until `lend(State::Un)` ends the
+//! loan. `Play` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 
 impl Play {
+    /// Returns a glock without holders that is cached in state `cached` and lent in state `loan`.
     fn lent(cached: State, loan: State) -> Self {
         let mut play = Self::cached(cached);
         play.enqueue(98, loan, PLAIN);
@@ -12,6 +17,7 @@ impl Play {
         play
     }
 
+    /// Returns a glock with a *reader's loan*: one in SH that a promotion to EX does not recall.
     fn lent_to_reader() -> Self {
         let mut play = Self::cached(State::Sh);
         play.enqueue(98, State::Sh, PLAIN);
@@ -54,7 +60,7 @@ fn a_promotion_recalls_the_loan_and_readers_overtake_it() {
 }
 
 #[test]
-fn a_readers_loan_stays_through_a_promotion_that_nobody_overtakes() {
+fn a_promotion_keeps_a_readers_loan_and_later_holders_wait_in_order() {
     let mut play = Play::lent_to_reader();
     play.enqueue(1, State::Sh, PLAIN);
     assert_eq!(play.enqueue(2, State::Ex, PLAIN), []);
@@ -99,7 +105,7 @@ fn a_demand_during_a_demotion_to_the_lent_state_recalls_afterwards() {
 }
 
 #[test]
-fn a_loan_that_is_raised_past_a_demand_is_recalled() {
+fn a_loan_is_recalled_once_it_is_raised_above_the_demanded_state() {
     let mut play = Play::lent(State::Ex, State::Sh);
     play.enqueue(1, State::Ex, PLAIN);
     assert_eq!(play.callback(Mode::Pr), []);

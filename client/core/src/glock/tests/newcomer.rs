@@ -1,8 +1,12 @@
-//! A request for a new lock that other nodes' conversions keep overtaking.
+//! Tests that other nodes' conversions cannot starve a glock's request for a new lock.
+//!
+//! The lock manager grants conversions first. So after `NEWCOMER_WAITS_US_MAX` the glock cancels its request, takes the
+//! lock in NL, and converts it. `Play` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 use crate::limits::NEWCOMER_WAITS_US_MAX;
 
+/// The request for NL, which the lock manager grants regardless of waiters.
 const JOIN: Output = Output::Dlm(Message::Request {
     mode: Mode::Nl,
     flags: RequestFlags::EXPEDITE,

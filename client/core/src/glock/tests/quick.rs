@@ -1,4 +1,5 @@
-//! The fast path has the same effect as `Glock::step`.
+//! Tests that a glock's fast path (`hold_at_once`, `let_go_at_once`) has the same effect as `Glock::step`, or declines
+//! and changes nothing. `Play` is the harness that drives one glock.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Tries: when they fail at once, what they send, and that they never wait for another task.
+//! Tests of a glock's try-locks (*tries*): when they fail at once, what they send to the lock manager, and that they
+//! never wait for another task. `Play` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 
@@ -71,7 +72,7 @@ fn a_failed_try_can_cost_the_cached_data() {
 }
 
 #[test]
-fn a_try_does_not_wait_with_a_demotion_for_a_holder() {
+fn a_try_fails_while_a_demotion_waits_for_a_holder() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Sh, PLAIN);
     assert_eq!(play.callback(Mode::Ex), vec![]);

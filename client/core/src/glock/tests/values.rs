@@ -1,4 +1,5 @@
-//! When a glock's value is read, stored and dropped.
+//! Tests of when a glock reads, stores and drops its value, the lock manager's value block (LVB). `Play` drives one
+//! glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 use crate::{GlockValue, VALUE_BYTES};

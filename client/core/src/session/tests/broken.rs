@@ -1,4 +1,4 @@
-//! Checks that the invariants detect deliberately corrupted sessions.
+//! Checks that the invariants of the client's session state machine detect deliberately corrupted sessions.
 
 use super::*;
 

@@ -1,7 +1,8 @@
-//! A model of a cluster for one session, in which servers die, slots move and streams break.
+//! A model of the lock servers, against which `random.rs` tests one client session. Servers die, slots (shards of the
+//! lock resources) move, and streams break.
 //!
 //! Each slot has one lock table: that of its current master. If the master dies, the model keeps the table to check the
-//! session's claims against it.
+//! session's *claims* against it: the locks that the session reports to the new master.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -27,6 +28,7 @@ impl Dice {
     }
 }
 
+/// A lock in a table: its granted mode, and the operation that waits on it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Held {
     pub(super) granted: Option<Mode>,
@@ -42,10 +44,12 @@ pub(super) struct Table {
     recorded: BTreeMap<OpId, Event>,
     /// The operations received in each epoch. None may arrive twice.
     seen: BTreeSet<(Epoch, OpId)>,
+    /// Operations that arrived before the table was served in their epoch.
     waiting: Vec<(Epoch, OpId, OperationKind)>,
     claims: Vec<Claim>,
 }
 
+/// One run of a server, with its state for the session.
 #[derive(Debug)]
 struct Process {
     incarnation: u64,
@@ -481,6 +485,7 @@ impl Cluster {
         }
     }
 
+    /// Handles a request or conversion: grants it if `now`, and otherwise queues it or fails the try.
     fn wants(
         &mut self,
         (server, slot): (Server, SlotId),
@@ -512,7 +517,7 @@ impl Cluster {
         let mut waiting = table.locks.iter_mut();
         let waits = waiting.find(|(_, held)| held.wait.is_some());
         if let Some((&lock, held)) = waits {
-            let (op, mode) = held.wait.take().expect("it waits");
+            let (op, mode) = held.wait.take().expect("a waiting operation");
             held.granted = Some(mode);
             self.done((server, slot), (op, lock), Status::Granted);
         }

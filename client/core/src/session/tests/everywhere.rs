@@ -1,4 +1,5 @@
-//! Bulk operations, including those during which a slot moves.
+//! Tests of a session's bulk operations (`Everywhere`), which remove many locks at every master, also while a slot (a
+//! shard of the resources) moves to another master. `Stage` drives the session, and the test plays the servers.
 
 use super::super::link::EverywhereKind;
 use super::*;
@@ -17,6 +18,7 @@ fn purged(op: u64, locks: u32) -> Event {
     }
 }
 
+/// Counts the bulk messages that the last step sent.
 fn everywhere(stage: &Stage) -> usize {
     let sent = stage.sent();
     let is_it = |message: &&ToServer| matches!(message, ToServer::Everywhere { .. });
@@ -89,6 +91,7 @@ fn bulk_operation_is_resent_to_the_new_master_of_a_moved_slot() {
     assert_eq!(stage.session.counts(), (0, 0));
 }
 
+/// *Claims* are the locks that the session reports to a new master after the old one is lost.
 #[test]
 fn locks_that_a_bulk_operation_may_have_removed_are_claimed_as_unlocked() {
     let mut stage = Stage::ready();

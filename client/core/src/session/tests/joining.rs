@@ -1,4 +1,5 @@
-//! Tests of the first lease. The cluster does not renew it for a repeated `Join`.
+//! Tests of a session's first lease, which the cluster does not renew for a repeated `Join`. `Stage` drives the
+//! session; its `at` sets the clock in milliseconds.
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::joining`.
 
@@ -19,6 +20,7 @@ fn begun(stage: &Stage) -> bool {
     stage.out.iter().any(joined)
 }
 
+/// The default lease as the client counts it: 5 s, minus the safety margin and the clock drift.
 const HELD_US: u64 = 5_000_000 - 500_000 - 5_000;
 
 /// The cluster may have executed the first `Join`, and its answer may have been lost.
@@ -52,7 +54,7 @@ fn a_session_whose_first_join_is_long_ago_waits_for_a_keepalive() {
 }
 
 #[test]
-fn a_session_that_died_before_it_began_does_not_begin() {
+fn a_session_declared_dead_while_joining_never_becomes_live() {
     let mut stage = Stage::new();
     let (call, _) = stage.call(is_join);
     stage.at(500).answer(call, CallAnswer::Failed);
@@ -93,6 +95,7 @@ impl Leader {
         }
     }
 
+    /// Delivers a random call or answer, or a clock tick. One in `loses` calls and answers is lost.
     fn happen(&mut self, now: Tick, session: &mut Session, loses: u64) {
         let mut out = Vec::new();
         let dice = &mut self.dice;
@@ -142,8 +145,11 @@ fn run(seed: u64) -> (bool, bool) {
         if let (Phase::Live, Some(ends)) = (session.phase(), session.lease_ends()) {
             late |= !began && now > Tick(5_000_000);
             began = true;
-            let expires = leader.expires.expect("it joined");
-            assert!(ends < expires, "it ends at {ends:?}, dead at {expires:?}");
+            let expires = leader.expires.expect("the session has joined");
+            assert!(
+                ends < expires,
+                "lease ends at {ends:?}, dead at {expires:?}"
+            );
         }
     }
     (began, late)

@@ -1,9 +1,11 @@
-//! A session's life cycle: joining, the lease, broken streams and shutdown.
+//! Tests of a client session's life cycle: joining, the lease, broken streams and shutdown. `Stage` drives the session;
+//! its `at` sets the clock in milliseconds. A *paused* session has outlasted its lease, and waits for a renewal.
 
 use super::*;
 use dlm_core::Refusal;
 use dlm_core::cluster::CommandRefusal;
 
+/// The default lease as the client counts it: 5 s, minus the safety margin and the clock drift.
 const HELD_MS: u64 = 5000 - 500 - 5;
 
 fn is_keepalive(call: &Call) -> bool {
@@ -27,7 +29,7 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
     let (call, at) = stage.call(|call| matches!(call, Call::Join { nonce: 7, .. }));
     assert_eq!(at, endpoint(3));
     stage.answer(call, CallAnswer::Failed);
-    assert_eq!(stage.out, vec![], "a pause comes first");
+    assert_eq!(stage.out, vec![], "the retry waits for the backoff");
     let due = stage.session.wake_at().expect("a retry is scheduled");
     assert!((10_000..=20_000).contains(&due.0), "{due:?}");
     stage.at(20).input(Input::Clock);
@@ -62,14 +64,14 @@ fn the_lease_counts_from_when_the_keepalive_was_sent() {
     assert_eq!(stage.sent(), vec![]);
     assert!(matches!(stage.out.last(), Some(Output::Lost { .. })));
     stage.at(99_000).input(Input::Clock);
-    assert_eq!(stage.out, vec![], "once");
+    assert_eq!(stage.out, vec![], "the loss is reported once");
     stage.operate(2, unlock(1));
     assert_eq!(stage.answers(), vec![(2, Answer::Failed(Failure::Over))]);
     assert_eq!(stage.session.wake_at(), None);
 }
 
 #[test]
-fn a_lease_that_expired_during_a_stop_overrides_a_late_grant() {
+fn a_grant_that_arrives_after_the_lease_expired_is_not_delivered() {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
     stage
@@ -79,7 +81,7 @@ fn a_lease_that_expired_during_a_stop_overrides_a_late_grant() {
     assert_eq!(lost(&stage), vec![Loss::Lease]);
 }
 
-/// A server replies this way to an operation that it cannot parse, because it does not know the slot.
+/// A server that cannot parse an operation does not know its slot (shard), and so refuses it without one.
 #[test]
 fn a_refusal_without_a_slot_completes_the_pending_operation() {
     let mut stage = Stage::ready();
@@ -273,7 +275,7 @@ fn goodbye_ends_the_session() {
 }
 
 #[test]
-fn a_call_that_finds_the_session_dead_returns_its_tag() {
+fn a_request_whose_call_finds_the_session_dead_is_answered_with_a_failure() {
     let mut stage = Stage::ready();
     stage.input(open_space(7));
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));

@@ -1,4 +1,5 @@
-//! Runs a session against a model cluster with random operations and failures.
+//! Runs a client session against a model of the lock servers, with random operations and failures. Each request must be
+//! applied once and answered once, and the session must agree with the masters on its locks or end with its lease.
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::random`.
 
@@ -19,7 +20,7 @@ struct World {
     expires: Tick,
     /// Streams that the session is opening.
     opening: Vec<(StreamId, u64, link::Hello)>,
-    /// Tickets that are not answered.
+    /// The tickets (numbers) of unanswered requests.
     asked: BTreeSet<u64>,
     next_ticket: u64,
     answered: u64,
@@ -179,7 +180,7 @@ impl World {
         self.input(Input::Operate { ticket, kind });
     }
 
-    /// Performs one random step. With `trouble`, that may be a new operation, a slot move or a failure.
+    /// Performs one random step. With `trouble`, that may be a new operation, a move of a slot (shard) or a failure.
     fn happen(&mut self, trouble: bool) {
         self.now = self.now.plus(self.cluster.dice.below(2000));
         let wrong = trouble && self.cluster.dice.one_in(6);

@@ -1,4 +1,7 @@
-//! Slot moves, with and without the lock table.
+//! Tests of a client session whose slots (shards of the lock resources) move to another master.
+//!
+//! In a planned move the lock table moves too. If it is lost, the session sends the new master a *claim* for each lock,
+//! whose `Stands` says whether the lock is granted, waiting, converting or unlocked. `Stage` drives the session.
 
 use super::*;
 use dlm_core::recovery::Stands;
@@ -193,8 +196,9 @@ fn a_value_stored_by_a_down_conversion_is_claimed_in_every_recovery() {
     }
 }
 
-/// Requests a lock in EX, optionally converts it to EX and then down, and unlocks it with a value, each with the given
-/// flags. Returns the value sequence and the value that the session claims after losing the master.
+/// Requests a lock in EX, optionally converts it to EX (`converted`) and then to PR (`down`), and unlocks it with a
+/// value, each with the given flags. Returns the value sequence and the value that the session claims after losing the
+/// master.
 fn value_claimed(
     asked: RequestFlags,
     converted: Option<(RequestFlags, Status)>,
@@ -295,7 +299,7 @@ fn a_planned_move_resends_operations_with_the_same_id() {
     assert_eq!(
         stage.out.last(),
         Some(&Output::Blocking { lock, mode }),
-        "repeated"
+        "the callback is repeated after the answer"
     );
     stage.event(2, ("a", 2), granted(1, 1, Mode::Ex, 9));
     assert_eq!(stage.answers(), vec![]);
@@ -320,7 +324,7 @@ fn failed_try_during_recovery_reports_the_weakened_mode() {
     );
 }
 
-/// The claim records the cancel, so that any master refuses a second one.
+/// The lock's claim records an answered cancel, so that a new master refuses a second cancel too.
 #[test]
 fn a_cancel_is_remembered() {
     let mut stage = Stage::ready();

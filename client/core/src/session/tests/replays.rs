@@ -1,4 +1,7 @@
-//! Tests of the orders to replay a dead session's journal.
+//! Tests of how a client session receives and reports the cluster's orders to replay a dead session's journal.
+//!
+//! Orders come with the answer to a keepalive. A *hint* (`KeepAliveWanted`) asks the session to send a keepalive at
+//! once. `Stage` drives the session; its `at` sets the clock in milliseconds.
 
 use dlm_core::cluster::{CommandRefusal, NamedReplay, ReplayOrder};
 
@@ -14,6 +17,7 @@ fn order() -> ReplayOrder {
     }
 }
 
+/// Builds a keepalive's answer that orders a replay.
 fn alive_and_owes() -> CallAnswer {
     CallAnswer::Alive {
         map_index: LogIndex(10),

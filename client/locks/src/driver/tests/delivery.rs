@@ -1,4 +1,5 @@
-//! The delivery of answers and callbacks. The tests play the master by feeding the driver its messages.
+//! Tests of how the driver, a client session's event loop, delivers answers and callbacks to each lock's listener, such
+//! as the `RawLock` behind a guard. The tests play the lock master by feeding the driver its messages.
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::link::{
@@ -19,7 +20,7 @@ const OWNER: Owner = Owner(5);
 const LOCK: LockId = LockId(1);
 const TASK_ENDS: Request = Request::Bulk(EverywhereKind::OwnerEnded { owner: OWNER });
 
-/// A driver with an open lockspace and a stream to the master of all slots. Its clock stands still.
+/// A driver with an open lockspace and a stream to the master of all slots (shards). Its clock stands still.
 struct Stage {
     driver: Driver,
     session: Session,
@@ -147,6 +148,7 @@ fn convert() -> OperationKind {
     }
 }
 
+/// Returns whether the lock is marked lost and the driver has dropped its reference.
 fn is_forgotten(raw: &Arc<RawLock>) -> bool {
     raw.is_lost() && Arc::strong_count(raw) == 1
 }
@@ -189,7 +191,7 @@ async fn lock_requested_after_its_task_ended_is_kept() {
     let mut stage = Stage::new();
     let before = stage.hold(LOCK, RequestFlags::empty());
     let op = stage.submit(TASK_ENDS, ReplyTo::Ignore);
-    // A pending operation keeps the lock in the machine's book, but its guard must still lose it.
+    // A pending operation keeps the lock in the session's table, but its guard must still lose it.
     stage.operate(convert());
     let after = stage.hold(LockId(2), RequestFlags::empty());
     stage.event(Event::Purged { op, locks: 1 });
