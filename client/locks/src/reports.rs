@@ -1,4 +1,5 @@
-//! Answers a server's queries for this node's holders and glocks.
+//! Answers a lock server's diagnostic queries: which of this client's tasks hold or wait for its glocks (cached cluster
+//! locks), and a dump of those glocks, which takes several queries.
 //!
 //! An answer scans all glocks, so it is built on a blocking thread: the runtime must stay free to renew the lease.
 
@@ -18,7 +19,7 @@ use crate::limits::GLOCKS_QUERIES_MAX;
 use crate::mailbox::TaskSender;
 use crate::session::Shared;
 
-/// An unfinished dump frees its names after this time without a query.
+/// An unfinished dump's list of glock names is freed after this time without a query.
 const DUMP_KEPT: Duration = Duration::from_secs(10);
 
 pub(crate) enum Query {
@@ -50,7 +51,7 @@ pub(crate) fn start(
             }
             let (shared, sender) = (Arc::clone(&shared), sender.clone());
             let answered = spawn_blocking(move || {
-                // If a hook panics, this is dropped, which ends the session.
+                // If one of the program's glock hooks panics, the unwinding drops this sender, which ends the session.
                 let _sender = sender;
                 (answer(&shared, query, &mut dump), dump)
             });

@@ -1,4 +1,5 @@
-//! The state that a session's handles share with its driver: the command queue, limits, ids, counters and the lease.
+//! The state that the program's handles to a lock session share with the session's *driver*, the task that talks to the
+//! servers: the command queue, limits, ids, counters and the lease.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -78,13 +79,15 @@ pub(crate) struct Shared {
     next_ticket: AtomicU64,
     /// The lease's end by the session's clock, in microseconds.
     lease_ends: AtomicU64,
-    /// The session's end, which is later only if it may pause.
+    /// The session's end. It is later than `lease_ends` only for a session that may *pause*: outlive its lease for a
+    /// while, in case a server renews it.
     ends_at: AtomicU64,
     /// The usable length of a lease, in microseconds.
     lease_held: AtomicU64,
     lost: OnceLock<SessionLost>,
     ended: watch::Sender<bool>,
     glocks: Mutex<Vec<Weak<dyn GlockListener>>>,
+    /// The queues of completion and blocking events (ASTs).
     asts: Mutex<Vec<Weak<AstQueue>>>,
     tasks: Mutex<BTreeMap<Owner, Name>>,
     /// Why a server last denied a lockspace.
@@ -215,6 +218,7 @@ impl Session {
 }
 
 impl Shared {
+    /// Records that the driver has taken this many commands from the queue.
     pub(crate) fn taken(&self, commands: usize) {
         self.queued.fetch_sub(commands, Ordering::Relaxed);
     }
@@ -282,7 +286,7 @@ impl Shared {
         self.lost().cloned().unwrap_or_else(unknown)
     }
 
-    /// Returns the error for a lock that is gone, with its session or alone.
+    /// Returns the error for a lock that is gone, whether or not its session has ended too.
     pub(crate) fn gone(&self) -> LockError {
         let lost = self.lost().cloned();
         lost.map_or(LockError::Gone, LockError::SessionLost)
@@ -412,7 +416,7 @@ pub struct ReplayOrder {
 /// Replay orders that the program has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct Replays {
-    /// As many as there are dead sessions, at most.
+    /// Holds at most one order for each dead session.
     waiting: Mutex<BTreeMap<LockspaceId, VecDeque<ReplayOrder>>>,
     changed: Notify,
 }

@@ -1,4 +1,5 @@
-//! The stream to one server: over a plain link if the server offers one, and otherwise over gRPC.
+//! A session's message stream to one lock server: over a *plain link* (frames without HTTP/2) if the server offers one,
+//! and otherwise over gRPC. The session's *driver*, its main task, owns the stream.
 //!
 //! Messages that queue while the transport is busy share the next frame. `reports.rs` answers the server's queries.
 
@@ -38,7 +39,7 @@ pub(crate) struct Stream {
     reader: AbortHandle,
     /// Messages that are not in the outbox yet.
     batch: VecDeque<ToServer>,
-    /// Whether one of them must go with the next flush.
+    /// Whether `batch` holds a message that must not be delayed.
     pub(crate) is_urgent: bool,
 }
 
@@ -92,7 +93,8 @@ impl Stream {
         }
     }
 
-    /// Adds a message to the batch for the next [`Self::flush`]. The session machine limits their number.
+    /// Adds a message to the batch for the next [`Self::flush`]. The session's state machine limits the number of
+    /// messages.
     pub(crate) fn send(&mut self, message: ToServer) {
         self.batch.push_back(message);
         if self.batch.len() >= BATCH_MAX {
@@ -179,7 +181,7 @@ impl Reader {
             while self.deliver(link.message().await?, &mut reporter).await {}
             return Ok(());
         }
-        // Its large future would otherwise be part of every stream's task.
+        // The gRPC call's large future would otherwise be part of every stream's task.
         Box::pin(async {
             let client = LinkClient::new(connection.channel.clone());
             let answer = client

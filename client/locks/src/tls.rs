@@ -1,5 +1,5 @@
-//! Optional TLS. The client verifies servers against the user's certificate authority, and presents its own certificate
-//! if it has one.
+//! Optional TLS for connections to the lock servers, and for the ports on which clients take orders. The client
+//! verifies servers against the user's certificate authority, and presents its own certificate if it has one.
 
 use std::fmt;
 use std::io;
@@ -13,8 +13,8 @@ use tonic::transport::Server;
 
 use crate::error::ConnectError;
 
-/// How often an idle caller is probed, and how long it has to answer. A vanished caller must not tie up a file
-/// descriptor.
+/// The interval at which a port from `listen` pings an idle caller, and the time that the caller has to answer. A
+/// vanished caller must not tie up a file descriptor.
 const PROBE: Duration = Duration::from_secs(30);
 
 /// The certificates for TLS connections to the servers.
@@ -77,8 +77,8 @@ fn unusable(errors: Vec<TlsError>) -> ConnectError {
     ConnectError::Tls { why }
 }
 
-/// Sets up the port of a node or a container fencer. With `tls`, callers must present a certificate from a trusted
-/// authority.
+/// Sets up the gRPC port on which a filesystem node, or the service that fences containers, takes orders. With `tls`,
+/// callers must present a certificate from a trusted authority.
 pub fn listen(
     socket: TcpListener,
     tls: Option<&Tls>,

@@ -48,7 +48,7 @@ pub(crate) struct Traces {
 
 #[derive(Debug, Default)]
 struct All {
-    /// For operations that the driver has not taken yet. A lock has one at a time.
+    /// For operations that the session's driver task has not taken yet. A lock has one operation at a time.
     asked: BTreeMap<LockId, TraceContext>,
     /// For submitted operations without an answer.
     begun: BTreeMap<OpId, TraceContext>,
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_goes_with_its_operation_until_that_is_answered() {
+    fn a_trace_context_is_sent_with_its_operation_until_the_answer_arrives() {
         let traces = Traces::default();
         let trace = TraceContext::new(7, 9).expect("a trace");
         assert!(traces.are_none());

@@ -1,4 +1,5 @@
-//! The configuration of a run, and the expectations by which it is judged.
+//! The configuration of a *run*, in which `dlm workload` has all filesystem nodes do I/O, and the expectations by which
+//! the run is judged. A *scenario* is a file that schedules faults for a run.
 
 use glockwork_proto::node::{Group, PART_PAGES_MAX, Policy, Workload};
 use serde::{Deserialize, Serialize};
@@ -8,9 +9,9 @@ use crate::settings::{PAGE_BYTES, Settings, SettingsError, check_nodes};
 /// Everything needed to repeat a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// The operations.
+    /// Which operations the workload consists of.
     pub group: Group,
-    /// The direct I/O policy.
+    /// How direct I/O takes the locks of its file and of its mapped buffer.
     pub policy: Policy,
     /// The nodes' names, in the order of their indexes.
     pub nodes: Vec<String>,
@@ -92,7 +93,7 @@ impl Config {
         }
     }
 
-    /// Builds the order for the node at `index`. `length_us` is the run's remaining time.
+    /// Builds the workload request for the node at `index`. `length_us` is the run's remaining time.
     #[must_use]
     pub const fn workload(&self, run: u64, index: usize, length_us: u64) -> Workload {
         Workload {
@@ -165,7 +166,7 @@ pub struct Bounds {
     pub aftermath_us: u64,
 }
 
-/// Twice the default lease: one for the session to end after a fault, and one to observe that.
+/// Twice the default lease: one lease for the session to end after a fault, and one to observe that end.
 const AFTERMATH_US: u64 = 10_000_000;
 
 impl Default for Bounds {

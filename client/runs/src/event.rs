@@ -1,4 +1,5 @@
-//! The events of a run: actions on the cluster, and the coordinator's observations.
+//! The events of a workload run: the faults that its coordinator (`dlm workload`) injects into filesystem nodes and
+//! lock servers, their reversal, and what the coordinator observes.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Formats numbers, durations and lists for reports and plots.
+//! Formats numbers, durations and lists for the reports and plots of workload runs.
 
 use crate::config::Config;
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_digits_are_enough() {
+    fn durations_and_large_counts_are_rounded_to_three_digits() {
         for (us, text) in [
             (0, "0"),
             (999, "999 us"),

@@ -1,4 +1,4 @@
-//! One node's results in a run.
+//! One node's results in a workload run, summed over its *lives*: the periods in which it took part, between failures.
 
 use glockwork_proto::node::{INTERVAL_US, Tally, Witnessed};
 use serde::{Deserialize, Serialize};
@@ -19,13 +19,14 @@ pub struct NodeRun {
     pub stall_us: u64,
     /// When that gap began, from the run's start.
     pub stall_at_us: u64,
-    /// The results of the witness task, which takes turns with those of other nodes to check mutual exclusion.
+    /// The results of the node's *witness* task. The witnesses of all nodes take one lock in turn, to check mutual
+    /// exclusion.
     pub witness: Witnessed,
     /// The earliest lives and the last one, at most [`LIVES_MAX`] in all.
     pub lives: Vec<LifeRun>,
     /// How many lives are left out.
     pub lives_dropped: u64,
-    /// Operations in each of the run's intervals; `null` if the node was not running.
+    /// Operations in each of the run's equal time intervals; `null` if the node was not running.
     pub ops_per_interval: Vec<Option<u32>>,
 }
 
@@ -89,7 +90,7 @@ fn kept(lives: &[Life]) -> impl Iterator<Item = &Life> {
     lives[..first].iter().chain(lives.last())
 }
 
-/// Returns the sum of the reported tallies, and the operation count of the lives that reported none.
+/// Returns the sum of the reported statistics, and the operation count of the lives that reported none.
 pub(crate) fn tally(seen: &NodeSeen) -> (Tally, u64) {
     let (mut tally, mut untold) = (Tally::default(), 0);
     for life in &seen.lives {
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_the_sum_of_its_lives() {
+    fn a_nodes_results_are_summed_over_its_lives() {
         let mut first = Life::new(0);
         first.progress(&Progress {
             first: 0,

@@ -1,4 +1,5 @@
-//! The raw data that a coordinator records during a run.
+//! The raw data that the coordinator (`dlm workload`) records during a workload run on the filesystem nodes. Nodes
+//! report their operation counts in *intervals* of 0.1 s.
 
 use glockwork_proto::node::{Errors, INTERVAL_US, Progress, WorkloadResult};
 use serde::{Deserialize, Serialize};
@@ -92,7 +93,8 @@ impl Life {
         }
     }
 
-    /// Records a progress report. Overwrites known intervals, because the last one was incomplete.
+    /// Records a progress report. Overwrites known intervals, because the previous report's last interval was
+    /// incomplete.
     pub fn progress(&mut self, progress: &Progress) {
         let first = usize::try_from(progress.first).unwrap_or(usize::MAX);
         for (number, &ops) in progress.ops.iter().enumerate() {

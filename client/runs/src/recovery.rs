@@ -1,4 +1,5 @@
-//! Measures how long each node paused after an injected fault.
+//! Measures how long each node of a workload run *paused* (completed no operation) after an injected fault. The input
+//! is each node's operation count per time *interval*. A `Trouble` is the period of one fault on one target.
 
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +117,7 @@ mod tests {
     use crate::node::LifeRun;
     use crate::trouble::troubles;
 
+    /// Builds a node from a character per interval: a digit is its operation count, anything else means not running.
     fn node(name: &str, ops: &str, lost: bool) -> NodeRun {
         let ops_per_interval: Vec<Option<u32>> =
             ops.chars().map(|each| each.to_digit(10)).collect();
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_back_after_its_longest_pause() {
+    fn recovery_time_ends_with_the_nodes_longest_pause() {
         let events = [
             Event::of_node(150, EventKind::Cut, "a", ""),
             Event::of_node(500, EventKind::Heal, "a", ""),

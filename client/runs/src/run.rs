@@ -1,4 +1,5 @@
-//! The document of a run.
+//! The *document* of a run of `dlm workload`: the JSON result that is saved, with statistics, events and the verdict.
+//! In a run, all filesystem nodes do I/O while faults may be injected.
 
 use glockwork_proto::node::{Errors, Tally};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ pub const FORMAT: u32 = 1;
 /// The result of a run, as it is saved and as `--json` prints it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// The writer's [`FORMAT`].
+    /// The document's format version: [`FORMAT`] of the program that wrote it.
     pub format: u32,
     pub verdict: Verdict,
     pub config: Config,
@@ -35,7 +36,7 @@ pub struct Run {
     pub events_dropped: u64,
     /// How each node recovered from each fault.
     pub recoveries: Vec<Recovery>,
-    /// The length of an interval in the nodes' timelines.
+    /// The length of the time intervals in which the nodes' operations are counted.
     pub interval_us: u64,
     pub nodes: Vec<NodeRun>,
 }
@@ -45,6 +46,7 @@ pub struct Run {
 pub struct Verdict {
     /// Whether there are no findings.
     pub clean: bool,
+    /// The broken rules, not the injected faults.
     pub faults: Vec<Finding>,
     /// I/O errors on nodes that an injected fault affected.
     pub io_errors_excused: u64,
@@ -71,9 +73,9 @@ pub enum FindingKind {
     NotChecked,
     /// Two nodes held conflicting locks.
     Exclusion,
-    /// I/O failed for no reason.
+    /// I/O failed, and no injected fault explains that.
     IoErrors,
-    /// A session ended for no reason, and all its locks with it.
+    /// A session ended and lost its locks, and no injected fault explains that.
     LocksLost,
     /// A node did nothing for too long.
     Stalled,
@@ -81,7 +83,7 @@ pub enum FindingKind {
     SlowRecovery,
     /// A node did not come back.
     NeverBack,
-    /// A policy deadlocked that promises not to.
+    /// The run deadlocked under a locking policy that promises to prevent that.
     Deadlock,
     /// The expected deadlock did not occur.
     NoDeadlock,

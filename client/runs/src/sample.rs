@@ -1,4 +1,4 @@
-//! Plausible sample runs for tests.
+//! Made-up but plausible results of `dlm workload` runs, as input for the tests of reports, plots and verdicts.
 
 use glockwork_proto::node::{Errors, Policy, Progress, Tally, Witnessed, WorkloadResult};
 
@@ -44,7 +44,7 @@ pub(crate) fn seen(policy: Policy, nodes: usize, seconds: u64) -> Observations {
     }
 }
 
-/// Builds a life. `from` and `to` are in tenths of a second.
+/// Builds a *life*: one uninterrupted period of a node's work. `from` and `to` are in tenths of a second.
 pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     let mut chance = Chance(node * 7 + from + policy as u64 * 100 + 1);
     let pace = match policy {
@@ -138,7 +138,7 @@ pub(crate) fn cut() -> Run {
     Run::of(seen)
 }
 
-/// Builds a run for each policy; `block` deadlocks.
+/// Builds a run for each direct I/O locking policy; `block` deadlocks.
 pub(crate) fn policies() -> Vec<Run> {
     let run = |policy| {
         let mut seen = seen(policy, 4, 20);

@@ -1,4 +1,4 @@
-//! Workload settings, with their defaults and ranges.
+//! The settings of `dlm workload`, which runs I/O on all filesystem nodes, with their defaults and ranges.
 
 use glockwork_proto::node::{
     Group, PART_PAGES_MAX, Policy, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX,
@@ -72,8 +72,8 @@ pub enum SettingsError {
 }
 
 impl Settings {
-    /// The default length. The other defaults are `cross` under `ordered`, two tasks per node, 32 KiB, 50 % reads and
-    /// seed 1.
+    /// The default length. The other defaults are the group `cross`, the policy `ordered`, two tasks per node, 32 KiB,
+    /// 50 % reads and seed 1.
     pub const SECONDS_DEFAULT: u64 = 10;
     const TASKS_DEFAULT: usize = 2;
     const FILES_LEAST_DEFAULT: usize = 6;
@@ -81,7 +81,7 @@ impl Settings {
     const READS_PERCENT_DEFAULT: u8 = 50;
     const SEED_DEFAULT: u64 = 1;
 
-    /// Fills unset values from `other`, for example a command line's from a file.
+    /// Fills unset values from `other`, for example the command line's settings from those in a scenario file.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Summary statistics of a run's operations.
+//! Summary statistics of the I/O operations in a run of `dlm workload`: rates, latencies, locking costs and errors.
 
 use glockwork_proto::node::{Errors, Tally};
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct Summary {
     /// Successful operations.
     pub ops: u64,
-    /// Those of `ops` from lives that ended before reporting their statistics. The fields below exclude them, except
-    /// for `ops_per_s`.
+    /// The operations in `ops` whose node was lost before it reported their statistics. The fields below exclude them,
+    /// except for `ops_per_s`.
     pub ops_untold: u64,
     /// All of `ops`, per second of the run.
     pub ops_per_s: f64,
@@ -27,11 +27,11 @@ pub struct Summary {
     pub trylock_failed: u64,
     /// Times locks were dropped and taken again in order.
     pub lock_cycles: u64,
-    /// The most lock cycles in one operation.
+    /// The highest number of lock cycles in one operation.
     pub lock_cycles_max: u32,
     /// Operations that used a bounce buffer.
     pub bounced: u64,
-    /// Operations that reached a bound of their policy and completed by a fallback.
+    /// Operations that reached a limit of their locking policy, such as on retries, and finished on a fallback path.
     pub fallbacks: u64,
     pub interrupted: u64,
     /// Lock operations sent and callbacks received by all tasks, per operation.
@@ -45,7 +45,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarizes a tally. `ops_untold` counts further operations that have no statistics.
+    /// Summarizes the counters that nodes reported. `ops_untold` counts further operations that have no statistics.
     #[must_use]
     pub fn of(tally: &Tally, ops_untold: u64, elapsed_us: u64) -> Self {
         let latency = &tally.latency_us;
@@ -79,7 +79,7 @@ pub(crate) fn ratio(of: f64, to: f64) -> f64 {
     if to > 0.0 { of / to } else { 0.0 }
 }
 
-/// Rounds to `digits` decimal places, to keep noise out of the document.
+/// Rounds to `digits` decimal places, to keep noise out of the saved JSON.
 pub(crate) fn rounded(value: f64, digits: i32) -> f64 {
     let scale = 10_f64.powi(digits);
     (value * scale).round() / scale

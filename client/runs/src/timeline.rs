@@ -1,4 +1,5 @@
-//! Merges a node's lives into one time series of operations.
+//! Builds each node's time series of operation counts for a workload run, and finds the gaps in it. A node reports
+//! counts per *interval* of 0.1 s, separately for each *life*: a period of work between failures.
 
 use glockwork_proto::node::INTERVAL_US;
 
@@ -29,6 +30,7 @@ fn first(life: &Life) -> usize {
     usize::try_from(first).map_or(LIFE_INTERVALS_MAX, |first| first.min(LIFE_INTERVALS_MAX))
 }
 
+/// Adds up the node's lives at the reported resolution.
 fn fine(node: &NodeSeen, intervals: usize) -> Line {
     let mut line = vec![None; intervals];
     for life in &node.lives {
@@ -39,6 +41,7 @@ fn fine(node: &NodeSeen, intervals: usize) -> Line {
     line
 }
 
+/// Merges every `each` intervals into one.
 fn coarse(line: &[Option<u32>], each: usize) -> Line {
     let sum = |part: &[Option<u32>]| part.iter().flatten().copied().reduce(u32::saturating_add);
     line.chunks(each).map(sum).collect()
@@ -125,12 +128,16 @@ mod tests {
             ops: vec![1],
             elapsed_us: 0,
         });
-        assert_eq!(life.ops.len(), 3, "no node makes a life longer than a run");
+        assert_eq!(
+            life.ops.len(),
+            3,
+            "intervals beyond the longest run are ignored"
+        );
     }
 
     proptest! {
         #[test]
-        fn no_operation_gets_lost(
+        fn the_time_series_has_a_bounded_length_and_counts_every_operation(
             lives in prop::collection::vec((0_u64..9_000_000_000, prop::collection::vec(0_u32..100, 0..20)), 0..5),
             elapsed_us in 0_u64..9_000_000_000,
         ) {

@@ -1,4 +1,5 @@
-//! The periods in which injected faults were active on each member.
+//! Derives from a workload run's events the periods in which injected faults were active on each node and server. One
+//! such period is a *trouble*.
 
 use std::fmt;
 
@@ -110,7 +111,7 @@ mod tests {
                 (2, 3, None),
                 (6, 7, Some(7))
             ],
-            "a heal does not release a store; the first restart ends a kill, the second is a fault itself"
+            "a heal does not end a storage stall; the first restart ends a kill, the second is a fault itself"
         );
     }
 }

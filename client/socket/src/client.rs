@@ -1,4 +1,6 @@
-//! The blocking client of the agent's socket. It has no thread, lock or cached connection.
+//! The blocking client through which libdlm calls `dlm agent`, the daemon that holds the locks of this host's programs.
+//! Each call is one connection to the agent's socket; completions and blocking callbacks arrive as events on a pipe per
+//! open lockspace. The client has no thread, lock or cached connection.
 
 use std::io::IoSliceMut;
 use std::mem::MaybeUninit;
@@ -23,7 +25,8 @@ use crate::{DIRECTORY_DEFAULT, DIRECTORY_VARIABLE, EVENT_BYTES, MESSAGE_BYTES_MA
 const AGENT_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The newest sequence number read from each descriptor. `dlm_dispatch` gets no handle to keep it in.
+/// The newest event sequence number read from each pipe, by descriptor, to skip events that a restarted agent repeats.
+/// It is global because libdlm's `dlm_dispatch` gets only a descriptor.
 static NEWEST: [AtomicU64; 1024] = [const { AtomicU64::new(0) }; 1024];
 
 fn newest(events: BorrowedFd<'_>) -> &'static AtomicU64 {
@@ -82,6 +85,7 @@ fn connect(address: &SocketAddrUnix) -> Result<OwnedFd> {
     Ok(socket)
 }
 
+/// Makes a call, and repeats it with the same id if the agent restarts.
 fn persist(directory: &Path, mut call: Call, mut meanwhile: Meanwhile<'_>) -> Result<Answer> {
     let mut id = [0; 8];
     retry_on_intr(|| getrandom(&mut id, GetRandomFlags::empty()))?;
@@ -151,7 +155,7 @@ fn receive(socket: &OwnedFd) -> Result<Option<Answer>> {
         let buffers = &mut [IoSliceMut::new(&mut bytes)];
         net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)
     });
-    // A reply has its length in front, so that none is empty.
+    // A reply has a length prefix and is thus never empty, so 0 bytes mean that the agent has gone.
     let Some(length) = received
         .ok()
         .map(|got| got.bytes)
@@ -220,7 +224,7 @@ impl Handle {
         Ok(persist(&self.directory, call, meanwhile)?.reply)
     }
 
-    /// Closes the pipe. If that was its last copy, waits until the locks are gone.
+    /// Closes the pipe. If no other process has the pipe open, waits until the locks are gone.
     pub fn close(self) {
         drop(self.events);
         let closing = Call {

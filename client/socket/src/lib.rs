@@ -1,11 +1,12 @@
-//! The protocol of the local socket of `dlm agent`, and a blocking client. The socket replaces the device files of the
-//! kernel's dlm.
+//! The protocol of the local socket of `dlm agent` (the daemon that holds the locks of a host's programs), and a
+//! blocking client. The socket replaces the device files of the kernel's dlm.
 //!
-//! - **A call is one connection** (`SOCK_SEQPACKET`) with one [`Call`] and one [`Reply`], or two if it waits. Calls
-//!   share no state, so they work from any thread and after `fork`.
+//! - **A call is one connection** (`SOCK_SEQPACKET`) with one [`Call`] and one [`Reply`], or two replies if the call
+//!   waits for a lock. Calls share no state, so they work from any thread and after `fork`.
 //! - **An open lockspace is a named pipe** that the agent passes to the program. [`Event`]s arrive on it. The locks
 //!   belong to this open file: the agent releases them when its last copy is closed.
-//! - **Both outlast the agent.** A new agent reopens the pipes, and the client repeats a broken call with the same id.
+//! - **Calls and pipes survive a restart of the agent.** A new agent reopens the pipes, and the client repeats a broken
+//!   call with the same id.
 //!
 //! The messages are protocol buffers, so a running program and a newer agent understand each other.
 
@@ -17,12 +18,12 @@ pub use message::{Addresses, Call, Description, Event, Kind, Reply};
 
 /// The directory of the agent's sockets.
 pub const DIRECTORY_DEFAULT: &str = "/run/glockwork";
-/// The variable that names another directory.
+/// The environment variable that names another directory.
 pub const DIRECTORY_VARIABLE: &str = "GLOCKWORK_AGENT";
 /// The name of this socket in the directory.
 pub const SOCKET: &str = "dlm";
 
-/// The most bytes of a call or reply.
+/// The maximum size of a call or reply.
 pub const MESSAGE_BYTES_MAX: usize = 512;
 /// The size of every event in a pipe. It is below `PIPE_BUF`, so concurrent readers get whole events.
 pub const EVENT_BYTES: usize = 128;
@@ -40,5 +41,5 @@ pub const EINPROG: i32 = 0x10003;
 pub const NEW_EXCLUSIVE: u32 = 0x8;
 /// A flag of [`Kind::Release`]: drop the remaining locks instead of failing.
 pub const FORCE: u32 = 0x1;
-/// A flag of [`Kind::Release`]: undo all creations at once.
+/// A flag of [`Kind::Release`]: undo all `Create` calls for the lockspace at once.
 pub const ALL: u32 = 0x2;

@@ -1,4 +1,5 @@
-//! The messages between a program and the agent, as protocol buffers. Never reuse a tag.
+//! The messages between a program that uses libdlm and `dlm agent`, the daemon that holds the locks of this machine's
+//! programs. They are protocol buffers: never reuse a tag. A *handle* is an open lockspace, with a pipe for its events.
 
 use prost::{Enumeration, Message};
 
@@ -14,7 +15,7 @@ pub enum Kind {
     Create = 1,
     /// Opens the lockspace `name`, which the machine has joined.
     Open = 2,
-    /// Undoes one `Create` of `name`. The last one makes the machine leave.
+    /// Undoes one `Create` of `name`. The last one makes the machine leave the lockspace.
     Release = 3,
     /// Waits until the locks of `handle` are gone, if no process has its pipe open.
     Close = 4,
@@ -26,7 +27,8 @@ pub enum Kind {
     BreakDeadlock = 7,
     /// Releases the orphans of `process`, or all if that is 0.
     Purge = 8,
-    /// Returns the session in `handle`, or 0, and the machine's lockspace with the index `lock`, if there is one.
+    /// Returns the agent's session id (0 if it has none) in the reply's `handle`, and the machine's lockspace with the
+    /// index `lock`, if there is one.
     Describe = 9,
 }
 
@@ -129,7 +131,7 @@ pub struct Description {
 /// A completion, or a blocking callback.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Event {
-    /// Grows with each event of the machine.
+    /// Increases with each event that this machine's agent sends.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     /// An agent that was killed may have sent this event already.
@@ -151,15 +153,16 @@ pub struct Event {
     pub status: i32,
     #[prost(uint32, tag = "9")]
     pub flags: u32,
-    /// To be copied into the program's buffer.
+    /// The lock value block, to be copied into the program's buffer.
     #[prost(bytes = "vec", optional, tag = "10")]
     pub value: Option<Vec<u8>>,
+    /// The grant's fencing token.
     #[prost(uint64, tag = "11")]
     pub token: u64,
 }
 
 impl Event {
-    /// Encodes the event for a pipe.
+    /// Encodes the event as a fixed-size record for a pipe.
     ///
     /// # Panics
     /// If its value is longer than [`crate::VALUE_BYTES`].

@@ -1,4 +1,5 @@
-//! Errors in saving or loading a run.
+//! Errors in saving or loading the results of a *run* of `dlm workload`. A run's *document* is its JSON file, and a
+//! *comparison* is a set of runs with different locking policies.
 
 use std::io;
 use std::path::PathBuf;

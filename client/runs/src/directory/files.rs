@@ -1,4 +1,5 @@
-//! The contents of the files in a run's directory.
+//! Builds the files in which the results of a workload run are saved: its JSON document, report, plots and *scenario*
+//! (settings and fault schedule). A *comparison* is a set of runs; `exec` is a run of the user's own program.
 
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +92,7 @@ fn config(config: &Config, scenario: Option<&Scenario>) -> String {
     text + "\n" + &Scenario::of_run(config, actions).to_toml()
 }
 
-/// Serializes to a single line: with a line for each interval the file would be far too long.
+/// Serializes to a single line: with a line for each interval's operation count, the file would be far too long.
 fn json(document: &impl Serialize) -> String {
     serde_json::to_string(document).expect("plain data always serializes") + "\n"
 }

@@ -1,4 +1,5 @@
-//! Loads saved runs.
+//! Loads the saved results of `dlm workload`: the JSON *document* of one run, or the documents of a *comparison* (a set
+//! of runs with different locking policies).
 
 use std::fs::{self, File};
 use std::io::Read;

@@ -1,8 +1,9 @@
-//! Saves and loads runs. Each run has its own directory.
+//! Saves and loads the results of `dlm workload`. Each run has its own directory. A *scenario* holds a run's settings
+//! and fault schedule, and a *policy* is the way in which direct I/O takes its locks.
 //!
 //! ```text
 //! runs/20261201-053000-ordered-cross-seed1/
-//!   run.json       the document
+//!   run.json       the document: all results as JSON
 //!   report.txt     the human-readable report
 //!   config.toml    a scenario that repeats this run, with all defaults filled in
 //!   scenario.toml  the scenario as it was written, if there was one
@@ -134,7 +135,7 @@ fn stamp(unix_s: u64) -> String {
     format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
 }
 
-/// The most directories of one name.
+/// The maximum number of numeric suffixes that are tried for one directory name.
 const SAME_NAME_MAX: u32 = 1_000;
 
 /// A run's directory under its temporary name. Dropping it before it is finished deletes it.

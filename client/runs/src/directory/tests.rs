@@ -1,4 +1,4 @@
-//! Saves and loads run directories, including invalid ones.
+//! Tests of saving and loading the directories that hold the results of workload runs, including invalid directories.
 
 use std::fs;
 
@@ -164,6 +164,7 @@ fn event() -> impl Strategy<Value = Event> {
     )
 }
 
+/// Generates one period of a node's work in a run, from a start to its result or loss.
 fn life() -> impl Strategy<Value = Life> {
     let ops = prop::collection::vec(0_u32..50, 0..100);
     let latencies = prop::collection::vec(any::<u64>(), 0..20);

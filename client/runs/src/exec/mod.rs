@@ -1,4 +1,5 @@
-//! The document of a run of the user's own program (`--exec`), and its verdict.
+//! The saved result and the verdict of `dlm workload --exec`, which runs the user's own program on every node while it
+//! injects faults. The program may fail only if an injected fault explains the failure.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ use crate::verdict::excuse::Excuses;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ExecRun {
-    /// The writer's [`FORMAT`].
+    /// The document's format version: [`FORMAT`] of the program that wrote it.
     pub format: u32,
     /// Whether there are no findings.
     pub clean: bool,
@@ -40,7 +41,7 @@ pub struct Attempt {
     pub to_us: u64,
     /// The exit status as a shell reports it. `None` if the shell was killed too.
     pub status: Option<u8>,
-    /// Whether the coordinator killed the program, at the deadline or after a signal.
+    /// Whether `dlm workload` killed the program, at the deadline or after a signal.
     pub stopped: bool,
     /// Whether the node's session turned out to be over after the program had failed.
     pub session_lost: bool,
@@ -63,7 +64,7 @@ impl Attempt {
 }
 
 impl ExecRun {
-    /// Builds and judges the document. `attempts` must be ordered like the field.
+    /// Builds and judges the document. `attempts` must be sorted by node, then by time.
     #[must_use]
     pub fn of(
         command: &str,

@@ -1,4 +1,5 @@
-//! Verdicts on made-up runs of a program.
+//! Tests of the verdict of `dlm workload --exec`, which runs the user's program on every node under injected faults.
+//! The runs are made up. An *attempt* is one start of the program on one node.
 
 use super::*;
 use crate::{EventKind, Settings, directory, report};
@@ -29,7 +30,7 @@ fn judged(target: &str, rows: &[Row]) -> ExecRun {
 }
 
 #[test]
-fn a_program_may_fail_only_with_a_session_that_a_fault_ended() {
+fn a_program_may_fail_only_if_a_fault_ended_its_nodes_session() {
     let (lost, again) = ((0, 9, None, true), (17, 30, Some(0), false));
     assert!(judged("a", &[lost, again]).clean);
     assert!(judged("b", &[(0, 30, Some(0), false)]).clean);

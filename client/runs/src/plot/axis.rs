@@ -1,4 +1,4 @@
-//! Maps values to pixels, and chooses an axis's tick marks.
+//! A plot's axis: maps values to pixels, and chooses the tick marks.
 
 /// A linear or logarithmic axis.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,4 +1,5 @@
-//! Bar charts: a row for each node or policy, and a column with its own scale for each metric.
+//! Bar charts of workload runs: a row for each node or locking policy, and a column with its own scale for each metric.
+//! In a *lock cycle* a task retakes its locks in order; a *fallback* is an operation that hit a limit of its policy.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
@@ -7,6 +8,7 @@ use super::style::{AXIS, INK, Look, NOTHING, PALE_INK, SMALL, TEXT, width};
 use crate::humanize::short;
 use crate::run::Run;
 
+// The height of a row and of its bar, and the maximum width of its name, in pixels.
 const ROW: f64 = 30.;
 const BAR: f64 = 16.;
 const NAME_MAX: f64 = 150.;

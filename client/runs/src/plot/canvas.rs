@@ -1,4 +1,5 @@
-//! A canvas with fractional pixel coordinates, which plotters lacks.
+//! The canvas on which plots are drawn. It collects shapes with fractional pixel coordinates, which the `plotters`
+//! crate lacks, and writes them as SVG.
 
 use plotters::backend::DrawingBackend;
 use plotters::prelude::{Color, IntoFont, RGBColor, SVGBackend, ShapeStyle};
@@ -9,7 +10,7 @@ use super::style::{Look, PAPER, TEXT};
 
 /// SVG units per pixel.
 const PARTS: f64 = 16.;
-/// plotters treats a font's size as its line height.
+/// The ratio of line height to font size. `plotters` treats a font's size as its line height.
 const LINE_OF_FONT: f64 = 1.24;
 
 /// A position in pixels from the upper left.
@@ -32,7 +33,7 @@ pub(super) struct Drawing {
     pub(super) svg: String,
 }
 
-/// Later shapes cover earlier ones.
+/// A filled polygon with its opacity, a line with its width, or a text. Later shapes cover earlier ones.
 #[derive(Clone, Debug)]
 pub(super) enum Shape {
     Area(Vec<Point>, RGBColor, f64),
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn dashes_go_on_around_corners() {
+    fn a_dash_pattern_continues_around_corners() {
         let mut canvas = Canvas::new("", 10., 10.);
         canvas.dashes(&[(0., 0.), (3., 0.), (3., 3.), (3., 3.)], INK, 1., (2., 1.));
         let paths: Vec<Vec<Point>> = canvas

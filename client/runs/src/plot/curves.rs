@@ -1,4 +1,4 @@
-//! Line charts of a metric against a size, such as the number of nodes.
+//! Line charts of a benchmark's metric against a size, such as the number of nodes.
 
 use super::Picture;
 use super::axis::{Axis, round_up};
@@ -85,6 +85,7 @@ impl Curves {
     }
 }
 
+/// Returns the smallest and the largest value. The latter is at least 1.
 fn ends(values: impl Iterator<Item = f64> + Clone) -> (f64, f64) {
     let least = values.clone().fold(f64::INFINITY, f64::min);
     let most = values.fold(1., f64::max);

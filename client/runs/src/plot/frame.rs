@@ -1,4 +1,4 @@
-//! The parts that all plots share: title, workload description, axes and labels.
+//! The parts that all plots of workload runs share: title, workload description, axes and labels. Sizes are in pixels.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Text};
@@ -31,7 +31,7 @@ fn what(config: &Config) -> String {
     format!("{}: {}", config.group, workload(config))
 }
 
-/// Describes the workload with its policy.
+/// Describes the workload with its locking policy.
 pub(super) fn what_one(run: &Run) -> String {
     format!("{}, {}", run.config.policy, what(&run.config))
 }

@@ -1,4 +1,5 @@
-//! Places event labels above the plot, without overlaps.
+//! Places the labels of a workload run's events, such as injected faults, in a strip (the *lane*) above a time plot,
+//! without overlaps.
 
 use super::style::{SMALL, width};
 use crate::event::{Event, EventKind};
@@ -6,7 +7,7 @@ use crate::humanize::clipped;
 
 /// The height of a line of labels.
 pub(super) const LINE: f64 = 15.;
-/// The most lines. Labels that do not fit are only counted.
+/// The maximum number of lines. Labels that do not fit are only counted.
 const LINES_MAX: usize = 8;
 /// The gap between a label and its event's line, and between labels.
 const GAP: f64 = 4.;
@@ -22,7 +23,7 @@ pub(super) struct Label {
     pub(super) x: f64,
     /// Which line, from the top.
     pub(super) line: usize,
-    /// Whether it is to the left of its event.
+    /// Whether the label is to the left of its event.
     pub(super) left: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Cumulative latency distributions. Both axes are logarithmic, so that the tail is as visible as the median.
+//! Plots the cumulative latency distributions of workload runs. Both axes are logarithmic, so that the tail is as
+//! visible as the median.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};

@@ -1,4 +1,5 @@
-//! SVG and PNG plots: one run by node, several runs by policy, and metrics against cluster size.
+//! SVG and PNG plots of the results of `dlm workload`: one run by node, several runs by locking policy, and metrics
+//! against cluster size.
 
 mod axis;
 mod bars;
@@ -52,7 +53,7 @@ impl Picture {
     }
 }
 
-/// Plots a run's throughput over time, latencies and costs, by node.
+/// Plots a run's throughput over time, latencies and costs (such as retries), by node.
 #[must_use]
 pub fn run(run: &Run) -> [Picture; 3] {
     named([

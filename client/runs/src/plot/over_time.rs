@@ -1,4 +1,5 @@
-//! Operations per second over time: a row for each node or policy under one time axis, with the events above them.
+//! Plots a workload run's operations per second over time: a row for each node or locking policy under one time axis.
+//! The labels of events, such as injected faults, are in a strip above the rows (the *lane*).
 
 use super::axis::{Axis, round_up};
 use super::canvas::{Canvas, Drawing, Point, Text};
@@ -61,6 +62,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     Plot::new(&rows, &events, elapsed_us.unwrap_or_default()).draw(title, &below)
 }
 
+/// Returns the events that are actions on the cluster rather than observations.
 fn done(events: &[Event]) -> impl Iterator<Item = &Event> {
     events.iter().filter(|event| event.kind.is_done())
 }
@@ -83,7 +85,7 @@ fn sum(run: &Run) -> Vec<Option<u64>> {
     (0..longest.unwrap_or(0)).map(of).collect()
 }
 
-/// The minimum width of a step, in pixels.
+/// The minimum width of a step in a row's staircase line, in pixels.
 const STEP: f64 = 2.;
 /// The gap between rows.
 const GAP: f64 = 16.;
@@ -91,14 +93,14 @@ const NAME_MAX: f64 = 150.;
 
 pub(super) struct Row<'r> {
     pub(super) name: String,
-    /// Below the name.
+    /// The text below the name.
     pub(super) about: String,
     pub(super) look: Look,
     pub(super) interval_us: u64,
     pub(super) ops: Vec<Option<u64>>,
     /// The faults injected into this row's node.
     pub(super) troubles: Vec<&'r Trouble>,
-    /// The events whose lines go through it.
+    /// The events whose lines go through this row.
     pub(super) events: Vec<&'r Event>,
     /// The label for periods in which the node or run was not running.
     pub(super) nothing: String,
@@ -116,6 +118,7 @@ pub(super) struct Plot<'r> {
     /// The left and right edges of the rows.
     sides: (f64, f64),
     steps: Vec<Vec<Step>>,
+    /// The top of each row's scale, in operations per second.
     most: f64,
 }
 
@@ -230,6 +233,7 @@ impl<'r> Plot<'r> {
         }
     }
 
+    /// Draws a row's foreground: its data, and the labels of its gaps.
     fn front(
         &self,
         canvas: &mut Canvas,

@@ -1,5 +1,4 @@
-//! Renders a drawing as PNG, for viewers without SVG. The font is embedded, so the picture is the same on every
-//! machine.
+//! Renders a plot as PNG, for viewers without SVG. The font is embedded, so the picture is the same on every machine.
 
 use plotters::style::RGBColor;
 use tiny_skia::{Color, FillRule, LineJoin, Paint, PathBuilder, Pixmap, Shader, Stroke, Transform};
@@ -112,6 +111,7 @@ fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
 struct Outline {
     path: PathBuilder,
     at: (f32, f32),
+    /// Pixels per font unit.
     each: f32,
 }
 

@@ -1,5 +1,5 @@
-//! Colours and sizes. The colours follow Okabe and Ito's palette for colour-blind readers, without its yellow, which is
-//! invisible on white.
+//! Colours and sizes in the plots of workload runs. The colours follow Okabe and Ito's palette for colour-blind
+//! readers, without its yellow, which is invisible on white.
 
 use glockwork_proto::node::Policy;
 use plotters::style::RGBColor;
@@ -51,7 +51,7 @@ impl Look {
         }
     }
 
-    /// Returns a policy's style, which is the same in all pictures.
+    /// Returns a locking policy's style, which is the same in all pictures.
     pub(super) const fn of_policy(policy: Policy) -> Self {
         let color = match policy {
             Policy::Block => INK,
@@ -63,7 +63,7 @@ impl Look {
     }
 }
 
-/// Returns the colour of an event's label.
+/// Returns the colour of an event's label: vermilion for a fault, green for a fault's end, and black otherwise.
 pub(super) const fn of_event(kind: EventKind) -> RGBColor {
     if kind.hurts() && !matches!(kind, EventKind::Restart) {
         VERMILION

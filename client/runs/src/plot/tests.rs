@@ -1,5 +1,5 @@
-//! Checks that plots are valid XML with the expected elements. To inspect them by eye, set `GLOCKWORK_PICTURES` to an
-//! output directory.
+//! Checks that the plots of workload runs are valid XML with the expected elements. To inspect them by eye, set
+//! `GLOCKWORK_PICTURES` to an output directory.
 
 use glockwork_proto::node::Policy;
 use roxmltree::Document;
@@ -74,7 +74,7 @@ fn operations_over_time_have_rows_gaps_and_events() {
 }
 
 #[test]
-fn latencies_have_a_curve_for_each_and_one_for_all() {
+fn the_latency_plot_has_a_curve_for_each_node_and_one_for_all_nodes() {
     let [_, latency, _] = run(&sample::cut());
     let texts = texts(latency.svg());
     for wanted in [
@@ -91,7 +91,7 @@ fn latencies_have_a_curve_for_each_and_one_for_all() {
     assert_eq!(
         count(latency.svg(), "polyline", "#0072B2"),
         2,
-        "a curve and its mark"
+        "node1's curve and its sample in the legend"
     );
 }
 
@@ -178,7 +178,7 @@ fn put(name: &str, pictures: &[Picture]) {
 }
 
 #[test]
-fn curves_have_their_names_and_round_marks() {
+fn a_line_chart_has_a_legend_and_round_tick_labels() {
     let curves = Curves {
         name: "curves",
         title: "Locks a second".into(),

@@ -1,4 +1,5 @@
-//! The report's sections on events, recoveries and deadlocks.
+//! The sections of a workload run's text report that list its events (such as injected faults), how long the nodes took
+//! to recover from each fault, and any deadlock.
 
 use super::table::{Table, cut};
 use crate::event::Event;
@@ -6,9 +7,9 @@ use crate::humanize::{at, clipped, counted, listed, ms};
 use crate::recovery::Recovery;
 use crate::run::Run;
 
-/// The most events or recoveries that are listed.
+/// The maximum number of events or recoveries that are listed.
 const LISTED_MAX: usize = 40;
-/// The most characters shown of an event's targets and of its text.
+/// The maximum displayed length of an event's targets and of its text.
 const WHOM_MAX: usize = 28;
 const TEXT_MAX: usize = 44;
 

@@ -1,5 +1,5 @@
-//! Text reports: two tables, the events and a summary. Lines are at most [`COLUMNS_MAX`] wide, unless a name or an
-//! error message is too long.
+//! The text reports of `dlm workload`: a table of results, a table of locking costs, the events and a summary. Lines
+//! are at most [`COLUMNS_MAX`] wide, unless a name or an error message is too long.
 
 mod events;
 mod sentences;
@@ -19,6 +19,7 @@ use crate::summary::Summary;
 /// How wide a report is.
 pub const COLUMNS_MAX: usize = 100;
 
+/// The two-line column heads of the results table. A *stall* is the longest gap between a node's operations.
 const DONE: [[&str; 2]; 12] = [
     ["", ""],
     ["", "ops"],
@@ -34,6 +35,8 @@ const DONE: [[&str; 2]; 12] = [
     ["I/O", "errors"],
 ];
 
+/// The column heads of the costs table. In a *lock cycle* a task drops its locks and retakes them in order. *Turns* are
+/// the grants to the *witness* tasks, which take one lock in turn to check mutual exclusion.
 const COST: [[&str; 2]; 10] = [
     ["", ""],
     ["", "retries"],
@@ -125,7 +128,7 @@ pub fn comparison(runs: &[Run]) -> String {
     text
 }
 
-/// Names each run after its policy, and numbers runs that share one.
+/// Names each run after its locking policy, and numbers runs that share one.
 fn names(runs: &[Run]) -> Vec<String> {
     let of = |run: &Run| run.config.policy;
     let name = |(number, run): (usize, &Run)| {
@@ -240,10 +243,10 @@ fn wrapped(sentence: &str) -> String {
     text
 }
 
-/// Keeps the output of four nodes on one screen.
+/// The lines of output that are shown per start of the program, so that the output of four nodes fits on one screen.
 const LINES_SHOWN_MAX: usize = 10;
 
-/// Formats the report of a program's run, with the last lines of each attempt's output.
+/// Formats the report of a run of the user's program (`--exec`), with the last lines of output of each start.
 #[must_use]
 pub fn exec(run: &ExecRun) -> String {
     exec_with_lines(run, LINES_SHOWN_MAX)

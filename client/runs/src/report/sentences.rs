@@ -1,4 +1,5 @@
-//! The sentences that summarize a report.
+//! The summary at the end of a workload run's text report: how the direct I/O locking policy performed, which errors
+//! are *excused* because an injected fault explains them, and the verdict.
 
 use glockwork_proto::node::Policy;
 

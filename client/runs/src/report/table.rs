@@ -1,4 +1,4 @@
-//! Tables: a line for each node or policy, a column for each number.
+//! The text tables in a workload run's report: a line for each node or locking policy, a column for each number.
 
 use std::fmt::Write;
 

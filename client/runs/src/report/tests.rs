@@ -1,4 +1,4 @@
-//! Tests of the text reports.
+//! Tests of the text reports of `dlm workload`, on made-up runs.
 
 use glockwork_proto::node::{Errors, Policy};
 
@@ -14,7 +14,7 @@ fn widest(text: &str) -> usize {
 }
 
 #[test]
-fn a_run_has_tables_events_and_sentences() {
+fn a_report_has_tables_events_and_a_summary() {
     let text = run(&sample::cut());
     for wanted in [
         "cross under ordered, scenario node-cut\n3 nodes of 2 tasks, 6 files, I/O of 32 KiB, 50 % reads, seed 1\n",
@@ -34,7 +34,7 @@ fn a_run_has_tables_events_and_sentences() {
 }
 
 #[test]
-fn runs_are_compared_in_a_line_each() {
+fn a_comparison_has_one_row_per_run_in_each_table() {
     let runs = sample::policies();
     let text = comparison(&runs);
     for policy in Policy::ALL {
@@ -71,7 +71,7 @@ fn a_run_that_deadlocked_is_not_called_clean() {
 }
 
 #[test]
-fn the_largest_numbers_fit() {
+fn huge_numbers_and_long_names_fit_the_reports_width() {
     let mut seen = sample::seen(Policy::Ordered, 16, 20);
     for (number, node) in seen.nodes.iter_mut().enumerate() {
         node.name = format!("a-node-with-a-long-name-{number}");

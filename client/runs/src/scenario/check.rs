@@ -1,4 +1,5 @@
-//! Reads a scenario file, and reports all its mistakes at once.
+//! Reads and validates a *scenario*: a TOML file with a workload's settings and a schedule of faults to inject. Reports
+//! all mistakes in the file at once.
 
 use std::path::Path;
 
@@ -319,7 +320,7 @@ fn undoes(action: &Action, before: &Action) -> bool {
     (by == Some(action.verb) || rolling) && action.target.covers(&before.target)
 }
 
-/// Returns whether both actions apply the same verb to a common member.
+/// Returns whether both actions apply the same verb to a common node or server.
 fn is_same(one: &Action, other: &Action) -> bool {
     let common = one.target.covers(&other.target) || other.target.covers(&one.target);
     one.verb.name() == other.verb.name() && common

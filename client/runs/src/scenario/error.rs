@@ -1,4 +1,5 @@
-//! Errors in scenario files. They are collected, so that the user sees all of them at once.
+//! Errors in *scenario* files, which hold a workload's settings and a schedule of faults to inject. The errors are
+//! collected, so that the user sees all of them at once.
 
 use std::fmt;
 use std::ops::Range;
@@ -68,6 +69,7 @@ impl std::error::Error for ScenarioError {}
 
 /// The mistakes found so far, and the scenario's text.
 pub(super) struct Mistakes<'t> {
+    /// The file's name for messages.
     pub(super) shown: &'t str,
     pub(super) text: &'t str,
     found: Vec<Mistake>,

@@ -1,5 +1,5 @@
-//! The TOML structure of a scenario file: as it is read, before its values are validated, and as it is written to
-//! repeat a run.
+//! The TOML structure of a *scenario* file (a workload's settings and a schedule of faults to inject): as it is read,
+//! before its values are validated, and as it is written to repeat a run.
 
 use glockwork_proto::text_file;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,7 @@ pub(super) struct Expected {
     pub(super) recovery: Text,
 }
 
+/// One `[[at]]` entry: an action and its time.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Timed {

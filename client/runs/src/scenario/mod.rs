@@ -1,4 +1,5 @@
-//! A scenario is a TOML file with a workload, the faults to inject while it runs, and the expected outcome.
+//! A scenario is a TOML file with a workload, the faults to inject while it runs, and the expected outcome. `dlm
+//! workload` runs it on a cluster, whose *members* are the filesystem nodes and the lock servers.
 //!
 //! ```toml
 //! [workload]                 # all optional; command-line flags take precedence
@@ -80,14 +81,15 @@ pub struct Action {
     pub at_us: u64,
     pub verb: Verb,
     pub target: Target,
-    /// The indexes of the actions that this one undoes. It applies to the members that they chose.
+    /// The indexes of the actions that this one undoes. It applies to the members that those actions affected.
     pub undoes: Vec<usize>,
     /// The line in the file, or 0 if there is none.
     pub line: usize,
 }
 
 impl Scenario {
-    /// Checks that all actions fit into a run of `seconds`. Parsing has already checked the file's own length.
+    /// Checks that all actions fit into a run of `seconds`. Parsing has already checked this for the `seconds` in the
+    /// file.
     ///
     /// # Errors
     /// [`ScenarioError`] with the actions that are too late.

@@ -1,4 +1,5 @@
-//! The targets of a scenario's actions.
+//! The targets of the actions in a *scenario*, a workload's schedule of faults to inject. A cluster's *members* are its
+//! filesystem nodes and its lock servers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -50,7 +51,7 @@ impl Target {
         matches!(self, Self::Nodes | Self::Servers | Self::Everything)
     }
 
-    /// Returns whether this target includes `other`, so that undoing a fault here also undoes it there.
+    /// Returns whether this target includes `other`, so that undoing a fault on this target also undoes it on `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         match self {

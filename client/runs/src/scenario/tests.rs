@@ -1,4 +1,4 @@
-//! Parses valid and invalid scenarios.
+//! Tests of the parser of *scenarios*: TOML files with a workload's settings and a schedule of faults to inject.
 
 use std::path::Path;
 
@@ -13,6 +13,7 @@ fn parse(text: &str) -> Scenario {
     Scenario::parse("dir/a.toml", text).unwrap_or_else(|error| panic!("{error}"))
 }
 
+/// Formats each action as its time, verb, target, and the indexes of the actions that it undoes.
 fn brief(scenario: &Scenario) -> Vec<String> {
     let actions = scenario.actions.iter().map(|action| {
         let at = units::shown(action.at_us);
@@ -368,7 +369,7 @@ fn the_scenarios_of_the_deployment_fit_its_cluster() {
 }
 
 #[test]
-fn a_file_that_was_saved_wrongly_is_refused_with_the_cause() {
+fn an_empty_or_badly_encoded_file_is_refused_with_the_cause() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for (bytes, cause) in [
         (&b""[..], "is empty"),

@@ -1,4 +1,4 @@
-//! Durations and sizes in scenario files.
+//! Parses and formats the durations and sizes in *scenario* files (a workload's settings and fault schedule).
 
 use glockwork_views::duration::{UNITS, parse_us};
 

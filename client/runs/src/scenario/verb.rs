@@ -1,4 +1,5 @@
-//! The kinds of action in a scenario.
+//! The kinds of action in a *scenario*, a workload's fault schedule: each injects or undoes a fault on a filesystem
+//! node or a lock server.
 
 use std::fmt;
 
@@ -22,7 +23,7 @@ pub enum Verb {
     Kill,
     /// Starts the target, after a shutdown if it is running.
     Restart,
-    /// Restarts the members one at a time, each after the previous one has recovered.
+    /// Restarts the targeted nodes or servers one at a time, each after the previous one has recovered.
     RestartRolling,
     /// Stops the target's process.
     Pause,
@@ -123,7 +124,8 @@ impl Verb {
         }
     }
 
-    /// Returns the faults of which one must be active for this verb, for error messages. A restart needs none.
+    /// Names the faults that this verb undoes, for the error message if none is active. A restart needs no active
+    /// fault.
     pub(crate) const fn needs(self) -> Option<&'static str> {
         match self {
             Self::Heal => Some("cut or slow"),

@@ -1,4 +1,6 @@
-//! Decides whether a node's loss is excused: by a fault injected into the node, or by a lost majority of servers.
+//! Decides, for the verdict on a workload run, whether a node's errors or lost session are *excused*: explained by a
+//! fault that was injected into the node, or by faults that left the lock servers without a majority. A `Trouble` is
+//! the period of one fault on one node or server. A fault's *aftermath* is a grace period after it was undone.
 
 use std::cmp::Reverse;
 
@@ -45,7 +47,7 @@ impl<'r> Excuses<'r> {
         failures.any(|one| (one.from_us..=one.to_us.unwrap_or(u64::MAX)).contains(&at_us))
     }
 
-    /// Returns when a fault of any member was last undone, up to that time.
+    /// Returns when a fault of any node or server was last undone, up to `until_us`.
     pub(crate) fn last_undone_us(&self, until_us: u64) -> Option<u64> {
         let ends = self.troubles.iter().filter_map(|one| one.to_us);
         ends.filter(|&to_us| to_us <= until_us).max()

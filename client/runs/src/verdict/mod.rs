@@ -1,15 +1,16 @@
-//! Judges a run.
+//! Judges a run of `dlm workload`, in which all nodes do I/O while faults may be injected. The run is *clean* if it
+//! breaks none of these rules. The *bounds* are time limits from its configuration.
 //!
 //! | rule | violation |
 //! |---|---|
 //! | data | a page had wrong contents during or after the run, or the data was not verified |
-//! | exclusion | a node that held a lock found another holder, or a later token |
+//! | exclusion | a node that held a lock found another holder, or a later fencing token |
 //! | I/O | an error on a node without an injected fault. A node that is cut off gets EIO by design, which is excused |
 //! | locks | a session ended although its node had no fault and a majority of servers was up |
 //! | stalls | a node without a fault completed no operation for longer than the bound |
 //! | recovery | a node took longer than the bound to resume after its fault was undone |
 //! | return | a node is missing at the end although all its faults were undone |
-//! | deadlock | a policy deadlocked that promises not to, or an expected deadlock did not occur |
+//! | deadlock | a deadlock under a locking policy other than `block`, or an expected deadlock did not occur |
 
 pub(crate) mod excuse;
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Table-driven tests of the verdicts of synthetic runs.
+//! Tests of the verdict on made-up workload runs. A *finding* is a broken rule; an error is *excused*, and no finding,
+//! if an injected fault explains it. A *life* is one uninterrupted period of a node's work.
 
 use glockwork_proto::node::{Progress, Tally, Witnessed, WorkloadResult};
 
@@ -248,7 +249,7 @@ fn session_loss_is_excused_only_by_a_fault_that_explains_it() {
 }
 
 #[test]
-fn a_loss_that_is_seen_late_counts_from_the_nodes_last_report() {
+fn a_session_loss_that_is_observed_late_is_dated_from_the_nodes_last_report() {
     let seen_late = |heard_s: u64| {
         verdict(move |seen| {
             seen.events = vec![
@@ -264,7 +265,7 @@ fn a_loss_that_is_seen_late_counts_from_the_nodes_last_report() {
 }
 
 #[test]
-fn without_a_majority_errors_are_excused_too() {
+fn io_errors_are_excused_if_the_servers_had_no_majority() {
     let verdict = verdict(|seen| {
         of_node1(seen, |told| told.tally.io_errors = errors(3));
         let mut all = Event::of_all(5 * SECOND, Kill, "");
@@ -296,7 +297,7 @@ fn missing_node_is_a_finding_only_if_no_fault_keeps_it_away() {
 }
 
 #[test]
-fn stalls_and_recoveries_have_bounds() {
+fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
     let stalled = |most, events: Vec<Event>| {
         verdict(move |seen| {
             of_node1(seen, |told| {

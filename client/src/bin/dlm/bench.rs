@@ -1,4 +1,5 @@
-//! `dlm bench`: runs [`glockwork_bench`] and prints its result.
+//! `dlm bench`: runs the lock benchmarks of [`glockwork_bench`] and prints their results. A *scenario* is one
+//! benchmark, a *pair* is a lock and its unlock, and the *echo* is a bare gRPC service that serves as the baseline.
 
 use std::fmt;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `dlm caches`.
+//! `dlm caches`: lists each node's cache of glocks (cluster locks that a node keeps after use), with its hit rate. A
+//! *silent* session is one that did not answer the query in time.
 
 use std::fmt::Write;
 
@@ -100,7 +101,7 @@ fn text(all: &Caches) -> String {
     text
 }
 
-/// Formats a fraction as a percentage. Rounds down, so that only a whole shows as 100 %.
+/// Formats a fraction as a percentage. Rounds down, so that only exactly 1 shows as 100 %.
 pub(crate) fn percent(part: Option<f64>) -> String {
     part.map_or_else(
         || "-".to_owned(),

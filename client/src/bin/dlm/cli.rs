@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line of `dlm`, the tool that runs commands under cluster locks, and inspects and manages the cluster.
 
 use std::path::PathBuf;
 
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_of_the_agent_are_usage_errors() {
+    fn invalid_agent_options_are_usage_errors() {
         for [flag, value] in [
             ["--allow", "root"],
             ["--allow", "no such user=jobs"],

@@ -1,4 +1,4 @@
-//! Durations on the command line and in messages.
+//! Parses the durations on the command line of `dlm`, and converts them to microseconds.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The command's errors, each with a one-line message, and their exit statuses.
+//! The errors of all `dlm` subcommands, each with a one-line message, and their exit statuses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,6 +27,7 @@ pub(crate) enum CommandError {
     Unreachable { tried: Tried },
     #[error(transparent)]
     Inspect(InspectError),
+    /// The listener of the container fencer (`dlm fence agent`) has failed.
     #[error(transparent)]
     Agent(#[from] AgentDoorError),
     #[error(
@@ -34,6 +35,7 @@ pub(crate) enum CommandError {
          --tls-cert and --tls-key, or allow it with --insecure"
     )]
     PlainAgent { listen: SocketAddr },
+    /// `dlm agent`, the daemon that holds this machine's locks, has failed.
     #[error(transparent)]
     Machine(#[from] dlm_agent::AgentError),
     #[error("{}", dlm_core::visible(&format!("{:#}", .0)))]
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_benchmarks_errors_have_the_commands_advice_and_exit_statuses() {
+    fn benchmark_errors_convert_with_their_advice_and_exit_status() {
         let (what, program) = ("memory".into(), "dlm-server".into());
         let source = io::ErrorKind::NotFound.into();
         for (error, end, status) in [

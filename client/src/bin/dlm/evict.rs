@@ -1,4 +1,4 @@
-//! `dlm evict`.
+//! `dlm evict`: declares a session dead by hand. The cluster then fences it and releases its locks.
 
 use clap::Args;
 use dlm_admin::inspect;

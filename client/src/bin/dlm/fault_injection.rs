@@ -1,4 +1,5 @@
-//! `dlm fault`: injects, lists and heals network faults.
+//! `dlm fault`: injects, lists and heals network faults on the links between *members* (lock servers and sessions), for
+//! tests.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_each_direction() {
+    fn the_fault_list_has_a_line_for_each_faulty_direction() {
         let faults = [
             ActiveFault {
                 from: "1".into(),

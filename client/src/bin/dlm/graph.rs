@@ -1,4 +1,4 @@
-//! `dlm graph`.
+//! `dlm graph`: fetches the cluster's wait-for graph, filters it, and prints it as text, JSON, Graphviz or SVG.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
@@ -84,6 +84,7 @@ enum Format {
     Svg,
 }
 
+/// A filtered graph, with what the servers left out of it because of its size, and a warning for each stalled node.
 struct PartialGraph {
     graph: GraphSnapshot,
     left_out: LeftOut,
@@ -138,8 +139,8 @@ impl GraphArguments {
         if self.json { Format::Json } else { self.format }
     }
 
-    /// Fetches the graph. Tries without the pattern first, because a deadlock on a matching resource also involves
-    /// others.
+    /// Fetches the graph. Tries without the `--resource` pattern first, because a deadlock on a matching resource also
+    /// involves other resources.
     async fn ask(&self, servers: &Servers) -> Result<(GraphSnapshot, LeftOut), InspectError> {
         let mut query = GraphQuery::default();
         query.lockspace.clone_from(&self.lockspace);

@@ -1,4 +1,4 @@
-//! `dlm health`.
+//! `dlm health`: runs the gRPC health check against lock servers, a node or a container fencer (`dlm fence agent`).
 
 use std::time::Duration;
 

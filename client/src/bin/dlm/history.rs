@@ -1,4 +1,5 @@
-//! `dlm history`.
+//! `dlm history`: prints the recent lock events of one resource, from the server that is its master. Resources are
+//! hashed into *slots*; each slot has one master, and an *epoch* that grows when its master changes.
 
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
@@ -36,7 +37,8 @@ resources. It has no events from before it took over a resource's slot.
 Example: show the events of a file's lock
   dlm history volume 'inode 0x102ab'";
 
-/// The resources that the argument may name, most likely first. Never empty.
+/// The resources that the argument may name, most likely first. Never empty. There can be several, because the text may
+/// be a literal name or the displayed form of one.
 #[derive(Clone, Debug)]
 struct Candidates(Vec<ResourceName>);
 
@@ -101,7 +103,8 @@ pub(crate) async fn run(
     output::write(None, &rendered)
 }
 
-/// Fetches the history of the first candidate that has events of its own, or else of the first candidate.
+/// Fetches the history of the first candidate that has lock events (not just events of its slot), or else of the first
+/// candidate.
 async fn find(
     servers: &Servers,
     arguments: &HistoryArguments,

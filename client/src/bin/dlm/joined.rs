@@ -1,4 +1,5 @@
-//! Tracks this process's sessions, so that it can close them cleanly however its work is interrupted.
+//! Tracks the lock sessions that a `dlm` command has begun, so that the command can close them cleanly however its work
+//! is interrupted.
 //!
 //! An abandoned session keeps its locks and queue positions until its lease expires, and is then fenced.
 
@@ -33,7 +34,7 @@ pub(crate) async fn join(options: ConnectOptions) -> Result<Client, ConnectError
     told.await.expect("connecting does not panic")
 }
 
-/// Opens a lockspace. If a right is missing, the error contains the server's message.
+/// Opens a lockspace. If an access right is missing, the error contains the server's message.
 pub(crate) async fn open(client: &Client, name: &str) -> Result<Lockspace, CommandError> {
     let opened = client.lockspace(name).await;
     opened.map_err(|error| client.denial().map_or_else(|| error.into(), Into::into))

@@ -1,4 +1,4 @@
-//! `dlm locks`.
+//! `dlm locks`: lists the cluster's granted and waiting locks, and streams them as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_each_lock_in_the_columns_of_the_header() {
+    fn each_lock_has_a_line_that_is_aligned_with_the_header() {
         let glock = b"       2           102ab";
         let mut lines = HEADER.to_owned();
         let modes = [

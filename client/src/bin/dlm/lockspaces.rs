@@ -1,4 +1,4 @@
-//! `dlm lockspaces`.
+//! `dlm lockspaces`: lists the open lockspaces with their settings, sessions and lock counts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,7 +17,7 @@ pub(crate) struct LockspacesArguments {
     json: bool,
 }
 
-/// The most sessions that are named on a line.
+/// The maximum number of sessions that are named on a line.
 const SESSIONS_SHOWN_MAX: usize = 4;
 
 pub(crate) async fn run(

@@ -1,4 +1,6 @@
-//! The `dlm` command: see `dlm --help`.
+//! The `dlm` command, which runs commands under cluster locks, and inspects and manages the cluster. `dlm lock` also
+//! starts this program as its helper processes: the *watchdog*, which supervises the user's command, and on a terminal
+//! the *keeper*, which holds the lock. `main` recognizes them by `argv[0]`.
 
 use std::env;
 use std::io;
@@ -85,7 +87,7 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
         cli.command,
         Command::Lock(_) | Command::Watch(_) | Command::Agent(_)
     ) {
-        // These commands run long enough to have to report an unusable renewed certificate.
+        // These commands run long enough to reload a renewed certificate, and must log it if that is unusable.
         glockwork_net::log::redirect(|line| warning::say(line));
     }
     let ended = runtime.block_on(async {
@@ -94,7 +96,8 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
             return lock::run(|| cli.servers(), arguments, is_keeper).await;
         }
         glockwork_net::files::raise_limit();
-        // Not every user can read the key of the machine's settings, and `dlm cluster` has yet to write it.
+        // Load no TLS files for commands that do not need them: not every user can read the key that the machine's
+        // settings name, and `dlm cluster` may have yet to write it.
         let servers = match &cli.command {
             Command::Cluster(_) | Command::Completions(_) | Command::Manual(_) => {
                 Servers::default()

@@ -1,4 +1,4 @@
-//! What `dlm --help` and `dlm manual` say beyond the options.
+//! The sections of `dlm --help` and of the manual page that follow the options: examples, exit status and so on.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Writes a command's result to a file or to standard output.
+//! Writes the result of a `dlm` subcommand to a file or to standard output.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};

@@ -1,4 +1,4 @@
-//! `dlm purge`.
+//! `dlm purge`: releases a session's *orphans*, the persistent locks that its tasks left behind when they ended.
 
 use clap::Args;
 use dlm_admin::inspect::{self, SessionStatus};
@@ -116,7 +116,11 @@ mod tests {
         assert_eq!(found("3").ok(), Some(3));
         let several = found("a").unwrap_err().to_string();
         assert!(several.contains("a (1), a (3)"), "{several}");
-        assert_eq!(found("2").ok(), Some(2), "a number is not a name");
+        assert_eq!(
+            found("2").ok(),
+            Some(2),
+            "a session's number takes precedence over a name"
+        );
         assert!(found("c").unwrap_err().to_string().contains("\"c\""));
     }
 }

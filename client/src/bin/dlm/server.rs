@@ -1,4 +1,5 @@
-//! `dlm server`.
+//! `dlm server`: adds, removes and lists the cluster's lock servers. Resources are hashed into *slots*, which are
+//! divided among the servers.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `dlm sessions`.
+//! `dlm sessions`: lists the clients' sessions with their state, remaining lease and lock counts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

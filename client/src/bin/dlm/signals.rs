@@ -1,4 +1,4 @@
-//! Receives signals, and ends long-running commands on Ctrl-C.
+//! Signal handling for `dlm`: receives signals, and ends long-running subcommands on Ctrl-C.
 
 use std::fs;
 use std::future::poll_fn;

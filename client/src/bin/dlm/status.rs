@@ -1,4 +1,6 @@
-//! `dlm status`.
+//! `dlm status`: prints an overview of the cluster: its servers, sessions, locks and troubled mounts. Resources are
+//! hashed into *slots*, each served by one server. An *agent* is the daemon that holds the locks of a machine's
+//! programs.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -53,7 +55,7 @@ const COLUMNS: usize = 80;
 /// How long the status waits for the mounts of all volumes.
 const MOUNTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long a listing waits for the names of programs. It is useful without them.
+/// How long a listing waits for the names of programs. The listing is still useful without them.
 const PROGRAMS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Asks the agents among `sessions` for their programs. Returns none if the server is too old or too busy.
@@ -69,7 +71,8 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
-    // Check this machine's mounts first: while they are paused, the servers usually do not answer.
+    // Check this machine's mounts first: while a mount is paused because its lease was not renewed, the servers usually
+    // do not answer.
     let here = here::troubles(servers);
     let lines = here
         .iter()
@@ -86,8 +89,8 @@ pub(crate) async fn run(
     shown
 }
 
-/// Lists the mounts that have failed or stall. Mounts publish that in locks, so this needs a cluster that serves all
-/// slots.
+/// Lists the mounts that have failed or stall. A mount publishes that state by holding a lock, so this needs a cluster
+/// that serves all slots.
 async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<FoundMount> {
     if status.coverage.slots < SLOTS {
         return Vec::new();
@@ -341,6 +344,7 @@ fn troubles(mounts: &[FoundMount]) -> String {
     format!("\n{table}")
 }
 
+/// Tabulates the lockspaces by what protects their data from a dead lock holder, and what that does not cover.
 fn guards(protection: &[Protection]) -> String {
     if protection.is_empty() {
         return String::new();
@@ -458,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_alone_has_a_line_for_each_session() {
+    fn the_status_of_a_standalone_server_has_a_line_for_each_session() {
         let expected = "\
 server      host:1, version 1.2.3, up 61.0 s
 lockspaces  jobs, volume
@@ -491,7 +495,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
     }
 
     #[test]
-    fn a_cluster_has_a_line_for_each_server_and_for_pending_work() {
+    fn the_status_of_a_cluster_has_a_line_for_each_server_and_each_blocked_step() {
         let server = |server, report: Option<Report>| ClusterServer {
             server,
             role: "voter",

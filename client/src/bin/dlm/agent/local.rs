@@ -1,4 +1,5 @@
-//! `dlm agent status` and `dlm agent leave`, which ask this machine's agent.
+//! `dlm agent status` and `dlm agent leave`. They call the running *agent*, the daemon that holds the locks of this
+//! machine's programs, over its local socket.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! `dlm agent`.
+//! `dlm agent`: parses the options of the *agent* and starts it. The agent is a daemon that keeps one lock session for
+//! all programs on this machine.
 
 mod local;
 
@@ -75,6 +76,7 @@ fn cluster_name(text: &str) -> Result<String, &'static str> {
         .ok_or("give 1 to 48 letters, digits, '-', '_' or '.'")
 }
 
+/// Parses `USER=PATTERN` into a user id (`None` for all users) and the pattern.
 fn allowance(text: &str) -> Result<(Option<u32>, String), String> {
     let parts = text
         .split_once('=')
@@ -110,7 +112,7 @@ fn each_pattern(
 }
 
 impl AgentArguments {
-    /// Returns whether the command only asks this machine's agent.
+    /// Returns whether the command only calls the running agent, and so needs no lock server.
     pub(crate) const fn is_local(&self) -> bool {
         self.action.is_some()
     }

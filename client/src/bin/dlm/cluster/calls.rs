@@ -1,7 +1,9 @@
-//! Calls between hosts: one line of JSON each way, over TLS.
+//! The calls with which `dlm cluster` manages a cluster's hosts: one line of JSON each way, over TLS. The *roster* is
+//! the list of the cluster's hosts.
 //!
-//! Each side presents the certificate of its own authority (`roster.rs`), and the other recognizes it by its digest, as
-//! with ssh. So neither names nor dates matter, and only root can act for a host.
+//! Every host is its own certificate authority (`roster.rs`). Each side presents its authority's certificate, and the
+//! other recognizes it by its digest, as with ssh. So the certificate's names and dates do not matter, and only root,
+//! who can read the authority's key, can act for a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ use super::roster::{Digest, Host, Roster};
 
 pub(super) const PORT: u16 = 7178;
 
-/// The longest message from a host in the roster, and from any other caller.
+/// The maximum size of a message from a host in the roster, and from any other caller.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 pub(super) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
@@ -44,7 +46,7 @@ pub(super) enum Request {
     },
     /// Sends the caller's roster, and asks for that of the called host.
     Exchange(Roster),
-    /// Asks the host to unmount the volumes of `fs-node add`, unless a program uses one.
+    /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program uses one.
     Unmount,
 }
 
@@ -106,7 +108,7 @@ pub(super) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
     Ok(Arc::new(config).into())
 }
 
-/// Returns the authority whose key the other side has proved to have.
+/// Returns the digest of the authority whose key the other side has proved to have.
 pub(super) fn peer(connection: &rustls::CommonState) -> Option<Digest> {
     Some(digest(connection.peer_certificates()?.first()?))
 }

@@ -1,4 +1,6 @@
-//! `dlm cluster init`, `invite` and `join`.
+//! `dlm cluster init`, `invite` and `join`, which create a cluster and add hosts to it. Every host is its own
+//! certificate *authority*, and the *roster* lists all hosts with their authorities. A *token* is a single-use
+//! invitation.
 
 use std::io::{self, Read};
 use std::net::UdpSocket;
@@ -83,7 +85,7 @@ pub(super) async fn join(store: &Store, token: &Token, address: Option<&str>) ->
     start(store, address).await
 }
 
-/// Has the inviting host admit this one, and stores the roster.
+/// Presents the token to the inviting host, and stores the roster that it returns.
 pub(super) async fn enter(
     store: &Store,
     token: &Token,
@@ -198,7 +200,8 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     ))
 }
 
-/// Succeeds if the cluster serves this host, and the host's server has a vote. Asks the leader to add a missing server.
+/// Succeeds if the cluster serves this host, and the host's lock server, if it has one, is a Raft voter. Asks the
+/// leader to add a missing server.
 async fn ensure_member(servers: &Servers, own: &Host) -> Result<ClusterStatus> {
     let cluster = inspect::cluster(servers).await?;
     ensure!(cluster.leader.is_some(), "the cluster has no leader");

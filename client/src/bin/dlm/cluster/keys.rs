@@ -1,4 +1,5 @@
-//! A host's certificate authority, the certificates that it signs, and the tokens that invite other hosts.
+//! The keys of `dlm cluster`: each host's own certificate authority, the certificates that it signs, and the tokens
+//! that invite other hosts.
 
 use std::fmt::{self, Write};
 use std::net::IpAddr;
@@ -17,12 +18,12 @@ use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 
 use super::roster::{Digest, Host};
 
-/// The name in every host's certificate, to which the servers' rules give all rights.
+/// The name in every host's certificate, to which the lock servers' access rules give all rights.
 pub(super) const HOST_ROLE: &str = "glockwork:host";
 
 const DAY_SECONDS: u64 = 24 * 3600;
 const CERTIFICATE_SECONDS: u64 = 90 * DAY_SECONDS;
-/// A certificate is renewed this long before it expires, which is before any program warns.
+/// A certificate is renewed this long before it expires, which is before any program warns of the expiry.
 pub(super) const RENEWAL_SECONDS: u64 = 45 * DAY_SECONDS;
 
 const SECRET_BYTES: usize = 16;
@@ -54,7 +55,7 @@ fn random() -> Result<[u8; SECRET_BYTES]> {
 pub(super) struct Authority {
     key: KeyPair,
     pub(super) certificate: CertificateDer<'static>,
-    /// The certificate alone.
+    /// The certificate as PEM, without the key.
     pub(super) pem: String,
 }
 
@@ -84,7 +85,8 @@ impl Authority {
         PrivateKeyDer::Pkcs8(self.key.serialize_der().into())
     }
 
-    /// Signs the certificate that the host's programs present. It is valid from 1975, because clocks differ.
+    /// Signs the certificate that the host's programs present. It is valid from 1975 (rcgen's default), because the
+    /// hosts' clocks may differ.
     pub(super) fn issue(&self, host: &Host, key: &str, now: u64) -> Result<String> {
         let mut names = vec![host.name.clone(), host.address.clone()];
         names.dedup();
@@ -104,7 +106,7 @@ impl Authority {
     }
 }
 
-/// Returns the parameters of an authority. It does not expire: only its host's removal ends it.
+/// Returns the parameters of an authority. It does not expire: only its host's removal revokes it.
 fn authority_parameters(key: &KeyPair) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     let mark = digest(key.public_key_raw());
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_cannot_change_a_settings_file() {
+    fn names_and_addresses_that_could_corrupt_a_settings_file_are_refused() {
         assert_eq!(host_name("Two.example").unwrap(), "two");
         for bad in ["", "a b", "a\"", "a\nb", "a:1", "a,b", "0.0.0.0"] {
             assert!(address(bad).is_err() && host_name(bad).is_err(), "{bad}");

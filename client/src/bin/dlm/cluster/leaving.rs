@@ -1,4 +1,6 @@
-//! `dlm cluster remove` and `reset`.
+//! `dlm cluster remove`, which takes a host and its lock server out of the cluster, and `dlm cluster reset`, which
+//! undoes this host's set-up without telling the cluster. Each host runs a service that exchanges the *roster*, the
+//! list of trusted hosts, with the others.
 
 use std::sync::Arc;
 
@@ -73,7 +75,8 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
     Ok(report + advice(&cluster))
 }
 
-/// Finds a host's server by its address too: two hosts that joined at once through different hosts can share a number.
+/// Finds a host's lock server by both number and address: two hosts that joined at once through different hosts can
+/// share a number.
 fn server_of<'a>(cluster: &'a ClusterStatus, host: &Host) -> Option<&'a ClusterServer> {
     let endpoint = host.endpoint(DEFAULT_PORT);
     let mut all = cluster.servers.iter();
@@ -108,7 +111,8 @@ fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the host has no live session, and returns those that still wait for a fence.
+/// Waits until the host has no live session, and returns its dead sessions that are not fenced yet. With `is_off`,
+/// confirms their fences instead.
 async fn end_sessions(servers: &Servers, name: &str, is_off: bool) -> Result<Vec<u64>> {
     let is_its = |session: &ClusterSession| {
         let host = session.name.split(':').next().unwrap_or_default();

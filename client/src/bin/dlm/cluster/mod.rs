@@ -1,4 +1,5 @@
-//! `dlm cluster`: sets hosts up with TLS, lock servers and units. `roster.rs` has the design.
+//! `dlm cluster`: creates a cluster, and adds and removes its hosts. It sets each host up with TLS certificates,
+//! systemd units and possibly a lock server. This file has the command line; `roster.rs` explains the design.
 
 mod calls;
 mod joining;

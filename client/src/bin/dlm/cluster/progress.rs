@@ -1,4 +1,5 @@
-//! Waits until the lock servers have applied a change, and advises on the number of servers.
+//! Helpers for the `dlm cluster` commands that add and remove hosts: waiting until the lock servers have applied a
+//! change, and advice on the number of servers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The cluster's hosts and the open invitations.
+//! The state behind `dlm cluster`: the cluster's hosts, and the open invitations for new hosts. An invited host gets a
+//! *token* with a secret, which it presents to join.
 //!
 //! Every host is a certificate authority, and signs only its own certificates. The cluster trusts the authorities in
 //! its *roster*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
@@ -17,7 +18,7 @@ const HOSTS_MAX: usize = 128;
 const REMOVED_MAX: usize = 4096;
 const INVITATIONS_MAX: usize = HOSTS_MAX;
 
-/// Further servers would only slow the others down.
+/// The number of hosts that get a lock server. Further servers would only slow the others down.
 const SERVERS_WANTED: usize = 5;
 
 /// The SHA-256 of an authority's certificate or of a token's secret, in hexadecimal.
@@ -25,7 +26,7 @@ pub(super) type Digest = String;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Host {
-    /// Without its domain, in lowercase.
+    /// The host's name without its domain, in lowercase.
     pub(super) name: String,
     /// An IP address or a DNS name.
     pub(super) address: String,
@@ -48,7 +49,8 @@ impl Host {
 pub(super) struct Roster {
     pub(super) hosts: BTreeMap<Digest, Host>,
     pub(super) removed: BTreeSet<Digest>,
-    /// The highest server number so far. A number is never reused, so that an old list of peers names no new server.
+    /// The highest server number so far. A number is never reused, so that a stale list of peers cannot mistake a new
+    /// server for an old one.
     pub(super) last_server: u64,
 }
 
@@ -67,7 +69,7 @@ impl Roster {
         self.removed.insert(id.clone());
     }
 
-    /// Lists the hosts that run a lock server, by its number.
+    /// Lists the hosts that run a lock server, sorted by the server's number.
     pub(super) fn servers(&self) -> Vec<(u64, &Host)> {
         let all = self.hosts.values();
         let mut servers = Vec::from_iter(all.filter_map(|host| Some((host.server?, host))));
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_admits_its_host_once_and_in_time() {
+    fn a_token_admits_only_its_host_only_once_and_only_before_it_expires() {
         let (mut all, secret) = (cluster_of(&["one"]), "secret".to_owned());
         all.invite("two", secret.clone(), 0, 9).unwrap();
         let before = all.clone();

@@ -1,4 +1,5 @@
-//! `dlm cluster serve`: admits invited hosts, exchanges rosters with the other hosts, and renews the certificate.
+//! `dlm cluster serve`, which runs on every host. It admits invited hosts, renews the host's certificate, and exchanges
+//! the *roster* (the list of hosts and their certificate authorities) with the other hosts.
 //!
 //! It is a separate process, because untrusted callers can reach it. No lock or lease depends on it.
 
@@ -57,7 +58,7 @@ pub(super) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
     let mut listener = Listener::new(socket, Port::Http).at_most(CONNECTIONS_MAX);
     let answering = async {
         loop {
-            // Errors are not logged: the caller sees them, and a flood of them would hide all other lines.
+            // Errors are not logged: the remote caller sees them, and a flood of them would hide all other lines.
             tokio::spawn(Arc::clone(&service).answer(listener.accept().await));
         }
     };
@@ -67,6 +68,7 @@ pub(super) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
     }
 }
 
+/// Updates the certificates and settings that this host's programs read.
 fn publish(store: &Store) -> Result<()> {
     if store.publish(now())? {
         say("renewed this host's certificate");
@@ -159,7 +161,8 @@ impl Service {
             done.map_or_else(|why| Reply::Refused(format!("{why:#}")), Reply::Done)
         };
         let after = self.store.membership()?.roster;
-        // An admitted host calls the lock server next. A failure here ends `sync_roster`, which reports it.
+        // Update the trusted authorities before the reply: an admitted host calls the lock server next. If that fails,
+        // `sync_roster` fails too, and reports the error.
         if after != before && after.hosts.contains_key(&self.own.id()) {
             let _ = publish(&self.store);
         }

@@ -1,5 +1,6 @@
-//! A host's files. Its authority and its membership (`roster.rs`) are the sources, and all others are derived from
-//! them.
+//! The files that `dlm cluster` keeps on a host. Two are primary: the host's own certificate *authority*, and its
+//! *membership*, which has the *roster* (the list of all hosts) and the open invitations. The certificates and settings
+//! that programs read are derived from those two.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -185,7 +186,7 @@ impl Store {
         Ok(servers.with_tls(self.tls()?))
     }
 
-    /// Returns whether the server's settings file has more settings than the one from the package.
+    /// Returns whether the server's settings file has settings beyond those that the package installs.
     pub(super) fn has_server_settings(&self) -> Result<bool> {
         let text = read(&self.server_settings())?.unwrap_or_default();
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);

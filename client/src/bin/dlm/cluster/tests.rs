@@ -1,4 +1,6 @@
-//! Hosts in one process, each with a directory and a loopback address. `tests/hosts/run` has real machines.
+//! Tests of joining and removing hosts with `dlm cluster`. The hosts run in one process, each with a directory and a
+//! loopback address; `tests/hosts/run` uses real machines. Every host is its own certificate authority, and keeps a
+//! *roster* of all hosts. A *token* is a single-use invitation.
 
 use std::fs;
 use std::sync::Arc;
@@ -85,6 +87,7 @@ impl Machine {
         fs::read_to_string(self.store.own_directory().join(name)).unwrap_or_default()
     }
 
+    /// Waits until this host trusts the authority of `other`, or no longer does if `is_trusted` is false.
     async fn comes_to_trust(&self, other: &Self, is_trusted: bool) {
         let pem = other.store.authority().unwrap().pem;
         let checked = until(async || {
@@ -142,7 +145,7 @@ async fn only_the_invited_host_with_a_fresh_token_joins() {
 }
 
 #[tokio::test]
-async fn a_stranger_learns_nothing_and_changes_nothing() {
+async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
     let (one, stranger) = (Machine::first("one"), Machine::first("stranger"));
     let _service = one.serve().await;
     let (before, own) = (one.roster(), stranger.store.authority().unwrap());

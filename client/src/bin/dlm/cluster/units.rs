@@ -1,4 +1,5 @@
-//! Starts and stops a host's services.
+//! The systemd units that `dlm cluster` manages on a host: checks before a host is set up, and the removal of that
+//! set-up.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -9,6 +10,7 @@ use dlm_admin::machine::{self, systemctl};
 
 use super::store::{SERVER_DATA, Store};
 
+/// The *host's service*, `dlm cluster serve`, which admits new hosts and renews certificates.
 pub(super) const HOST: &str = "glockwork-host.service";
 pub(super) const SERVER: &str = "dlm-server.service";
 
@@ -45,11 +47,11 @@ pub(super) fn remove_volumes() -> Result<()> {
     }
 }
 
-/// Undoes the set-up, but does not stop the host's service, which may be the caller. It can be repeated until the last
-/// step has begun.
+/// Undoes the set-up, but does not stop the host's service, which may be the caller. After an interruption it can be
+/// repeated, unless its last step had begun.
 pub(super) fn take_down(store: &Store) -> Result<()> {
     remove_volumes()?;
-    // The membership also records whether the host runs a server, but it may be damaged.
+    // The host's membership file also records whether the host runs a server, but it may be damaged.
     if store.runs_server()? {
         systemctl(&["disable", "--now", SERVER])?;
         for entry in fs::read_dir(SERVER_DATA).into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! `dlm dump`.
+//! `dlm dump`: writes the cluster's lock state as JSON, or in the debugfs formats of Linux' fs/dlm and gfs2, which
+//! their tools can read.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! The files of gfs2 and fs/dlm, laid out as in debugfs.
+//! `dlm dump --tree`: writes the lock state into a directory for each node, with the files that gfs2 and fs/dlm have in
+//! debugfs:
 //!
 //! `gfs2/CLUSTER:LOCKSPACE/glocks`, and `dlm/LOCKSPACE`, `dlm/LOCKSPACE_locks`, `_all` and `_waiters`.
 
@@ -17,7 +18,8 @@ use crate::warning;
 /// The part of a filesystem's name before the colon.
 const CLUSTER: &str = "glockwork";
 
-/// The most text buffered for all files together. There are many files, so each is open only during a flush.
+/// The maximum size of the text buffered for all files together. There are many files, so each is open only during a
+/// flush.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
 pub(super) async fn write(
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_out_of_the_tree() {
+    fn a_file_name_cannot_escape_from_the_output_directory() {
         let names = ["node1", "..", ".", "a/../b", "/etc"].map(file_name);
         assert_eq!(names, ["node1", "_.", "_", "a_.._b", "_etc"]);
     }

@@ -1,4 +1,5 @@
-//! `dlm fence agent`: the container fencer.
+//! `dlm fence agent`: starts the *container fencer*, a service that fences a dead node by killing its containers when a
+//! lock server asks for that.
 
 use std::net::SocketAddr;
 use std::panic;
@@ -81,7 +82,8 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     }
     log::redirect(tell);
     files::raise_limit();
-    // After a panic in any task the fencer may not work, so exit. The servers retry once it has restarted.
+    // After a panic in any task the fencer may not work, so exit. The servers retry the fence once the fencer has
+    // restarted.
     panic::set_hook(Box::new(|panic| {
         let panic = panic.to_string().replace('\n', " ");
         tell(&format!("the container fencer {panic}; start it again"));

@@ -1,4 +1,5 @@
-//! `dlm fence call`.
+//! `dlm fence call`: the fence command for nodes in containers. It asks the *container fencer* (`dlm fence agent`) to
+//! kill the containers of a dead session's node, and waits for the result.
 
 use std::time::Duration;
 

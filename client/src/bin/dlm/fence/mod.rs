@@ -1,4 +1,5 @@
-//! `dlm fence`.
+//! `dlm fence`: the subcommands for fencing dead nodes, and the implementation of `dlm fence confirm`. That is needless
+//! if a restarted node has *vouched* for its former session: told the cluster that it has stopped writing.
 
 mod agent;
 mod call;

@@ -1,4 +1,4 @@
-//! Acquires the lock, from connecting to the grant, within the user's time limit.
+//! Acquires the lock for `dlm lock`, from connecting to the grant, within the user's time limit.
 
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
@@ -23,7 +23,7 @@ use crate::watchdog::watch::HEARTBEAT_INTERVAL;
 /// How long `--try` waits for the servers' answer: enough to get past two servers that are silent.
 const TRY_MAX: Duration = Duration::from_secs(2);
 
-/// How long the goodbye may take when the time is up.
+/// How long closing the session may take after the time limit has passed.
 const GOODBYE_MAX: Duration = Duration::from_millis(500);
 
 /// The pause before another session is tried.
@@ -32,6 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 struct Wanted<'a> {
     options: ConnectOptions,
     arguments: &'a LockArguments,
+    /// On a terminal, the process that represents `dlm lock` in the shell's job. It stops when the job is stopped.
     front: Option<Pid>,
     /// The task's name in the lock graph, if this `dlm lock` runs within another.
     within: Option<String>,
@@ -115,7 +116,7 @@ impl Wanted<'_> {
         Ok((client, self.request(&lockspace).await?))
     }
 
-    /// Waits for the lock, but stays out of the queue while the job is stopped: it could not use the lock.
+    /// Waits for the lock, but stays out of the queue while the shell's job is stopped, which could not use the lock.
     async fn request(&self, lockspace: &Lockspace) -> Result<Guard, LockError> {
         let (name, mode) = (self.arguments.name.as_bytes(), self.arguments.mode);
         let mut flags = RequestFlags::VALBLK;

@@ -1,4 +1,4 @@
-//! The command line of `dlm lock`.
+//! The command line of `dlm lock`, which runs a command while it holds a cluster lock.
 
 use std::ffi::OsString;
 use std::time::Duration;

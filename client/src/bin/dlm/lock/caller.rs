@@ -1,5 +1,6 @@
-//! Turns the user's signals into orders for the watchdog, in the process that has the session. On a terminal that
-//! process is the *keeper*, and it also gets orders from the *front* process (`front.rs`).
+//! The signal handling of `dlm lock`, in the process that holds the lock. It turns the user's signals into orders for
+//! the *watchdog*, the child process that runs the user's command. On a terminal, `dlm lock` is two processes: this one
+//! is the *keeper*, and also gets orders from the *front* (`front.rs`), which belongs to the shell's job.
 
 use std::future::pending;
 use std::io;
@@ -27,6 +28,7 @@ pub(super) const ENDING: [Signal; 7] = [
     Signal::TERM,
 ];
 
+/// The connection to the user who started `dlm lock`: signals and, on a terminal, the front.
 pub(super) struct Caller {
     signals: Signals,
     /// The process group that `dlm lock` was started in.
@@ -120,7 +122,7 @@ impl Caller {
         (!front.suspended).then_some(Order::Signal(Signal::STOP))
     }
 
-    /// Reports the end to the front, and sends it CONT until it has closed the link.
+    /// Reports the command's end to the front, and sends the front CONT until it has closed the link.
     pub(super) async fn finish(self, ending: Option<Ending>) {
         let Some(mut front) = self.front else { return };
         if let Some(ending) = ending {

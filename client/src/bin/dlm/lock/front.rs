@@ -1,9 +1,11 @@
-//! `dlm lock` on a terminal: the process that represents the command in the shell's job.
+//! `dlm lock` on a terminal: the process that represents the user's command, which runs under a lock, in the shell's
+//! job.
 //!
 //! A shell considers a job stopped only if its own child is, and a stopped process cannot renew a session. So this
-//! process, the front, leaves the lock to a second one, the keeper, which is outside the job and never stops. The front
-//! passes the job's signals and terminal to the command, stops when the command stops, and exits as the command did.
-//! The safety of the lock does not depend on the front.
+//! process, the front, leaves the lock to a second one, the keeper, which is outside the job and never stops. The
+//! keeper runs the command under a *watchdog* process, which ends it if the lock is lost. The front passes the job's
+//! signals and terminal to the command, stops when the command stops, and exits as the command did. The safety of the
+//! lock does not depend on the front.
 //!
 //! A command that is the whole job has the terminal from the start. In a pipeline or script the terminal goes to the
 //! process group that was last stopped for using it, so that a pager gets its keys and a script its Ctrl-C.
@@ -33,7 +35,7 @@ use crate::watchdog::watch::INTERRUPTS;
 /// The name under which the front starts this program to hold the lock.
 pub(crate) const KEEPER: &str = "dlm-keeper";
 
-/// This very program, even if its file has been replaced or removed.
+/// The path of the running program, even if its file has been replaced or removed.
 pub(super) const THIS_PROGRAM: &str = "/proc/self/exe";
 
 const JOB_CONTROL: [Signal; 5] = [
@@ -230,7 +232,7 @@ impl Front {
         self.pass_on(Signal::CONT);
     }
 
-    /// Returns the group in the foreground if it is the command's, or one that the command has started.
+    /// Returns the terminal's foreground process group if it is the command's, or one that the command has started.
     fn borrower(&self) -> Option<Pid> {
         let command = self.command?;
         terminal::foreground().filter(|&group| descends(group, command))

@@ -1,4 +1,6 @@
-//! `dlm lock`: a command that runs while a lock is held, and not a moment longer.
+//! `dlm lock`: takes a cluster lock, runs the user's command, and ends that command before the lock can be lost. A
+//! *watchdog* process supervises the command. On a terminal, `dlm lock` splits into the *front*, which belongs to the
+//! shell's job, and the *keeper*, which holds the lock.
 
 use std::process::ExitCode;
 
@@ -26,8 +28,8 @@ mod supervise;
 
 const SESSION_NAME_BYTES_MAX: usize = 64;
 
-/// Runs the command under the lock. Only the process that holds the lock calls `servers`, which reads the TLS files: a
-/// pipe can be read only once.
+/// Runs the command under the lock. Only the process that holds the lock calls `servers`, which reads the TLS files:
+/// such a file may be a pipe, which can be read only once.
 pub(crate) async fn run(
     servers: impl FnOnce() -> Result<Servers, ConnectError>,
     arguments: &LockArguments,
@@ -42,7 +44,7 @@ pub(crate) async fn run(
     }
     let mut caller = Caller::listen(is_keeper).map_err(CommandError::Watchdog)?;
     let ended = hold(servers(), arguments, &mut caller).await;
-    // Further signals do not interrupt the goodbye, because `timeout` and a hang-up send their signal twice.
+    // Further signals do not interrupt closing the session, because timeout(1) and a hang-up send their signal twice.
     joined::leave().await;
     caller.finish(ended.as_ref().ok().copied()).await;
     ended.map(Ending::exit_code)
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sessions_name_is_this_process() {
+    fn the_session_name_ends_in_the_process_id() {
         let name = session_name(getpid());
         assert!(
             name.ends_with(&format!(":{}", std::process::id())),
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_reported_as_shells_do() {
+    fn death_by_a_signal_gives_exit_status_128_plus_its_number() {
         for (ending, code) in [
             (Ending::Exited(0), 0),
             (Ending::Exited(255), 255),

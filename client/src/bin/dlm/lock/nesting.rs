@@ -1,7 +1,8 @@
-//! Finds the `dlm lock` whose command has started this one, for the lock graph.
+//! Detects that this `dlm lock` was started by the command of an outer `dlm lock`, so that the wait-for graph can show
+//! that the outer one waits for this one.
 //!
-//! The outer watchdog's command line names its session. Unlike an environment variable, it is still readable after
-//! `sudo` or `env -i`.
+//! Each `dlm lock` runs its command under a *watchdog* process, whose command line names the session. Unlike an
+//! environment variable, that is still readable after `sudo` or `env -i`.
 
 use std::fs;
 
@@ -10,14 +11,14 @@ use rustix::process::{Pid, getpid};
 
 use crate::watchdog::{self, processes};
 
-/// Returns this session's task name, if it runs within another `dlm lock`.
+/// Returns the name for this session's task, which refers to the outer session, if there is an outer `dlm lock`.
 pub(super) fn within() -> Option<String> {
     let lineage = Vec::from_iter(processes::lineage(getpid()));
     let pairs = lineage.iter().zip(&lineage[1..]);
     let mut outers =
         pairs.filter_map(|(&child, &parent)| Some((child, parent, watchdog_task_name(parent)?)));
     let (child, watchdog, name) = outers.next()?;
-    // The watchdog's later children are orphans, which the command does not wait for.
+    // The watchdog's oldest child is the command. Later ones are adopted orphans, which the command does not wait for.
     let below = processes::below(watchdog);
     let started = |id| below.iter().find(|it| it.id == id).map(|it| it.started);
     let child = (started(child)?, child.as_raw_pid());

@@ -1,4 +1,5 @@
-//! Runs the command under a watchdog, from the side of the lock's holder.
+//! The part of `dlm lock` that starts the *watchdog*, and sends it heartbeats with the session's lease. The watchdog is
+//! a child process that runs the user's command, and ends it if the lock is lost or the heartbeats stop.
 
 use std::ffi::OsString;
 use std::io;
@@ -66,7 +67,7 @@ pub(super) struct Supervised<'a> {
 
 impl<'a> Supervised<'a> {
     /// Starts the command with `environment` added to this process's. Removes the value variables of an outer `dlm
-    /// lock`. `session` is the task name for an inner one.
+    /// lock`. `session` goes on the watchdog's command line, where a nested `dlm lock` finds it.
     ///
     /// # Errors
     /// The watchdog cannot be started. [`Self::run`] reports a command that cannot be started.
@@ -83,7 +84,7 @@ impl<'a> Supervised<'a> {
         let start = || -> io::Result<_> {
             let descendants = Descendants::adopt()?;
             let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-            // Send this before the watchdog starts, which expects it as its first message.
+            // Send standard input and a heartbeat before the spawn: the watchdog expects them as its first message.
             link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
             let watchdog = Command::new(THIS_PROGRAM)
                 .arg0(watchdog::NAME)
@@ -158,7 +159,7 @@ impl<'a> Supervised<'a> {
         match client.lease() {
             Ok(lease) => self.lease = lease,
             Err(lost) => {
-                // The session may know of a pause of the machine that boot time has missed.
+                // The session may have detected a pause of the virtual machine, which `CLOCK_BOOTTIME` has missed.
                 if lost.why == Loss::Lease.to_string() {
                     self.lease.ends = Duration::ZERO;
                 }
@@ -170,7 +171,7 @@ impl<'a> Supervised<'a> {
         let Some(group) = self.group else { return };
         self.unanswered += 1;
         if self.lost && self.lease.left().is_zero() {
-            // The watchdog does this too, unless it hangs.
+            // The watchdog kills the command too, unless it hangs.
             let reach = if self.finished {
                 Reach::Group
             } else {

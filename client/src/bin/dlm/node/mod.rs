@@ -1,4 +1,5 @@
-//! `dlm node`.
+//! `dlm node`: lists the filesystem nodes of a volume, and sends them *orders* (gRPC requests) to show glocks or
+//! quotas, set a quota, withdraw, or inject a storage fault.
 
 mod quotas;
 
@@ -153,6 +154,7 @@ struct Status {
 }
 
 impl Status {
+    /// Returns whether the node's lease has run out, and the node waits for a renewal.
     const fn is_paused(&self) -> bool {
         matches!(self.lease_left_us, Some(0))
     }

@@ -1,4 +1,4 @@
-//! User and group quotas on a volume.
+//! The arguments of `dlm node set-quota` and the output of `dlm node quotas`: user and group quotas on a volume.
 
 use std::collections::BTreeMap;
 
