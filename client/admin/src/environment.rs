@@ -1,4 +1,5 @@
-//! Command lines whose options may come from the environment, or else from the machine's settings.
+//! Parses a program's command line. An option that is not given comes from its environment variable, or else from this
+//! host's settings file, which `dlm cluster` writes.
 //!
 //! An empty variable counts as unset: a shell clears a variable for one command with `NAME= program`, and unit files
 //! and compose files pass unset variables on as empty ones.
@@ -20,7 +21,7 @@ pub fn parse<T: Parser>() -> T {
     parse_from(env::args_os().collect())
 }
 
-/// Parses `words` as [`parse`] parses the command line. The first is the program's name.
+/// Parses `words` as [`parse`] parses the command line. The first word is the program's name.
 #[must_use]
 pub fn parse_from<T: Parser>(words: Vec<OsString>) -> T {
     let settings = machine::settings();

@@ -10,7 +10,7 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// The health service gives no reason, so this text lists all that our programs can have.
+/// The health service gives no reason, so this text lists every reason for which our programs may not be serving.
 const NOT_YET: &str = "it is not ready (a lock server has not found its cluster yet or is stopping, \
      a container fencer cannot reach its engine); see its log";
 

@@ -1,7 +1,7 @@
 //! Administers a Glockwork cluster without joining it. To take locks, use [`dlm_locks`].
 //!
 //! - [`inspect`] lists locks, sessions and servers, fetches the lock [`graph`], and changes the cluster's members.
-//! - [`nodes`] finds filesystem nodes and gives them orders.
+//! - [`nodes`] finds filesystem nodes and sends them requests.
 //! - [`fencing`] stops the containers of dead nodes.
 //! - [`health`] checks whether a program serves, and [`rights`] what a certificate may do.
 //! - [`fault_injection`] cuts and delays the connections of servers that allow it.

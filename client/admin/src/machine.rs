@@ -1,4 +1,7 @@
-//! This machine's settings for all programs, and helpers for the commands that set the machine up.
+//! Reads this host's settings file, which gives all client programs their default servers and certificates. Also has
+//! the file and systemd helpers of the commands that set up a host, such as `dlm cluster init`.
+//!
+//! "A line for the user" means that an error's text is one line, ready to print.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -10,9 +13,9 @@ use std::{env, process};
 
 use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
 
-/// The directory with the settings of the packages' units.
+/// The directory with the settings of the systemd units that our Debian packages install.
 pub const DIRECTORY: &str = "/etc/glockwork";
-/// The file in it that `dlm` and `fs-node` read.
+/// The settings file in that directory, which `dlm` and `fs-node` read.
 pub const SETTINGS_NAME: &str = "client.conf";
 
 /// The advice for the operator of a cluster with two servers.
@@ -20,7 +23,7 @@ pub const TWO_SERVERS: &str = "\
 With two lock servers, all hosts wait while either is down. Add a third.
 It may be a small machine, and needs no shared disk.\n";
 
-/// The variables for which the file can give a default.
+/// The environment variables for which the settings file can give a default.
 const VARIABLES: [&str; 6] = [
     "GLOCKWORK_ENDPOINTS",
     "GLOCKWORK_TLS_CA",
@@ -31,10 +34,10 @@ const VARIABLES: [&str; 6] = [
 ];
 const SETTINGS_BYTES_MAX: u64 = 64 << 10;
 
-/// Values by the names of their variables.
+/// Default values, keyed by the name of their environment variable.
 pub type Settings = BTreeMap<&'static str, String>;
 
-/// Reads the file in `GLOCKWORK_CONFIG`, or else the machine's if there is one.
+/// Reads the settings file that `GLOCKWORK_CONFIG` names, or else this host's settings file if there is one.
 ///
 /// # Errors
 /// A line for the user.
@@ -45,7 +48,7 @@ pub fn settings() -> io::Result<Settings> {
     }
 }
 
-/// Reads the machine's file and ignores `GLOCKWORK_CONFIG`, as a systemd unit without variables does.
+/// Reads this host's settings file and ignores `GLOCKWORK_CONFIG`, as a systemd unit without variables does.
 ///
 /// # Errors
 /// A line for the user.

@@ -1,5 +1,7 @@
-//! Checks a certificate's rights with the lock servers, whose settings files hold the only copy of the rules. Without
-//! TLS, checks the user of a caller on loopback.
+//! Access control for the gRPC services of filesystem nodes and container fencers.
+//!
+//! With TLS, the service asks the lock servers for the rights of the caller's certificate, because their settings files
+//! hold the only copy of the rules. Without TLS, it checks the Unix user of a caller on loopback.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +26,7 @@ use crate::inspect::{self, InspectError};
 use dlm_locks::error::{Tried, rpc_failure};
 use dlm_locks::{Servers, internal};
 
-/// The time limit for the servers' reply. It is shorter than the time limit of a node's caller.
+/// The time limit for the servers' reply. It is shorter than the time that a node's caller waits for the node.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// How long a reply is cached, and so how long a right outlives its rule.
@@ -142,8 +144,8 @@ impl Warden {
         })
     }
 
-    /// Refreshes the list of servers periodically. Warns if none replies, so that the operator knows before an order
-    /// fails. Never returns.
+    /// Refreshes the list of servers periodically. Warns if none replies, so that the operator knows before a caller is
+    /// refused. Never returns.
     pub(crate) async fn keep_in_touch(warden: Option<&Self>) {
         let Some(warden) = warden else {
             return std::future::pending().await;
@@ -171,7 +173,7 @@ impl Warden {
     ) -> Result<(), Status> {
         let connection = request.extensions().get::<ConnectInfo<TcpConnectInfo>>();
         let certificate = connection.and_then(|connection| connection.certificate.as_deref());
-        // A server in plain text would grant everything.
+        // A lock server without TLS would grant everything.
         let (Some(certificate), Some(_)) = (certificate, self.servers.tls()) else {
             return Err(Status::permission_denied(
                 "rights cannot be checked; use TLS to the lock servers, too",
@@ -192,8 +194,9 @@ impl Warden {
         }
     }
 
-    /// Decides a right if the servers are too old to have the rights service. Such servers let every certificate look.
-    /// A caller certified for a server's host may also fence, since it could impersonate that server anyway.
+    /// Decides a right if the servers are too old to have the rights service. Such servers give every certificate the
+    /// read-only right `Look`. A caller certified for a server's host may also fence, since it could impersonate that
+    /// server anyway.
     async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
         let is_at = |endpoint: &Endpoint| {
             let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;

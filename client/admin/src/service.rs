@@ -30,7 +30,8 @@ impl ServiceSocket {
         })
     }
 
-    /// Returns the warden that checks callers. There is none without TLS, since callers then have no certificate.
+    /// Returns the warden, which checks callers' rights. There is none without TLS, since callers then have no
+    /// certificate.
     pub(crate) fn warden(&self, tls: Option<&Tls>) -> Option<Arc<Warden>> {
         tls.and(self.warden.as_ref()).cloned()
     }

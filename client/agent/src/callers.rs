@@ -1,4 +1,5 @@
-//! Decides which callers the agent trusts, and limits the file descriptors and streams of each user.
+//! Decides which local programs the agent (this host's lock daemon) trusts, and limits the file descriptors and `Hold`
+//! streams of each user. A `Hold` stream is a gRPC stream that holds one lock.
 //!
 //! The agent needs descriptors for its journal, its watchdog and its servers, and the watchdog resets the machine if
 //! the agent runs out of them. So callers share only a part of the descriptors, and untrusted users only a part of
@@ -15,12 +16,14 @@ use rustix::thread::CapabilitySet;
 
 /// The limit for one untrusted user in each [`Quota`]. All untrusted users together get [`FULL_USERS`] times as much.
 const USER_MAX: usize = 2048;
+/// How many untrusted users can reach their limit at the same time.
 const FULL_USERS: usize = 4;
 
 /// The agent reserves a quarter of its descriptors for itself, within these bounds.
 const RESERVE_MIN: usize = 64;
 const RESERVE_MAX: usize = 2048;
 
+/// The minimum time between two warnings about a reached limit.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 /// The user id of an untrusted caller, or `None` for a trusted one.

@@ -1,5 +1,5 @@
 //! Stops this machine from writing if it loses locks that protect shared storage. Such a loss raises an *alarm*: the
-//! agent runs the stop command, and no longer feeds the watchdog.
+//! agent runs the operator's stop command, and no longer feeds the watchdog.
 //!
 //! The watchdog runs while there are such locks, and the agent feeds it only while the session has its lease. So it
 //! also resets a machine whose agent is dead or hangs.
@@ -16,12 +16,13 @@ use tokio::task::JoinHandle;
 use crate::options::{AgentError, Options};
 use crate::watchdog::Watchdog;
 
+/// The pause before a failed stop command runs again.
 const COMMAND_PAUSE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Guard {
     command: Option<String>,
     watchdog: Option<Watchdog>,
-    /// Present from an alarm until the lost lockspaces are released.
+    /// The task that runs the stop command. It is present from an alarm until the lost lockspaces are released.
     alarm: Option<JoinHandle<()>>,
 }
 
@@ -31,9 +32,11 @@ fn is_loopback(endpoint: &str) -> bool {
 }
 
 impl Guard {
-    /// Creates the guard. `is_needed` is true if storage depends on an earlier agent's locks, held or lost.
+    /// Creates the guard. `is_needed` is true if storage depends on locks from before the agent's restart, held or
+    /// lost.
     pub(crate) fn new(options: &Options, is_needed: bool) -> Result<Self, AgentError> {
         let mut endpoints = options.servers.endpoints().iter();
+        // If all servers are on this machine, a plain file may stand in for the watchdog.
         let is_trial = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));
         let mark = options.directory.join("state/watchdog");
         let watchdog = options.watchdog.as_deref();

@@ -1,5 +1,8 @@
 //! The `Hold` stream, through which a client holds one lock, over gRPC or as lines of JSON. Each stream is a task that
 //! calls the [desk](crate::desk) as a program would: it opens a handle, takes the lock, and closes the handle.
+//!
+//! The desk is the agent's state machine for this host's locks, and a handle is an open lockspace. The client gets a
+//! *ticket* (the handle's number and secret), with which it reclaims its lock after the agent has restarted.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +29,8 @@ use crate::waiters::{HeldLock, PAUSE_MIN, Waiters};
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long the agent keeps a stream's lock after the lease has ended, in case the session resumes. The client needs
-/// this time to stop its work. It exceeds the margin that the cluster would leave.
+/// this time to stop its work. It is longer than the cluster's own margin between the end of a lease and the release of
+/// its locks.
 const STOPPING_MAX: Duration = Duration::from_secs(1);
 
 /// Dummy callback addresses. The desk sends completions and blocking callbacks for any nonzero address.
@@ -50,7 +54,7 @@ pub(crate) struct Peer {
     pub(crate) credentials: UCred,
     /// Whether the peer connected to the socket for containers.
     pub(crate) is_contained: bool,
-    /// How often it has called gRPC's reflection.
+    /// How many times the peer has called gRPC reflection.
     pub(crate) reflections: Arc<AtomicUsize>,
 }
 
@@ -65,7 +69,8 @@ pub(crate) struct HoldCall {
 pub(crate) struct HoldCaller {
     pub(crate) handle: u64,
     pub(crate) reply: oneshot::Sender<Answer>,
-    /// Receives the events of the handle that the call opens. The loop drops it when that handle is gone.
+    /// Receives the events of the handle that the call opens. The agent's event loop drops this sender when that handle
+    /// is gone.
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
 }
 
@@ -472,7 +477,7 @@ impl Hold {
         let unlock = Call {
             value: self.value.as_deref().map(<[u8]>::to_vec),
             waits: true,
-            // An older agent may have converted the lock, which clears the request's flag.
+            // An older agent may have converted the lock, which clears the VALBLK flag of the original request.
             flags: RequestFlags::VALBLK.bits(),
             ..Call::of(Kind::Unlock)
         };

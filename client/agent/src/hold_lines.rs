@@ -1,10 +1,11 @@
-//! `Hold` as lines of JSON, which the Python package speaks with its standard library. gRPC's library survives neither
-//! `fork` nor green threads. Such a connection begins with `{`, and has one stream. Bytes are arrays of numbers.
+//! Serves the agent's `Hold` stream, through which a client holds one lock, as lines of JSON instead of gRPC. The
+//! Python package uses this form, because Python's gRPC library survives neither `fork` nor green threads. A JSON
+//! connection begins with `{`, and has one stream. Bytes are arrays of numbers.
 //!
 //! | from | line |
 //! |---|---|
 //! | the client | a [`Request`], and later a [`Release`] |
-//! | the agent | the lock's state whenever it changes, and at last `{"end": KIND, "why": TEXT}` |
+//! | the agent | the lock's state whenever it changes, and finally `{"end": KIND, "why": TEXT}` |
 //!
 //! A client that closes the connection without a [`Release`] counts as dead.
 
@@ -57,7 +58,7 @@ pub(crate) async fn serve(mut connection: UnixStream, peer: Peer, service: Servi
                 value: None,
                 ticket: first.ticket.into(),
             };
-            // These fail only if the stream has ended.
+            // Both sends fail only if the stream has ended.
             let _ = sender.send(Ok(request)).await;
             let last = read(&mut reader)
                 .await

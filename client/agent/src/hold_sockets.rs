@@ -1,6 +1,7 @@
-//! The sockets of `Hold`: one for the machine's programs, and one in a directory of its own for containers.
+//! The Unix sockets on which the agent serves `Hold`, the stream through which a client holds one lock. One socket is
+//! for this host's programs. The other is for containers, and has its own directory.
 //!
-//! They have their own thread, so that no amount of HTTP/2 traffic keeps the session from renewing its lease.
+//! The sockets have their own thread, so that no amount of HTTP/2 traffic keeps the session from renewing its lease.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -39,8 +40,8 @@ const REFLECTIONS_MAX: usize = 64;
 /// How many bytes of a connection's requests the agent buffers. It is the least that HTTP/2 allows.
 const WINDOW_BYTES: u32 = 65_535;
 
-/// Serves until it is dropped, which breaks all streams. Their clients then wait for the next agent, whereas a stream
-/// that outlived the desk would report its lock as lost.
+/// Serves until it is dropped, which breaks all streams. Their clients then wait for the agent to restart, whereas a
+/// stream that outlived the agent's lock state (the `desk`) would report its lock as lost.
 pub(crate) struct HoldSockets(Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Drop for HoldSockets {
@@ -123,7 +124,7 @@ async fn serve(
         .map_err(io::Error::other)
 }
 
-/// Admits a call of reflection.
+/// Admits a gRPC reflection call, unless the connection has reached its limit.
 fn reflect(request: Request<()>) -> Result<Request<()>, Status> {
     let peer = request.extensions().get::<Peer>();
     if peer.is_some_and(|it| it.reflections.fetch_add(1, Ordering::Relaxed) < REFLECTIONS_MAX) {
@@ -134,7 +135,7 @@ fn reflect(request: Request<()>) -> Result<Request<()>, Status> {
     ))
 }
 
-/// Passes connections on, and closes those that exceed a limit.
+/// Accepts connections and routes them, and closes those that exceed a limit.
 async fn accept(
     listener: UnixListener,
     is_contained: bool,

@@ -1,4 +1,5 @@
-//! The file from which the next agent continues: a header, then [`Change`]s, each with its length in front.
+//! The journal of the agent (this host's lock daemon), from which a restarted agent recovers its session and its
+//! programs' locks. The file has a header with the boot id, then [`Change`]s, each with its length in front.
 //!
 //! It only has to outlive the process, so it is never synced. After a reboot no program holds a lock, and the file is
 //! ignored.
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn another_boot_is_ignored_and_another_format_refused() {
+    fn a_journal_from_another_boot_is_ignored_and_an_unknown_format_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let (mut journal, _) = Journal::read(path.clone(), "one").unwrap();

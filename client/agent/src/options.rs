@@ -1,4 +1,4 @@
-//! The agent's settings and errors.
+//! The settings and errors of `dlm agent`, the daemon through which a host's programs (such as lvmlockd) take locks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub struct Options {
     /// The name that LVM records in its volume groups.
     pub cluster_name: String,
     pub policy: Policy,
-    /// A shell command that stops this machine's writing.
+    /// A shell command that stops this machine from writing to shared storage. It runs if the agent loses its locks.
     pub stop_command: Option<String>,
     pub watchdog: Option<PathBuf>,
 }
@@ -27,7 +27,7 @@ pub struct Options {
 pub struct Policy {
     /// A user, or `None` for all, with a pattern of lockspaces that they may create, open and release.
     pub allowed: Vec<(Option<u32>, String)>,
-    /// Patterns of libdlm's lockspaces that are not `fenced`.
+    /// Patterns of libdlm's lockspaces whose locks may pass to others without a fence if this host dies.
     pub unfenced: Vec<String>,
 }
 

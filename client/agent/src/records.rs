@@ -1,7 +1,11 @@
-//! The state of the [desk](crate::desk). The agent keeps it in memory as the protocol buffers that the journal stores.
-//! An upgraded agent reads its predecessor's records, so never reuse a tag.
+//! The state of the [desk](crate::desk), the agent's state machine for the locks of this host's programs. The agent
+//! keeps this state in memory as the protocol buffers that the journal stores. An upgraded agent reads its
+//! predecessor's records, so never reuse a tag.
 //!
 //! Protocol buffers have only plain numbers. A method with the field's name returns the typed value.
+//!
+//! Programs use libdlm, or a `Hold` stream: a gRPC stream that holds one lock. *Events* (completions and blocking
+//! callbacks) reach libdlm through a pipe.
 
 use dlm_core::recovery::KnownValue;
 use dlm_core::{LockId, LogIndex, Mode, Owner, RequestFlags, SessionId, Token, ValueBlock};
@@ -12,7 +16,7 @@ use prost::Message;
 /// One step's changes. The agent journals them atomically, before any of their effects are visible.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Change {
-    /// Present if it has changed.
+    /// The host's session and lockspaces, if they have changed.
     #[prost(message, optional, tag = "1")]
     pub(crate) machine: Option<Machine>,
     #[prost(message, repeated, tag = "2")]
@@ -30,7 +34,7 @@ pub(crate) struct Change {
     pub(crate) replies: Vec<ReplyTo>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) events: Vec<EventFor>,
-    /// All events with smaller sequence numbers are in their pipes.
+    /// All events with smaller sequence numbers have been written to their pipes.
     #[prost(uint64, tag = "9")]
     pub(crate) unsent_from: u64,
 }
@@ -77,7 +81,7 @@ pub(crate) struct Session {
     joined: u64,
     #[prost(uint64, tag = "5")]
     pub(crate) lease_us: u64,
-    /// How many agents have tried to continue it.
+    /// How many restarted agents have tried to continue the session.
     #[prost(uint32, tag = "6")]
     pub(crate) run: u32,
 }
@@ -125,7 +129,7 @@ pub(crate) struct Space {
     /// Creations through libdlm that no release has undone. It is 0 if only `Hold` uses the lockspace.
     #[prost(uint32, tag = "6")]
     pub(crate) creations: u32,
-    /// The permissions and owners of the kernel's device.
+    /// The file mode, user and group that the kernel's device for this lockspace would have.
     #[prost(uint32, tag = "7")]
     pub(crate) permissions: u32,
     #[prost(uint32, tag = "8")]
@@ -168,12 +172,12 @@ pub(crate) struct Handle {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Lock {
-    /// Its number in the session. It is never reused, so a late event cannot hit another lock.
+    /// The lock's number in the session. It is never reused, so a late event cannot hit another lock.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) space: u64,
-    /// Its number for programs: the lowest that was free in the lockspace.
+    /// The lock's number for programs: the lowest that was free in the lockspace.
     #[prost(uint32, tag = "3")]
     pub(crate) number: u32,
     #[prost(uint64, tag = "4")]
@@ -201,10 +205,10 @@ pub(crate) struct Lock {
     /// Whether storage may depend on the lock: it is libdlm's, in a fenced lockspace, and has or wants more than NL.
     #[prost(bool, tag = "13")]
     pub(crate) is_guarded: bool,
-    /// It was in NL when its session was lost. The desk requests it again before its next operation.
+    /// The lock was in NL when its session was lost. The desk requests it again before the lock's next operation.
     #[prost(bool, tag = "14")]
     pub(crate) is_lost: bool,
-    /// Its resource may have lost its value with that session.
+    /// The resource's value block may have been lost together with an earlier session.
     #[prost(bool, tag = "15")]
     pub(crate) doubts_value: bool,
 }
@@ -220,7 +224,7 @@ pub(crate) struct Operation {
     pub(crate) mode: u32,
     #[prost(uint32, tag = "4")]
     pub(crate) flags: u32,
-    /// The caller's handle, if the caller is another process than the lock's. 0 otherwise.
+    /// The caller's handle, if the caller is not the process that owns the lock. 0 otherwise.
     #[prost(uint64, tag = "5")]
     pub(crate) stranger: u64,
     #[prost(message, optional, tag = "6")]
@@ -234,12 +238,12 @@ pub(crate) struct Operation {
     /// The id of a cancel call that also waits for the completion.
     #[prost(fixed64, optional, tag = "9")]
     pub(crate) canceller: Option<u64>,
-    /// An earlier agent has started it, so the master may have applied it already.
+    /// The operation began before the agent's restart, so the master may have applied it already.
     #[prost(bool, tag = "10")]
     pub(crate) is_repeated: bool,
 }
 
-/// The session's [`session::Grant`].
+/// The stored form of a [`session::Grant`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Grant {
     #[prost(uint32, tag = "1")]
@@ -358,7 +362,8 @@ impl From<&Grant> for session::Grant {
         Self {
             mode: mode(grant.mode).unwrap_or(Mode::Nl),
             told: mode(grant.told).unwrap_or(Mode::Nl),
-            // A request that an earlier agent started has no token yet. Any token will do for a claim in NL.
+            // A request that an earlier agent started has no token yet. Any token will do to report an NL lock to a new
+            // master.
             token: Token(grant.token.max(1)),
             flags: flags(grant.flags),
             uses_values: grant.uses_values,

@@ -1,5 +1,9 @@
-//! The agent's event loop. Each turn passes the new inputs to the [desk](crate::desk), journals the desk's changes, and
-//! only then acts on them.
+//! The event loop of the agent, the daemon through which a host's programs take locks. Each *turn* (iteration) passes
+//! the new inputs to the [desk](crate::desk), the agent's state machine. It journals the desk's changes, and only then
+//! acts on them.
+//!
+//! Calls come from libdlm's socket, or from a `Hold` stream: a gRPC stream that holds one lock. The session is *paused*
+//! while it has no lease. An *alarm* means that locks which protect shared storage were lost.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -35,12 +39,13 @@ use crate::watchdog::PAUSE_MAX;
 const TICK: Duration = Duration::from_millis(250);
 
 /// How long the loop runs before it lets the session's tasks run, however many calls wait.
-const TURNS_MAX: Duration = Duration::from_millis(2);
+const YIELD_AFTER: Duration = Duration::from_millis(2);
 
-/// The most calls that wait for replies. Each takes a file descriptor. Users that are not trusted get the first half.
+/// The maximum number of calls that wait for replies. Each takes a file descriptor. Untrusted users are refused at half
+/// this number.
 const CALLS_MAX: usize = 8192;
 
-/// How long a reply is kept for a caller that has not connected again. The library gives up much earlier.
+/// How long a reply is kept for a caller that has not connected again. Our libdlm gives up much earlier.
 const UNCLAIMED_US_MAX: u64 = 600_000_000;
 
 const REPORTS_AT_ONCE_MAX: usize = 1024;
@@ -68,7 +73,7 @@ struct Agent {
     session: Option<Session>,
     joining: Option<Joining>,
     waiting: HashMap<u64, Waiting>,
-    /// Replies to calls that began with an earlier agent, until they are repeated.
+    /// Replies to calls from before the agent's restart. Each is kept until its program repeats the call.
     unclaimed: HashMap<u64, (Reply, Tick)>,
     holds: HashMap<u64, mpsc::UnboundedSender<Event>>,
     has_warned: bool,
@@ -103,7 +108,7 @@ pub async fn serve(
     let mut yielded = Instant::now();
     loop {
         agent.finish_turn()?;
-        if yielded.elapsed() > TURNS_MAX {
+        if yielded.elapsed() > YIELD_AFTER {
             tokio::task::yield_now().await;
             yielded = Instant::now();
         }

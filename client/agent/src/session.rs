@@ -1,4 +1,7 @@
-//! The agent's session: joining, continuing, pausing and leaving.
+//! The session that the agent (this host's lock daemon) keeps with the lock servers. The agent joins, continues the
+//! session after a restart, and leaves. While the lease is not renewed, the agent is *paused* and passes on no grants.
+//!
+//! To *vouch* for an old session is to tell the cluster that it has stopped writing, so that it needs no fence.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,12 +17,13 @@ use tokio::time::{sleep, timeout};
 use crate::options::AgentError;
 use crate::watchdog::PAUSE_MAX;
 
+/// The pause between two attempts to connect.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// How often a paused agent checks whether the lease was renewed.
 const PAUSED_POLL: Duration = Duration::from_millis(20);
 
-/// How long a stopping agent waits for the cluster to confirm its goodbye.
+/// How long a stopping agent waits for the cluster to confirm the end of the session.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 const TERMS: Terms = Terms {
@@ -28,7 +32,9 @@ const TERMS: Terms = Terms {
 };
 
 pub(crate) struct Session {
+    /// The connection to the servers.
     pub(crate) line: Line,
+    /// The file that lets this host vouch for the session after a reboot.
     record: Option<Record>,
     /// A report that is held back until the lease is renewed.
     held: Option<Report>,

@@ -1,5 +1,5 @@
 //! The agent's ends of the connections and pipes of libdlm's programs: one connection for each call, and one pipe for
-//! each handle. They share one epoll, on which the event loop waits.
+//! the callbacks of each *handle* (a program's open lockspace). They share one epoll, on which the event loop waits.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, Permissions};
@@ -28,14 +28,14 @@ use crate::records::EventFor;
 /// How long a connection may take to send its call.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The most events that wait for room in one pipe. A program that has so many unread gets no more blocking
-/// callbacks, and its requests are refused.
+/// The maximum number of events that wait for room in one pipe. A program with this many unread events gets no more
+/// blocking callbacks, and its requests are refused.
 const BACKLOG_MAX: usize = 1 << 16;
 
 const ARRIVALS_AT_ONCE_MAX: usize = 256;
 
-/// The most connections over their quota that one turn accepts. They use the agent's reserved descriptors until they
-/// are answered.
+/// The maximum number of over-quota connections that one iteration of the event loop accepts. They use the agent's
+/// reserved descriptors until they are answered.
 const EXCESS_MAX: usize = 8;
 
 /// If this bit is set in epoll's data, the other bits are a pipe's owner. Otherwise they are a descriptor.
@@ -65,6 +65,7 @@ pub(crate) struct Sockets {
     epoll: pipe::Receiver,
     listener: OwnedFd,
     is_listening: bool,
+    /// Connections that have not sent their call yet.
     silent: HashMap<RawFd, (Connection, Instant)>,
     descriptors: Quota,
     folder: PathBuf,
@@ -232,7 +233,7 @@ impl Sockets {
         Ok(programs)
     }
 
-    /// Opens the agent's end of a pipe. Fails with `ENXIO` if no program has the other.
+    /// Opens the agent's end of a pipe. Fails with `ENXIO` if no program has the other end open.
     pub(crate) fn reopen_pipe(&mut self, owner: u64, account: Account) -> Result<(), Errno> {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let writer = open(self.folder.join(owner.to_string()), flags, Mode::empty())?;

@@ -1,10 +1,11 @@
-//! The files that lvmlockd reads in place of the kernel's `/sys/kernel/config/dlm`.
+//! The directory tree that the agent maintains for lvmlockd (LVM's lock daemon), in place of the kernel's
+//! `/sys/kernel/config/dlm`.
 //!
 //! | file | lvmlockd's question |
 //! |---|---|
-//! | `cluster_name` | is there a lock manager, and is it the volume group's |
+//! | `cluster_name` | is there a lock manager, and is its cluster the one that the volume group names |
 //! | `comms/1/` | which node is this |
-//! | `spaces/NAME/` | which lockspaces can it adopt |
+//! | `spaces/NAME/` | which lockspaces can lvmlockd adopt |
 //! | `spaces/NAME/nodes/` | does another machine use the volume group that is to be removed |
 
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! Polls the servers for the requests that wait for a `Hold` stream's lock.
+//! Polls the servers for the requests that wait for a `Hold` stream's lock. Such a stream holds one lock for a client
+//! of the agent, and tells the client whether others currently want that lock.
 //!
 //! Servers do not report that a waiter has left, and a holder gets no second callback for the same mode. A conversion
 //! would trigger the callbacks again, but it is a new grant, with a new age and an entry in the history.
@@ -19,7 +20,7 @@ use tonic::transport::Channel;
 
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The least pause between two queries for one lock.
+/// The minimum pause between two queries for one lock.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// After a slow query, the pause is this many times the query's duration.

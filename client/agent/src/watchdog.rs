@@ -1,8 +1,9 @@
-//! The kernel's watchdog device, and how late its reset can come.
+//! Drives the kernel's watchdog device for the agent (this host's lock daemon). The watchdog resets the host if the
+//! session's lease ends while its locks protect shared storage. The fence must wait for that reset.
 //!
 //! Every call that touches a running watchdog may feed it, even the `close` of a process that is killed. So the agent
-//! checks the lease before each, and asks sysfs about the device instead of opening it. After the lease has ended, up
-//! to three timeouts can pass:
+//! checks the lease before each call, and asks sysfs about the device instead of opening it. After the lease has ended,
+//! up to three timeouts can pass:
 //!
 //! 1. the timeout from the last feed;
 //! 2. another, if the agent was stalled between a check and its call;
@@ -27,7 +28,7 @@ use crate::options::{AgentError, at};
 const WATCHDOG_SECONDS: u32 = 20;
 
 /// How long the session waits for a renewal after its lease. The watchdog is not fed meanwhile, and the rest of its
-/// timeout is for the stop command.
+/// timeout is for the operator's command that stops this host's writing.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(WATCHDOG_SECONDS as u64 - 5);
 
 /// If this is the last byte before `close`, the kernel stops the watchdog. Any write feeds it.
@@ -42,8 +43,8 @@ const GET_TIMEOUT: Opcode = opcode::read::<c_int>(b'W', 7);
 const MAGIC_CLOSE: u32 = 0x100;
 const ALARM_ONLY: u32 = 0x400;
 
-/// The numbers of `/dev/watchdog`, which is another name of the first watchdog.
-const FIRST: (u32, u32) = (10, 130);
+/// The major and minor number of `/dev/watchdog`, which is another name of the first watchdog.
+const DEV_WATCHDOG: (u32, u32) = (10, 130);
 
 pub(crate) struct Watchdog {
     path: PathBuf,
@@ -83,7 +84,7 @@ fn examine(path: &Path, is_trial: bool) -> Result<Option<PathBuf>, AgentError> {
         return Ok(None);
     }
     let folder = PathBuf::from(match (major(found.rdev()), minor(found.rdev())) {
-        FIRST => "/sys/class/watchdog/watchdog0".to_owned(),
+        DEV_WATCHDOG => "/sys/class/watchdog/watchdog0".to_owned(),
         (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
     });
     let class = fs::read_link(folder.join("subsystem"));
@@ -149,8 +150,8 @@ fn configure(device: &File) -> io::Result<(u32, c_int)> {
 }
 
 impl Watchdog {
-    /// Checks the device, and starts it if it `is_needed` for an earlier agent's locks. Does not touch one that runs.
-    /// In a trial on one machine, a file may stand in for it.
+    /// Checks the device, and starts it if it `is_needed` for an earlier agent's locks. Does not touch a running
+    /// watchdog. If `is_trial` (all servers are on this machine), a file may stand in for the device.
     pub(crate) fn new(
         path: &Path,
         mark: PathBuf,
@@ -262,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manuals_fence_outlasts_the_latest_reset() {
+    fn the_documented_fence_delay_covers_the_latest_possible_reset() {
         let manual = include_str!("../../../docs/shared-lvm.md");
         let number_after = |words: &str| -> u64 {
             let rest = manual.split_once(words).expect(words).1;

@@ -1,4 +1,5 @@
-//! Pins processes to processors. A wake-up across processors, or a migration, costs more than the work being measured.
+//! Pins the benchmark and its servers to processors. A wake-up across processors, or a migration, costs more than the
+//! work being measured.
 
 use std::fs;
 use std::io;
@@ -26,7 +27,7 @@ impl Pinned {
         let before = sched_getaffinity(None)?;
         let (one, rest) = parted(&before);
         Self::begin(others, before, |pinned| {
-            let (ours, others) = pinned.processes.split_last().expect("this one");
+            let (ours, others) = pinned.processes.split_last().expect("our pid");
             if rest.count() > 0 {
                 Self::put(&[*ours], &one)?;
                 Self::put(others, &rest)?;

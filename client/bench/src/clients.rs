@@ -1,4 +1,5 @@
-//! The client interface that the echoes and the other lock services share, and the loops that drive it.
+//! The benchmark's client interface for the systems that Glockwork is compared with (other lock services, and echo
+//! servers as a baseline), and the lock-and-unlock loops that drive it.
 
 use std::future::ready;
 use std::io;
@@ -13,7 +14,7 @@ use crate::scenario::Scenario;
 use crate::tally::Tally;
 
 /// The name of the contended lock. It differs from every client's number.
-const COMMON: u32 = u32::MAX - 1;
+const CONTENDED: u32 = u32::MAX - 1;
 
 /// A client with its own connection. Locks are named by numbers.
 pub(crate) trait LockClient: Send + 'static {
@@ -67,7 +68,7 @@ pub(crate) async fn run<C: LockClient>(
     lasts: Duration,
 ) -> io::Result<Tally> {
     let until = Instant::now() + lasts;
-    let last = Arc::new(AtomicU32::new(COMMON));
+    let last = Arc::new(AtomicU32::new(CONTENDED));
     let working = scenario.clients(clients.len());
     let work = |number, client| pairs(client, scenario, number, last.clone(), until);
     at_once(clients, working, work).await
@@ -107,7 +108,7 @@ async fn pairs<C: LockClient>(
     let is_handoff = scenario == Scenario::Handoff;
     let is_shared = scenario == Scenario::Shared;
     let name = if is_handoff || is_shared {
-        COMMON
+        CONTENDED
     } else {
         number
     };

@@ -1,4 +1,4 @@
-//! The lock servers that `--start` runs on this machine.
+//! Starts and kills the lock servers that `dlm bench --start` measures on this machine.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Echoes over gRPC and plain TCP. They exchange as many bytes as a lock request, and so show its minimum cost.
+//! The benchmark's baseline: echo servers over gRPC and plain TCP. They exchange as many bytes as a lock request, and
+//! so show the minimum cost of a request.
 
 use std::io;
 use std::process::Stdio;

@@ -1,4 +1,5 @@
-//! The gRPC echo. It uses a session's stream and real frames, but the server ignores their contents.
+//! The gRPC echo, a baseline of the benchmark. It uses the same stream and frames as a lock session, but the server
+//! ignores their contents and always replies with a grant.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Queries the operating system: resource usage of processes, free ports, installed programs.
+//! The benchmark's queries to the operating system: resource usage of processes, free ports, installed programs.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! The lock benchmark behind `dlm bench`. It compares Glockwork with plain echoes over the same transport, and with
+//! The lock benchmark behind `dlm bench`. It compares Glockwork with echo servers over the same transport, and with
 //! other lock services.
 //!
-//! A machine's speed varies with its load and temperature. So [`measure`] runs all services and echoes in turns, and
-//! only figures of the same run are comparable.
+//! A machine's speed varies with its load and temperature. So [`measure`] runs all services and echo servers
+//! alternately, and only figures of the same run are comparable.
 
 mod affinity;
 mod arguments;

@@ -1,4 +1,4 @@
-//! Runs the scenarios against Glockwork.
+//! Runs the benchmark's scenarios (patterns of lock requests) against Glockwork's lock servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use crate::tally::Tally;
 use crate::threads;
 
 /// The number of concurrent tasks in [`Load::hold`].
-const ASKING: usize = 1000;
+const HOLD_TASKS: usize = 1000;
 /// Locks per client in the `spread` and `failover` scenarios: enough that every server masters some.
 const NAMES: usize = 64;
 
@@ -76,13 +76,13 @@ impl Load {
     /// Acquires `locks` locks on the last client. Later scenarios use the first clients, which this leaves unaffected.
     pub(crate) async fn hold(&self, locks: usize) -> Result<Vec<Guard>, BenchError> {
         let mut tasks = JoinSet::new();
-        let each = locks.div_ceil(ASKING);
-        for part in 0..ASKING {
+        let each = locks.div_ceil(HOLD_TASKS);
+        for part in 0..HOLD_TASKS {
             let space = self.spaces.last().expect("a client").clone();
             tasks.spawn(async move {
                 let mut held = Vec::with_capacity(each);
                 for number in part * each..(part + 1) * each {
-                    // As long as a glock's name.
+                    // The name has the length of a glock's name.
                     let name = format!("{:8}{number:16x}", 2);
                     held.push(space.lock(name, Mode::Pr).await?);
                 }
@@ -152,6 +152,7 @@ async fn converts(space: Lockspace, name: String, until: Instant) -> Result<Tall
     Ok(tally)
 }
 
+/// Competes for one lock, with nine requests in PR for each one in EX.
 async fn shared(space: Lockspace, number: usize, until: Instant) -> Result<Tally, LockError> {
     let mut tally = Tally::default();
     let modes = (number..).map(|turn| if turn % 10 == 0 { Mode::Ex } else { Mode::Pr });

@@ -1,4 +1,5 @@
-//! The `pipelined` scenario: one session keeps many requests in flight through the event interface.
+//! The benchmark's `pipelined` scenario: one session keeps many requests in flight through the client's asynchronous
+//! interface, which reports completions as events (ASTs).
 
 use std::time::Instant;
 

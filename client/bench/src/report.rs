@@ -1,4 +1,7 @@
-//! Collects measurements, and reduces the turns of each scenario and service to one row.
+//! Collects the benchmark's measurements, and reduces the turns of each scenario and service to one row.
+//!
+//! A *turn* is one timed run. A *pair* is a lock and its unlock. An *echo* is a server that only replies, as a
+//! baseline.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The scenarios and their requirements.
+//! The scenarios that `dlm bench` can measure, and their requirements.
 
 use clap::ValueEnum;
 
@@ -37,7 +37,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// Returns whether the scenario runs once instead of in turns, because it changes the servers for good.
+    /// Returns whether the scenario runs only once instead of repeatedly, because it changes the servers for good.
     pub(crate) const fn is_once(self) -> bool {
         matches!(self, Self::Memory | Self::Failover)
     }
@@ -67,8 +67,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the scenario that the echoes run for comparison, always with two round trips per pair. Returns `None` if
-    /// round trips do not determine the result.
+    /// Returns the scenario that the echo servers run as a baseline, always with two round trips per lock and unlock.
+    /// Returns `None` if round trips do not determine the result.
     pub(crate) const fn floor(self) -> Option<Self> {
         match self {
             Self::Seq => Some(Self::Seq),

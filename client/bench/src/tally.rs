@@ -1,11 +1,12 @@
-//! Counts operations and records their latencies.
+//! Counts the benchmark's lock operations and records their latencies.
 
 use std::time::{Duration, Instant};
 
-/// The operations of one or more clients in one turn.
+/// The operations of one or more clients in one timed run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    /// Lock and unlock pairs. In `handoff`, only those that followed another client's.
+    /// The number of lock and unlock pairs. The `handoff` scenario counts a grant only if the previous holder was
+    /// another client.
     pub(crate) done: u64,
     /// In microseconds. Empty for cached locks.
     pub(crate) latencies: Vec<u32>,

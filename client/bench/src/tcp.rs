@@ -1,5 +1,5 @@
-//! The TCP echo. It sends as many bytes as the gRPC echo without any protocol, and so shows the kernel's share of a
-//! round trip.
+//! The TCP echo, a baseline of the benchmark. It sends as many bytes as the gRPC echo without any protocol, and so
+//! shows the kernel's share of a round trip.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! The `cached` and `threads` scenarios. Each thread has its own lock, so the rate should grow with their number.
+//! The benchmark's `cached` and `threads` scenarios, which take a lock that the client has cached, so that no message
+//! is needed. Each thread has its own lock, so the rate should grow with the number of threads.
 
 use std::thread;
 use std::time::Instant;

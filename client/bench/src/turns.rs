@@ -1,4 +1,6 @@
-//! Runs the benchmark: the echoes, Glockwork and the other services take turns at each scenario.
+//! Runs the benchmark. Glockwork, the other lock services (*peers*) and the echo servers run each scenario alternately.
+//!
+//! A *turn* is one timed run. An echo server only replies, so it shows the *floor*: the minimum cost of a round trip.
 
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,8 @@
 //! started after the session joined, because that container runs a later session of the same name. Otherwise a node
 //! that restarted by itself would be killed for its previous session, again and again.
 //!
-//! Orders run one at a time. An order includes restarting the containers that it stopped.
+//! An *order* is a request to fence one session. Orders run one at a time. An order includes restarting the containers
+//! that it stopped.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,8 +22,8 @@ use super::engine::{Container, Engine, EngineError};
 use super::{CLUSTER_LABEL, NODE_LABEL};
 
 /// How long a killed process may take to exit. It must first finish any uninterruptible system call.
-const GONE_MAX: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The limit on queued orders: more than the number of nodes that can die at once.
 const ORDERS_MAX: usize = 64;
 /// The limit on nodes whose last fenced session is remembered. A forgotten node may be stopped once more than needed.
@@ -81,7 +82,7 @@ pub enum FenceError {
     #[error("the container fencer is stopping; try again when it is back")]
     Stops,
     /// A killed process did not exit in time.
-    #[error("container {container} was killed but still runs after {} s; check its host", GONE_MAX.as_secs())]
+    #[error("container {container} was killed but still runs after {} s; check its host", EXIT_WAIT_MAX.as_secs())]
     RunsOn {
         /// The container's name.
         container: String,
@@ -245,7 +246,7 @@ impl Agent {
     /// Kills a container and waits until its process is gone.
     async fn kill(&self, container: &Container) -> Result<(), FenceError> {
         self.engine.kill(&container.id).await?;
-        let until = Instant::now() + GONE_MAX;
+        let until = Instant::now() + EXIT_WAIT_MAX;
         loop {
             match self.engine.container(&container.id).await? {
                 // A different start time means a restart, so the killed process is gone.
@@ -256,7 +257,7 @@ impl Agent {
                 let container = container.name.clone();
                 return Err(FenceError::RunsOn { container });
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

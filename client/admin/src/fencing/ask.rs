@@ -1,4 +1,4 @@
-//! The client of a container fencer.
+//! The gRPC client of a container fencer: the service (`dlm fence agent`) that kills a dead session's containers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The container fencer's gRPC service.
+//! The gRPC service of the container fencer, which takes orders to kill a dead session's containers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -55,8 +55,8 @@ impl AgentService {
         ServiceSocket::bind(addr).await.map(Self).map_err(failed)
     }
 
-    /// Takes orders over TLS only from certificates that these lock servers know as their own. **Without this, every
-    /// certificate of the authority can have nodes stopped.**
+    /// Restricts orders over TLS to callers that present the certificate of one of these lock servers. **Without this,
+    /// anyone with a certificate from the same authority can stop nodes.**
     #[must_use]
     pub fn guarded_by(mut self, servers: &Servers) -> Self {
         self.0.warden = Some(Warden::new(servers, ""));
@@ -98,6 +98,7 @@ async fn report_health(health: &HealthReporter, agent: &Agent) {
     }
 }
 
+/// The fencer, and the checker of callers' rights if there is one.
 struct FenceHandler(Agent, Option<Arc<Warden>>);
 
 #[tonic::async_trait]

@@ -1,4 +1,5 @@
-//! Statistics of the nodes' glock caches.
+//! Fetches the statistics of the nodes' glock caches. A glock is a cluster lock that a node keeps after use, as in
+//! gfs2.
 
 use dlm_locks::Servers;
 use glockwork_proto::{caches as proto, convert, wire};

@@ -1,4 +1,8 @@
-//! A cluster's status, and an operator's changes to it. Any server may be contacted; the leader decides.
+//! Fetches the status of a cluster of lock servers, and sends an operator's changes to it. Any server may be contacted;
+//! the leader decides.
+//!
+//! A *slot* is a shard of the resources, with one server as its master. A lockspace's *protection* is the means that
+//! keeps its dead sessions from writing, such as a fence command.
 
 use std::time::Duration;
 

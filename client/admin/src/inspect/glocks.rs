@@ -1,4 +1,4 @@
-//! Lists the glocks that each node reports.
+//! Lists the glocks (cached cluster locks, as in gfs2) that each node reports, as JSON or in gfs2's dump format.
 
 use std::fmt;
 

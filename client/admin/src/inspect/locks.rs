@@ -1,4 +1,5 @@
-//! Streams a listing of all locks.
+//! Streams a listing of all locks from the lock servers. Resources are sharded into *slots*, each with one server as
+//! its master.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub struct Resource {
     pub locks: Vec<Lock>,
     /// The id of the resource's master.
     pub server: u64,
-    /// The epoch of the resource's slot.
+    /// The epoch of the resource's slot, which rises when the slot changes its master.
     pub epoch: u32,
 }
 
@@ -135,7 +136,7 @@ pub async fn locks(servers: &Servers, lockspace: Option<&str>) -> Result<Locks, 
 }
 
 /// Returns the resources of a lockspace that `wanted` accepts. A listing skips the slots that recover or move, so this
-/// repeats it until it covers all: a resource that is missing from the result does not exist.
+/// function repeats the listing until it covers all slots: a resource that is missing from the result does not exist.
 ///
 /// # Errors
 /// [`InspectError::Refused`] if slots are still missing after 5 s; otherwise as [`locks`].

@@ -1,4 +1,4 @@
-//! Lists lockspaces and purges orphaned locks.
+//! Asks the lock servers to list their lockspaces, or to purge orphans: persistent locks whose task is gone.
 
 use dlm_locks::Servers;
 use glockwork_proto::wire::lock_client::LockClient;

@@ -1,5 +1,5 @@
-//! Inspects and operates a cluster without a session. Any server takes a request and queries the others. A result's
-//! [`Coverage`] names the parts of the cluster that it lacks.
+//! Inspects and operates a cluster of lock servers without opening a session. Any server takes a request and queries
+//! the others. A result's [`Coverage`] names the parts of the cluster that the result lacks.
 
 mod caches;
 mod cluster;
@@ -164,14 +164,14 @@ pub async fn status(servers: &Servers) -> Result<ServerStatus, InspectError> {
     })
 }
 
-/// A program that has a lockspace open.
+/// A program that has a lockspace open through an *agent*: the daemon that shares one session among a host's programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Program {
-    /// The session of its machine's agent.
+    /// The session of the agent that serves the program.
     pub session: u64,
-    /// The owner of its locks.
+    /// The owner id that the program's locks carry.
     pub owner: u64,
-    /// Its name and process id, such as `lvmlockd[812]`.
+    /// The program's name and process id, such as `lvmlockd[812]`.
     pub name: String,
 }
 

@@ -1,4 +1,4 @@
-//! Connects to a server, waits for its replies and classifies failures.
+//! Common code of the inspection requests: connects to a lock server, waits for its replies and classifies failures.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tonic::{Code, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// The time limit for a reply. A graph takes at most a second, even if nodes do not report.
+/// The time limit for a reply. A server collects a lock graph within a second, even if nodes do not report.
 pub const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long a server has to respond to the probe before the next server is tried.
+/// How long a server has to respond to a health check before the next server is tried.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why a request to the cluster failed.

@@ -1,4 +1,4 @@
-//! Live lock events, and the history of one resource.
+//! Subscribes to a cluster's live lock events and deadlocks, and fetches the recent events of one resource.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub struct Heard {
     pub events: Vec<Event>,
     /// Events that were dropped because the reader was too slow.
     pub missed: Vec<Missed>,
-    /// The new coverage, if it changed.
+    /// Which parts of the cluster the events cover, if that changed.
     pub coverage: Option<Coverage>,
     /// New deadlocks, each confirmed by a second search.
     pub appeared: Vec<Cycle>,
@@ -89,7 +89,7 @@ pub struct Watch {
     state: State,
     /// The deadlocks already reported.
     cycles: Vec<Cycle>,
-    /// The first reply of a server names all deadlocks.
+    /// Whether the next reply is the first from this server. Such a reply lists all current deadlocks.
     is_first: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Node discovery. Each node holds a lock whose name announces it.
+//! Finds the filesystem nodes of a volume. Each node announces itself by holding a lock whose name contains the address
+//! of its gRPC service. These locks have their own lockspace, named after the volume's lockspace.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +48,8 @@ pub async fn find(servers: &Servers, lockspace: &str) -> Result<Vec<FoundNode>, 
     Ok(found.into_values().collect())
 }
 
-/// Returns the lockspace of the only mounted volume, or of the only one whose nodes take orders, or the default name
-/// if none is mounted. If there are several, the inner `Err` holds a message for the user.
+/// Returns the lockspace of the only mounted volume, or of the only one whose nodes announce a service, or the default
+/// name if none is mounted. If there are several, the inner `Err` holds a message for the user.
 ///
 /// # Errors
 /// [`InspectError`].
@@ -58,7 +59,7 @@ pub async fn only_volume(servers: &Servers) -> Result<Result<String, String>, In
     let mounted = all.iter().filter(|one| !one.sessions.is_empty());
     let volumes = mounted.filter_map(|one| one.name.strip_suffix(&beside));
     let volumes: Vec<&str> = volumes.collect();
-    // A node inside a program opens that lockspace too, but need not announce itself.
+    // A node that a program embeds as a library opens the announcements' lockspace too, but need not announce itself.
     let mut announced = Vec::new();
     for &volume in volumes.iter().filter(|_| volumes.len() > 1) {
         announced.extend(find(servers, volume).await?.first().map(|_| volume));

@@ -1,4 +1,7 @@
-//! The client of a node's gRPC service.
+//! The client of a filesystem node's gRPC service: status, glocks, quotas, withdrawal, and test workloads.
+//!
+//! A *run* is one execution of a workload, in which tasks on several nodes read and write shared files. Progress is
+//! counted in *intervals* of fixed length. A task's *ledger* records what it wrote, so that other nodes can verify it.
 
 use std::time::Duration;
 

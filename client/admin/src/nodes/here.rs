@@ -2,7 +2,7 @@
 //!
 //! A daemon publishes memory files (memfd), which root and its own user open through /proc. So no user needs a writable
 //! directory, and a crash leaves nothing behind. The *state* file begins with [`LINE_BYTES`] for the daemon's current
-//! error message. Its mount point and its servers follow. Each text ends with a zero byte.
+//! error message. The daemon's mount point and its lock servers' addresses follow. Each text ends with a zero byte.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -29,7 +29,7 @@ pub struct Published {
     pub is_killed: bool,
 }
 
-/// A mount on this machine that is paused, has failed, or waits.
+/// A mount on this machine whose daemon reports a problem: the mount is paused by an outage, has failed, or waits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Trouble {
     /// The mount point.

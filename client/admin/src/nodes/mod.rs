@@ -28,11 +28,11 @@ pub use service::{NodeService, NodeServiceError, OrderError, Orders};
 #[doc(hidden)]
 pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
 
-/// The name prefix of the lock that announces a node's key, if the volume uses persistent reservations. Each node holds
-/// such a lock in EX in the nodes' lockspace.
+/// The name prefix of the lock that announces a node's reservation key, if the volume uses persistent reservations.
+/// Each node holds such a lock in EX in the lockspace in which the volume's nodes announce themselves.
 pub const NODE_KEY: &str = "key:";
 
 pub use glockwork_views::protection::RESERVED_VALUE_BYTES;
 
-/// The message size limit of a node's service. The largest message is a result with the ledgers of all tasks.
+/// The message size limit of a node's service. The largest message is a result with all tasks' records of their writes.
 const NODE_MESSAGE_BYTES_MAX: usize = 64 << 20;

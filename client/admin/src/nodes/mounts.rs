@@ -1,4 +1,8 @@
-//! Announces and finds mounts, by the locks that [`glockwork_views::mounts`] describes.
+//! Announces a node's mount to the cluster, and lists the announced mounts.
+//!
+//! A node publishes a text (its mount point, why the mount failed, or why the node stalls) by holding locks whose names
+//! contain numbered pieces of that text. The locks are in the *nodes' lockspace*, which accompanies the volume's
+//! lockspace. [`glockwork_views::mounts`] decodes them.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +27,7 @@ pub async fn announce_mount(
     directory: &str,
     failure: Option<&str>,
 ) -> Result<Vec<Guard>, LockError> {
-    // The directory comes last, because a mount is listed as soon as it has one.
+    // The directory comes last, because a mount is listed as soon as its directory is announced.
     let texts = [(FAILED, failure.unwrap_or_default()), (ON, directory)];
     announce(client, lockspace, &texts).await
 }
@@ -75,7 +79,7 @@ pub async fn find_mounts(
     Ok(mounts::of(sessions))
 }
 
-/// Returns a line for each stalled node, with the reason. Finds only nodes whose nodes' lockspace is in the graph.
+/// Returns a line for each stalled node, with the reason. The graph must include the nodes' lockspace.
 #[must_use]
 pub fn stalls(graph: &GraphSnapshot) -> Vec<String> {
     let (beside, mut sessions) = (nodes_lockspace(""), BTreeMap::<_, Vec<_>>::new());

@@ -1,4 +1,7 @@
-//! A node's gRPC service, which passes each request to an implementation of [`Orders`].
+//! A filesystem node's gRPC service, which passes each request (an *order*) to an implementation of [`Orders`].
+//!
+//! Most orders control a *run*: one execution of a test workload, in which tasks on several nodes read and write shared
+//! files. Progress is counted in *intervals* of fixed length. A task's *ledger* records what it wrote.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,9 +26,9 @@ use crate::service::{ServiceSocket, reflection, standard_routes};
 
 /// How often a watcher receives a progress report.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// The most intervals in one report: two minutes of them.
+/// The maximum number of intervals in one report. They cover two minutes.
 const INTERVALS_MAX: usize = 1200;
-/// The most characters in one piece of a dump.
+/// The maximum length of one message of a glock dump, in characters.
 const PIECE_CHARS_MAX: usize = 64 << 10;
 /// The limit on dump pieces or reports queued for one reader.
 const WAITING_MAX: usize = 4;
@@ -160,8 +163,8 @@ impl NodeService {
         self.0.addr
     }
 
-    /// Takes orders until the future is dropped. On loopback without TLS, every user may look, but only root and this
-    /// process's user may change anything.
+    /// Takes orders until the future is dropped. On loopback without TLS, every user may read the node's state, but
+    /// only root and this process's user may change anything.
     ///
     /// # Errors
     /// [`NodeServiceError::Tls`], [`NodeServiceError::Broken`].

@@ -1,4 +1,5 @@
-//! Identifies this machine and its current boot, so that a clone or a reboot can be detected.
+//! Identifies this machine and its current boot. A reboot proves that the sessions of the earlier boot have stopped
+//! writing and need no fence, but a clone of the machine must not pass for a reboot.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ const HARDWARE: [&str; 2] = [
     "/sys/firmware/devicetree/base/serial-number",
 ];
 
-/// Prefixes of the ids that vendors leave in a whole series of boards, without dashes.
+/// Prefixes of the ids that vendors leave in a whole series of mainboards, without dashes.
 const PLACEHOLDERS: [&str; 6] = [
     "03000200040005000006000700080009",
     "00020003000400050006000700080009",
@@ -20,7 +21,7 @@ const PLACEHOLDERS: [&str; 6] = [
     "1234567890",
 ];
 
-/// A number with fewer different digits, such as all zeros, is a placeholder too.
+/// An id with fewer distinct digits than this, such as all zeros, is a placeholder too.
 const DIGITS_MIN: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,7 @@ impl Machine {
         self.boot.is_some() && self.boot == other.boot
     }
 
+    /// Returns whether `other` is certainly this machine in a different boot.
     pub(super) fn is_other_boot(&self, other: &Self) -> bool {
         let boots = self.boot.as_ref().zip(other.boot.as_ref());
         let is_same = self.identity.is_some() && self.identity == other.identity;
@@ -51,7 +53,7 @@ impl Machine {
     }
 }
 
-/// Returns the hexadecimal number in a file's text, unless other machines are likely to have the same.
+/// Returns the hexadecimal number in a file's text, unless it is a placeholder that other machines may share.
 fn number(text: &str) -> Option<String> {
     let text = text.trim_matches(['\0', '\n', ' ']);
     let number = text.replace('-', "").to_ascii_lowercase();

@@ -1,5 +1,6 @@
 //! Vouches for sessions that have provably stopped writing, so that they need no fence. To vouch is to send the cluster
-//! an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs.
+//! an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs, such as a reboot. A *recorded*
+//! session is one that this host has noted in a file. A node's *predecessor* is its session from before a restart.
 //!
 //! The cluster trusts an attestation from any client that knows the session's nonce, and releases the session's locks.
 //! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
@@ -23,8 +24,10 @@ pub use self::record::{FOLDER_VARIABLE, Record, Writer};
 use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
 use crate::nodes::nodes_lockspace;
 
+/// The pause between two polls of the cluster's status.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The polling interval while a cluster has no leader. Its first leader gives old sessions a new lease.
+/// The polling interval while a cluster has no leader. The next leader gives old sessions a new lease, which leaves
+/// time to vouch for them.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
 /// A session is silent once it has missed its keepalives for a third of its lease, or for this long. That leaves the
@@ -35,11 +38,11 @@ const RENEWALS_MIN: u32 = 2;
 /// How long to watch a session before giving up on whether it is alive or silent.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 
-/// The name of the lock that a node holds in the nodes' lockspace if it has vouched for a predecessor.
+/// The name of the lock that a node holds to show that it has vouched for a predecessor.
 const MARK: &str = "vouched";
 
-/// Vouches for the recorded sessions of this name that have stopped writing, and returns them. The caller has just
-/// joined, so the cluster has a leader.
+/// Vouches for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
+/// caller has just joined, so the cluster has a leader.
 pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
     let found = spawn_blocking(record::former).await.unwrap_or_default();
     let found = found.into_iter().filter(|one| one.belongs_to(options));
@@ -106,8 +109,9 @@ pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
     true
 }
 
-/// Ends a session that has stopped writing, and returns whether the cluster knows that within `patience` after the
-/// goodbye. The goodbye may be lost, refused, or impossible because the session was abandoned.
+/// Ends a session that has stopped writing, and returns whether the cluster has learnt of the end within `patience`. It
+/// also vouches for the session, because the closing message may be lost, refused, or impossible to send after the
+/// session was abandoned.
 pub async fn leave(client: Client, options: &ConnectOptions, patience: Duration) -> bool {
     let own = [internal::attestation(&client)];
     client.close().await;
@@ -175,8 +179,8 @@ pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
     nodes.lock(MARK, Mode::Nl).await.ok()
 }
 
-/// Returns whether a node is running and has vouched for a predecessor. An operator who tries to confirm the
-/// predecessor's fence has then named the right node, but the fence is no longer needed.
+/// Returns whether the node of `session` is running and has vouched for a predecessor. If so, an operator who tries to
+/// confirm this node's fence means the predecessor, which no longer needs one.
 pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
     let Some(status) = leaders_status(servers).await else {
         return false;

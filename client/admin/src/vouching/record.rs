@@ -1,7 +1,10 @@
-//! The files in which a machine remembers its sessions: one line of JSON each, and a second once the session is over.
+//! Session *records*: the files in which a host remembers its lock sessions. After a crash or reboot, a record proves
+//! that its session has stopped writing. The host can then *vouch* for the session: tell the cluster that it needs no
+//! fence. A record has one line of JSON, and a second line once the session is over.
 //!
-//! The owner keeps its file locked. The kernel drops that lock when the process's last thread has ended, and a thread
-//! that waits for direct I/O cannot end. So a free lock also shows that no write is under way.
+//! The session's process keeps the record locked with `flock`. The kernel drops that lock when the process's last
+//! thread has ended, and a thread that waits for direct I/O cannot end. So a free lock also shows that no write is
+//! under way.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -26,6 +29,7 @@ pub const FOLDER_VARIABLE: &str = "GLOCKWORK_SESSIONS";
 const RECORDS_MAX: usize = 256;
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 const EXTENSION: &str = "session";
+/// The second line of a record whose session has ended.
 const OVER: &str = "over\n";
 
 /// Who writes under a session's locks.
@@ -120,10 +124,11 @@ fn folder() -> io::Result<PathBuf> {
 }
 
 impl Record {
-    /// Records a session durably, or takes over the record of one that is continued. It may block on the disk.
+    /// Records a session durably, or takes over the existing record if this process continues an earlier one's session.
+    /// It may block on the disk.
     ///
     /// # Errors
-    /// One line with advice. The session then needs a fence after a crash.
+    /// A one-line message with advice. The session then needs a fence after a crash.
     pub fn keep(client: &Client, name: &str, writer: Writer) -> Result<Self, String> {
         let Attest { session, nonce } = internal::attestation(client);
         let content = Content {
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_proof_lets_a_machine_vouch() {
+    fn a_session_counts_as_stopped_only_after_its_end_its_process_exit_or_a_reboot() {
         let original = machine("first", Some("board"));
         let places = [
             original.clone(),
@@ -317,6 +322,7 @@ mod tests {
             machine("second", None),
         ];
         type End = fn(&Record);
+        // For each of `places`: the sessions found in the original folder, and in a copy of it.
         let cases: [(Writer, End, _, _); 5] = [
             (Writer::Process, |_| {}, [0, 0, 0, 0], [0, 0, 0, 0]),
             (Writer::Process, crash, [1, 1, 0, 0], [0, 0, 0, 0]),
@@ -341,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_without_an_identity_are_not_the_same() {
+    fn a_reboot_proves_nothing_on_a_machine_without_a_hardware_id() {
         let folder = tempfile::tempdir().unwrap();
         crash(&record(
             folder.path(),
@@ -354,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_others_are_ignored_and_limited() {
+    fn records_of_other_names_or_clusters_are_ignored_and_excess_files_are_removed() {
         let (folder, here) = (tempfile::tempdir().unwrap(), machine("first", None));
         let folder = folder.path();
         let live = record(folder, 1, Writer::Process, here.clone());

@@ -1,4 +1,9 @@
-//! The desk's operations on locks. They keep these quirks of the kernel's dlm device, because programs rely on them:
+//! Lock, convert, unlock, cancel and purge in the *desk*: the agent's state machine, which serves this host's programs
+//! as the kernel's dlm device would. A *handle* is one program's open lockspace. A *parked* call is retried later. A
+//! *stranger* is a process that operates on another process's lock. A `Hold` stream is a gRPC client that holds one
+//! lock. An *earlier agent* is the process that had this session before a restart.
+//!
+//! The operations keep these quirks of the kernel's dlm device, because programs rely on them:
 //!
 //! - Any handle of the lockspace may use any lock's number. Events go to the handle that requested the lock, with the
 //!   most recent callback addresses. If the caller is a different process, they go to the caller instead, because its
@@ -188,7 +193,7 @@ impl Desk {
             ..Lock::default()
         });
         if adopts {
-            // Only the master knows which of several orphans was left first.
+            // Only the master knows which of several orphans is the oldest.
             self.submit_asking(&lock, Awaited::Adoption(Box::new(call.clone())));
             return Ok(Progress::Submitted);
         }

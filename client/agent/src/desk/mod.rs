@@ -1,5 +1,7 @@
 //! The *desk*: the pure state machine between this host's programs and the agent's session. It takes the programs'
 //! calls, and behaves like the kernel's dlm device. A *handle* is one program's open lockspace, and owns its locks.
+//! Programs call through libdlm, or through a `Hold` stream: a gRPC stream that holds one lock. The agent's *loop* does
+//! the I/O, and journals each change, so that a restarted agent can continue the session of the *earlier agent*.
 //!
 //! | file | topic |
 //! |---|---|
@@ -38,7 +40,7 @@ use table::Table;
 /// How long a call may stay parked. Creating a lockspace must end even if no server answers.
 const PARKED_US_MAX: u64 = 10_000_000;
 
-/// The least time between two lines in the log about calls that have met a limit.
+/// The minimum time between two log lines about calls that have hit a limit.
 const LOG_PAUSE_US: u64 = 1_000_000;
 
 /// Ends the text of a refusal if the servers denied access. The loop then appends the server's explanation.
@@ -101,6 +103,7 @@ enum Awaited {
     Open(SpaceKey),
     Leave(SpaceKey),
     OwnerEnd(Owner),
+    /// A request or a conversion.
     Ask(LockId),
     Unlock(LockId),
     /// The removal of a request that an earlier agent may have sent.
@@ -126,7 +129,7 @@ pub(crate) struct Desk {
     policy: Policy,
     now: Tick,
     machine: Machine,
-    /// `machine` as the journal has it.
+    /// The last journaled value of `machine`, which holds this host's session and lockspaces.
     journaled: Machine,
     is_joined: bool,
     handles: BTreeMap<Owner, Handle>,
@@ -143,6 +146,7 @@ pub(crate) struct Desk {
     refused: BTreeMap<String, (Errno, String)>,
     /// The explanation of the current call's refusal, until `reply` takes it.
     why: String,
+    /// No refusal at a limit is logged before this time.
     quiet_until: Tick,
     /// When each lockspace of `Hold` streams was last in use.
     used: BTreeMap<SpaceKey, Tick>,

@@ -1,13 +1,14 @@
-//! Restores the desk after a restart of the agent, and after the loss of the session.
+//! Restores the *desk* (the state machine that serves this host's programs) after a restart of the agent, and after the
+//! loss of the session. A *handle* is one program's open lockspace; a `Hold` stream is a gRPC client with one lock.
 //!
-//! The journal shows which operations were under way, but not whether their masters applied them. So the desk repeats
-//! each in a form that is right in both cases:
+//! The earlier agent's journal shows which operations were under way, but not whether their masters applied them. So
+//! the desk repeats each in a form that is right in both cases:
 //!
-//! | under way | the session claims meanwhile | repeated as |
+//! | under way | mode reported to a new master meanwhile | repeated as |
 //! |---|---|---|
 //! | a request | NL | an unlock, then the request |
-//! | a conversion | the mode that it holds in any case | a cancel, then the conversion |
-//! | an unlock, or the end of its owner | NL | itself |
+//! | a conversion | the mode that the lock holds in both cases | a cancel, then the conversion |
+//! | an unlock, or the end of its owner | NL | the same operation |
 //!
 //! A waiting lock loses its place in the queue that way.
 //!
@@ -96,7 +97,7 @@ impl Desk {
         desk
     }
 
-    /// Returns the first replies to the calls whose operations are under way, for callers that repeat them.
+    /// Returns the "accepted" reply of each call whose operation is under way, in case its program repeats the call.
     pub(crate) fn accepted(&self) -> impl Iterator<Item = ReplyTo> {
         self.table.iter().flat_map(|lock| {
             let ops = lock.asking.iter().chain(&lock.unlocking);
@@ -243,8 +244,8 @@ impl Desk {
         }
     }
 
-    /// Returns an attestation for the session if no program can have relied on its locks. The next session sends it, so
-    /// that the lost one needs no fence.
+    /// Returns an attestation (a statement that the session has stopped writing) if no program can have relied on its
+    /// locks. The next session sends it, so that the lost session needs no fence.
     pub(crate) fn harmless_session(&self) -> Option<Attest> {
         let Identity { session, nonce, .. } = self.machine.session?.identity();
         let is_harmless = !self.table.iter().any(Lock::is_above_nl);

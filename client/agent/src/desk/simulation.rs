@@ -1,6 +1,9 @@
-//! Runs random programs against the desk and a real lock table, with delayed messages, restarts and lost sessions.
+//! A randomized test of the *desk*: the agent's state machine, which takes locks for this host's programs and journals
+//! its state. Random programs run against the desk and a real lock table (the master), with delayed messages, agent
+//! restarts and lost sessions.
 //!
-//! The test checks the invariants after every step. Then a copy of the world restarts its agent from the journal. Once
+//! After every step, the test checks that the journal matches the desk, and that no program relies on a stronger mode
+//! than the master has granted. Then it clones the simulation, and restarts the clone's agent from the journal. Once
 //! all messages are delivered, the desk and the master must agree.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -36,7 +39,7 @@ struct Program {
     lock: u32,
     /// The mode that the program may rely on.
     holds: Option<Mode>,
-    /// Its call, and whether the desk has accepted that.
+    /// The program's pending call, and whether the desk has accepted it.
     call: Option<(Call, bool)>,
 }
 
@@ -223,7 +226,7 @@ fn operation(session: SessionId, op: OpId, kind: OperationKind) -> ToTable {
     }
 }
 
-/// The state that survives a restart of the agent.
+/// The simulation's state apart from the desk: everything that survives a restart of the agent.
 #[derive(Clone)]
 struct World {
     random: SmallRng,
@@ -276,6 +279,7 @@ impl World {
         desk
     }
 
+    /// Returns whether the master has granted the lock in `mode` or a stronger mode.
     fn master_covers(&self, lock: LockId, mode: Mode) -> bool {
         let held = self.cluster.table.held(self.cluster.session, lock);
         mode == Mode::Nl || held.is_some_and(|(held, _)| held.is_down_to(mode))
@@ -348,6 +352,7 @@ impl World {
         self.call(desk, at, call);
     }
 
+    /// Passes the desk's reply to the program that made call `id`.
     fn hear(&mut self, id: u64, reply: &Reply) {
         let mut programs = self.programs.iter_mut();
         let Some(program) =
@@ -372,6 +377,7 @@ impl World {
         }
     }
 
+    /// Journals the desk's changes, delivers its replies, queues its requests, and checks the invariants.
     fn finish_turn(&mut self, desk: &mut Desk) {
         let (change, actions) = desk.finish();
         self.late_journal
@@ -516,7 +522,7 @@ fn run(seed: u64, has_late_journal: bool) -> usize {
 }
 
 #[test]
-fn no_program_counts_on_more_than_its_master_grants_whenever_the_agent_restarts() {
+fn no_program_relies_on_an_ungranted_mode_across_agent_restarts() {
     let mut grants = 0;
     seeds::run_each(
         effort::pick(50, 1000, 30_000),
@@ -527,7 +533,8 @@ fn no_program_counts_on_more_than_its_master_grants_whenever_the_agent_restarts(
 }
 
 #[test]
-fn a_conversion_whose_program_has_died_leaves_no_phantom_and_no_waiting_orphan() {
+fn a_dead_programs_conversion_leaves_no_stale_lock_and_no_waiting_orphan() {
+    // Regression seeds.
     for seed in [89, 450] {
         run(seed, false);
     }

@@ -1,4 +1,8 @@
-//! The machine's lockspaces, and the handles through which programs use them.
+//! Creates, opens and releases this host's lockspaces in the *desk*: the agent's state machine, which serves local
+//! programs as the kernel's dlm device would.
+//!
+//! A *handle* is one program's open lockspace, and is the owner of its locks. Programs use libdlm, or a `Hold` stream:
+//! a gRPC stream that holds one lock. A *parked* call cannot be decided yet, and is retried later.
 
 use dlm_core::cluster::limits::LOCKSPACES_OF_SESSION_MAX;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
@@ -11,14 +15,14 @@ use rustix::io::Errno;
 use super::{Action, Awaited, Caller, Desk, NO_RIGHT, Outcome, Progress};
 use crate::records::{Handle, Space, SpaceKey};
 
-/// The most open lockspaces and `Hold` streams of all programs. Each takes a file descriptor. Users that are not
-/// trusted get only the first half.
+/// The maximum number of handles of all programs. Each takes a file descriptor. Untrusted users get no new handle once
+/// half of these are in use.
 pub(crate) const HANDLES_MAX: usize = 8192;
 
 /// How many of the session's lockspaces only trusted users can join, so that lvmlockd always finds room.
 const SPACES_RESERVED: usize = 8;
 
-/// The most lockspaces that one user who is not trusted can make the machine join.
+/// The maximum number of lockspaces that one untrusted user can make this host join.
 const USER_SPACES_MAX: usize = 16;
 
 /// An owner's number is its process id, plus a multiple of this if that number is taken. Linux's process ids are below
@@ -122,7 +126,7 @@ impl Desk {
     }
 
     /// Leaves an unused lockspace of the user `of`, or of any user if that is `None`. Returns whether a lockspace is
-    /// being left. One that a trusted user has created stays until it is released, as in the kernel.
+    /// being left. A lockspace that a trusted user has created stays until it is released, as in the kernel.
     fn make_room(&mut self, of: Option<u32>) -> bool {
         let spaces = self.machine.spaces.iter();
         let spaces = spaces.filter(|space| of.is_none() || space.account == of);
@@ -527,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_has_a_share_of_the_lockspaces_and_unused_ones_make_room() {
+    fn lockspaces_are_limited_per_user_and_an_unused_one_is_left_at_the_limit() {
         let mut desk = Desk {
             is_joined: true,
             ..Desk::default()
@@ -562,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_users_leave_lockspaces_for_root() {
+    fn the_last_free_lockspaces_are_reserved_for_root() {
         let mut desk = Desk {
             is_joined: true,
             ..Desk::default()

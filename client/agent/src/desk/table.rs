@@ -1,4 +1,5 @@
-//! The machine's locks, with their indexes and the list of those that have changed.
+//! The agent's table of the locks of this host's programs, indexed by id, by owner, and by the number that a program
+//! uses within a lockspace. It also notes which locks have changed, so that the agent can journal them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ pub(super) struct Table {
     /// Owner and id, without orphans.
     owned: BTreeSet<(Owner, LockId)>,
     changed: BTreeSet<LockId>,
+    /// How many locks protect shared storage. While there are any, the agent keeps its watchdog running.
     guarded: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Starts and stops the server processes of another lock service.
+//! Starts and stops the server processes of a lock service that the benchmark compares with Glockwork.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,6 +19,7 @@ const TRY_MAX: Duration = Duration::from_secs(5);
 /// The servers of one service. Dropping this stops them and removes their files.
 pub(super) struct Daemons {
     processes: Vec<Child>,
+    /// The signal that stops the servers.
     pub(super) ends: Signal,
     files: TempDir,
 }

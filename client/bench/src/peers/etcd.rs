@@ -1,5 +1,5 @@
-//! etcd's built-in lock service (`v3lockpb`). A request creates a key under the lock's name, tied to a lease. The
-//! oldest key holds the lock.
+//! The benchmark's client and server setup for etcd's built-in lock service (`v3lockpb`). A request creates a key under
+//! the lock's name, tied to a lease. The oldest key holds the lock.
 //!
 //! Every lock and unlock is a Raft entry that reaches the disks of a majority before the reply. So a lock survives any
 //! server, and ends with a dead holder's lease. Waiters are served in order. Settings are the defaults. Clients connect
@@ -30,7 +30,7 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
-/// Eleven days.
+/// The lifetime of a lease in seconds: eleven days.
 const LEASE_S: i64 = 1_000_000;
 
 #[derive(Clone, PartialEq, Message)]
@@ -164,8 +164,8 @@ pub(super) struct Client {
     /// The index of the connected server.
     at: usize,
     channel: Channel,
-    /// `relock` alternates between these. A request under the lease that still holds the lock would succeed at once,
-    /// and the unlock would then remove it.
+    /// `relock` alternates between these two leases. A request under the lease that still holds the lock would succeed
+    /// at once, and the unlock would then remove it.
     leases: [i64; 2],
 }
 

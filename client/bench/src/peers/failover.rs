@@ -1,4 +1,5 @@
-//! The failover scenario for other lock services.
+//! The benchmark's failover scenario for etcd and ZooKeeper: clients keep locking and unlocking while the caller kills
+//! the leader, and record how long each lock takes.
 
 use std::io;
 use std::time::{Duration, Instant};

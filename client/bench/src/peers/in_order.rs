@@ -1,4 +1,5 @@
-//! Pipelining for services that reply to a connection's requests in order.
+//! Implements the benchmark's client traits, including pipelining, for lock services that reply to a connection's
+//! requests in order: Redis, PostgreSQL and ZooKeeper.
 
 use std::collections::VecDeque;
 use std::future::ready;

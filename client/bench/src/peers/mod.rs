@@ -1,4 +1,5 @@
-//! Other lock services for comparison. The benchmark starts and stops those that are installed.
+//! The *peers*: other lock services that the benchmark compares with Glockwork. The benchmark starts and stops those
+//! that are installed.
 //!
 //! Their guarantees differ; each service's file describes its locks and settings. The clients are minimal, so that the
 //! figures reflect the service.
@@ -135,7 +136,7 @@ pub(crate) async fn start(
     }
 }
 
-/// How long clients may take for their last locks after a turn has ended.
+/// How long clients may take for their last locks after a measurement has ended.
 const LATE_MAX: Duration = Duration::from_secs(20);
 /// The timeout of [`Peer::hold`].
 const HELD_MAX: Duration = Duration::from_secs(300);

@@ -1,7 +1,8 @@
-//! PostgreSQL's advisory locks, which are named by numbers and belong to no table.
+//! The benchmark's client and server setup for PostgreSQL's advisory locks, which are named by numbers and belong to no
+//! table.
 //!
-//! They live in one server's memory; a standby does not have them. A lock ends with its connection, and waiters are
-//! served in order. Locks cause no disk writes, so durability settings do not matter. The lock table has room for
+//! These locks live in one server's memory; a standby does not have them. A lock ends with its connection, and waiters
+//! are served in order. Locks cause no disk writes, so durability settings do not matter. The lock table has room for
 //! 100,000 locks, statements are prepared, and each client has its own backend process.
 
 use std::fs;
@@ -28,7 +29,7 @@ const PROTOCOL: i32 = 3 << 16;
 /// The OID of the type `bigint`.
 const BIGINT: i32 = 20;
 /// Spare connections: the server's own, and one that is still closing.
-const MORE: usize = 10;
+const SPARE_CONNECTIONS: usize = 10;
 /// The memory scenario's locks, plus room for the server's own.
 const LOCKS_MAX: usize = 101_000;
 /// The names of the prepared statements.
@@ -37,7 +38,7 @@ const UNLOCK: &[u8] = b"unlock\0";
 const LOCK_SHARED: &[u8] = b"lock shared\0";
 const UNLOCK_SHARED: &[u8] = b"unlock shared\0";
 /// The length of `ReadyForQuery`, which ends the replies to each batch.
-const READY: usize = 6;
+const READY_BYTES: usize = 6;
 
 /// Finds the newest installed server.
 pub(super) fn program() -> Option<PathBuf> {
@@ -69,7 +70,7 @@ pub(super) async fn start(
     server.args(["-p", &address.port().to_string()]);
     server.args(["-c", "listen_addresses=127.0.0.1"]);
     server.args(["-c", "unix_socket_directories="]);
-    let connections = clients + MORE;
+    let connections = clients + SPARE_CONNECTIONS;
     // The lock table is shared: one connection can use the room of all.
     let for_each = LOCKS_MAX.div_ceil(connections);
     server.args(["-c", &format!("max_connections={connections}")]);
@@ -90,17 +91,17 @@ async fn init_database(program: &Path, owner: Option<(u32, u32)>, data: &Path) -
         "--no-locale",
         "--no-sync",
     ];
-    let mut founds = run_by(owner, program);
-    founds.args(SETTINGS).arg("-D").arg(data);
-    founds
+    let mut initdb = run_by(owner, program);
+    initdb.args(SETTINGS).arg("-D").arg(data);
+    initdb
         .current_dir(data.with_file_name(""))
         .stdin(Stdio::null());
-    let mut founds = tokio::process::Command::from(founds);
-    let founded = founds.kill_on_drop(true).output().await?;
-    if founded.status.success() {
+    let mut initdb = tokio::process::Command::from(initdb);
+    let output = initdb.kill_on_drop(true).output().await?;
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&founded.stderr);
+    let said = String::from_utf8_lossy(&output.stderr);
     let why = said.lines().next().unwrap_or("initdb failed");
     Err(io::Error::other(why.to_owned()))
 }
@@ -265,6 +266,6 @@ impl InOrder for Client {
     }
 
     fn has_more(&self) -> bool {
-        self.socket.buffer().len() > READY
+        self.socket.buffer().len() > READY_BYTES
     }
 }

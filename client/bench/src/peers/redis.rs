@@ -1,5 +1,5 @@
-//! Redis locks. A client sets a key if it is absent, with a secret token and an expiry time. Deleting the key requires
-//! the token.
+//! The benchmark's client and server setup for Redis locks. A client sets a key if it is absent, with a secret token
+//! and an expiry time. Deleting the key requires the token.
 //!
 //! The lock lives only in one server's memory. A holder that outlasts the expiry loses the lock without notice. There
 //! is no wait queue; clients poll. Persistence is turned off.

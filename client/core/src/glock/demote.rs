@@ -1,4 +1,9 @@
-//! Demotion requests ("demands") and their deadlines.
+//! Decides when a glock (a cached cluster lock) is demoted. A *demand* is a request to demote, usually from another
+//! node's blocking callback. Three things can delay it:
+//!
+//! - The *minimum hold time* (`hold.now`) lets a thread use the page that it has just faulted in.
+//! - A glock is *kept* for `hold.together` if an operation needs it together with other glocks.
+//! - A glock *lingers* between the operations of a series.
 
 use dlm_core::{Mode, Tick};
 
@@ -8,8 +13,9 @@ use super::state::State;
 use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
-/// How often the time may be extended for glocks that are kept together and stay in use. Passing them to another node
-/// costs about 3 ms, mostly for reading the cache again, which is a twentieth of four turns.
+/// How many times the deadline may be extended for glocks that are kept together and stay in use. Passing them to
+/// another node costs about 3 ms, mostly to refill the cache. That is about a twentieth of four `hold.together`
+/// periods.
 const EXTENSIONS_MAX: u8 = 4;
 
 /// A pending request to demote the glock.
@@ -19,7 +25,7 @@ pub struct Demand {
     pub to: State,
     /// When the first request arrived.
     pub since: Tick,
-    /// When it must run.
+    /// When the demotion must start.
     pub due: Due,
 }
 
@@ -96,10 +102,11 @@ impl Glock {
         self.extensions < EXTENSIONS_MAX && self.demand.is_some_and(ends_soon)
     }
 
-    /// Keeps the glock for an operation that now holds all of its glocks, until the first of them must be demoted.
+    /// Keeps the glock for an operation that now holds all of its glocks, until the first of those glocks must be
+    /// demoted.
     ///
-    /// A demand that arrived while the operation waited for the others is treated as if it arrived now, so that this
-    /// operation and later ones can use the set. That happens only once per state change. With the extensions,
+    /// A demand that arrived while the operation waited for its other glocks is treated as if it arrived now, so that
+    /// this operation and later ones can use the set. That happens only once per state change. With the extensions,
     /// other nodes wait for five times `hold.together` at most.
     pub(super) fn keep(&mut self, now: Tick, until: Tick) {
         if !self.queue.any_granted() {
@@ -115,8 +122,8 @@ impl Glock {
         (self.kept, self.was_kept) = (Some(until), true);
     }
 
-    /// Keeps the glock for `pause` more microseconds, in case the holder that is about to leave has a successor. Another
-    /// node waits `turn` microseconds at most for such a series. The caller must then step the glock with
+    /// Keeps the glock for `pause` more microseconds, in case the holder that is about to leave has a successor.
+    /// Another node waits `turn` microseconds at most for such a series. The caller must then step the glock with
     /// [`super::Input::Timer`].
     pub fn linger(&mut self, now: Tick, pause: u64, turn: u64) {
         if !self.queue.any_granted() {
@@ -152,15 +159,15 @@ impl Glock {
         }
     }
 
-    /// Ends the time for which the glock is kept, because the node is waiting for a lower one. The caller must then step
-    /// the glock with [`super::Input::Timer`].
+    /// Ends the time for which the glock is kept, because the node is waiting for a glock that comes earlier in the
+    /// lock order. The caller must then step the glock with [`super::Input::Timer`].
     pub fn stop_keeping(&mut self, now: Tick) {
         if self.kept.is_some() {
             self.hasten(now);
         }
     }
 
-    /// Makes any demand due now, because a holder yields.
+    /// Makes any demand due now, because a holder backs off to avoid a deadlock.
     pub(super) fn hasten(&mut self, now: Tick) {
         self.in_use_until = now;
         self.kept = self.kept.map(|until| until.min(now));
@@ -194,8 +201,8 @@ impl Glock {
 
     /// Runs a due demand, and returns whether there is one.
     ///
-    /// A due demand blocks new grants and waits for the current holders. Tries fail instead of waiting with it, because
-    /// those holders may in turn be waiting for the trying task.
+    /// A due demand blocks new grants and waits for the current holders. Try-lock requests fail instead of waiting
+    /// behind it, because those holders may in turn be waiting for the trying task.
     pub(super) fn run_demand(&mut self, now: Tick, out: &mut Outputs) -> bool {
         self.drop_satisfied_demand();
         let Some(demand) = self.demand else {

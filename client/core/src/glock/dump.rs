@@ -89,9 +89,9 @@ pub struct GlockDump {
     pub flags: GlockFlags,
     /// The target of the current transition, or the cached state if there is none.
     pub target: State,
-    /// The target of the pending demand, if any.
+    /// The target of the pending demotion request, if any.
     pub demanded: Option<State>,
-    /// The demand's age in microseconds.
+    /// That request's age in microseconds.
     pub demanded_us: u64,
     /// The number of holders, plus one if the lock exists at the lock manager.
     pub references: u32,
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiting_writer_as_gfs2_prints_it() {
+    fn a_glock_with_a_waiting_writer_is_dumped_in_the_gfs2_format() {
         let mut glock = Glock::new(GlockName::inode(0x102ab), HoldTime::GFS2);
         let enqueue = Input::Enqueue {
             holder: HolderId(1),

@@ -1,4 +1,5 @@
-//! The inputs and outputs of the glock state machine.
+//! The inputs and outputs of the state machine of one glock: a cluster lock that a node caches and grants to its local
+//! *holders*, as in gfs2. *Hooks* are the caller's routines that sync, invalidate or read in the protected object.
 
 use core::fmt;
 
@@ -27,7 +28,7 @@ pub enum Release {
 pub enum Input {
     /// An operation that holds this glock has acquired all of its other glocks too.
     Keep {
-        /// The earliest time at which one of them may be demoted ([`super::Glock::useful_until`]).
+        /// The earliest time at which one of these glocks may be demoted ([`super::Glock::useful_until`]).
         until: dlm_core::Tick,
     },
     /// A task requests the glock. Results in one [`Output::Granted`] or [`Output::Failed`].
@@ -98,7 +99,7 @@ pub enum Output {
     Instantiate,
     /// Send this to the lock manager.
     Dlm(Message),
-    /// Send [`Input::Timer`] at `at`. Replaces an earlier one.
+    /// Send [`Input::Timer`] at `at`. Replaces an earlier timer.
     ArmTimer { at: dlm_core::Tick },
 }
 

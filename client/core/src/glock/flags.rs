@@ -1,4 +1,4 @@
-//! The options of a holder, with gfs2's bit values.
+//! The options of a *holder*: one local task's request for a glock. The bit values are gfs2's.
 
 use bitflags::bitflags;
 
@@ -23,9 +23,10 @@ bitflags! {
         /// Not in gfs2. The holder serves a page fault. Its release starts no demotion before the minimum hold time is
         /// over, so that the faulting thread can use its page.
         ///
-        /// It is exempt from the recursion check, whether the task's other holder comes before or after it. Another
-        /// thread serves the fault and holds nothing meanwhile, and the faulting thread may resume early, woken by a
-        /// signal or by another thread's fault on the same page.
+        /// Such a holder is exempt from the rule that a task may queue only once on a glock, whichever of the two
+        /// holders comes first. That is safe because a separate thread serves the fault and holds nothing meanwhile. It
+        /// is needed because the faulting thread may resume early, woken by a signal or by another thread's fault on
+        /// the same page.
         const FAULT = 0x1000_0000;
     }
 }

@@ -2,8 +2,8 @@
 
 /// Minimum hold time of a glock and how it adapts; everything in microseconds.
 ///
-/// It has the same purpose as the one that gfs2 added in 2007. Without it, nodes that store to one shared mapping each
-/// fault the page in and lose the lock before the store is retried, so no store ever completes.
+/// It has the same purpose as the minimum hold time that gfs2 added in 2007. Without it, nodes that store to one shared
+/// mapping each fault the page in and lose the lock before the store is retried, so no store ever completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HoldTime {
     /// The current hold time.
@@ -39,8 +39,9 @@ impl HoldTime {
     /// Glockwork's values. A thread runs again about 60 microseconds after its fault is served, even on another
     /// processor, so a hundredth of gfs2's time is ample. The ratios of the steps to the time are gfs2's.
     ///
-    /// Measured with rings of the `cross` workload, on three nodes of one machine with two processors: 90 operations a
-    /// second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no hold time, which takes 50% more messages than 2 ms.
+    /// Measured with the `cross` workload (direct I/O between files, through mapped buffers) in rings, on three nodes
+    /// of one machine with two processors: 90 operations a second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no
+    /// hold time, which takes 50% more messages than 2 ms.
     pub const GLOCKWORK: Self = Self {
         now: 2_000,
         min: 1_000,

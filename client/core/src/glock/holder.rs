@@ -1,4 +1,5 @@
-//! The queue of holders: granted ones first, then waiters in arrival order.
+//! A glock's queue of *holders*, which are the requests of this node's tasks: granted ones first, then waiters in
+//! arrival order. A *try* is a holder that fails instead of waiting.
 
 use alloc::collections::VecDeque;
 
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn which_cached_state_is_good_enough() {
+    fn a_holder_accepts_its_own_state_and_others_as_its_flags_allow() {
         use HolderFlags as H;
         use State::{Df, Ex, Sh, Un};
         for (state, flags, accepts) in [
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn within_a_node_only_equal_shared_states_share() {
+    fn local_holders_are_compatible_only_if_both_are_sh_or_both_df() {
         for a in [State::Sh, State::Df, State::Ex] {
             for b in [State::Sh, State::Df, State::Ex] {
                 let shares = holder(a, HolderFlags::ANY).shares_with(&holder(b, HolderFlags::ANY));

@@ -1,4 +1,6 @@
-//! Lending a glock to a cache that the hooks cannot empty, such as the kernel's page cache above a FUSE mount.
+//! Lends a glock to a cache that the glock's sync and invalidate hooks cannot empty, such as the kernel's page cache
+//! above a FUSE mount. A *loan* lets that cache keep data without a holder, like a delegation in NFS. To *recall* the
+//! loan is to ask the cache to empty itself. A *demand* is a pending request to demote the glock.
 //!
 //! Emptying such a cache needs new holders: the kernel writes dirty pages back, and waits for reads in flight. So a
 //! lent glock keeps its state and grants every holder that the state covers, even ahead of a due demand or of a waiter
@@ -22,6 +24,7 @@ pub(crate) struct Loan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Recall {
     No,
+    /// The loan must be recalled, but `take_recall` has not reported that yet.
     Due,
     Reported,
 }

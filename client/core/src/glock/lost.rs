@@ -1,5 +1,5 @@
-//! Cleanup after the session is lost, like gfs2's withdraw: the glock sends no message, writes nothing back, and drops
-//! its cache.
+//! Cleans up a glock after the node has lost its session with the lock manager, like gfs2's withdraw: the glock sends
+//! no message, writes nothing back, and drops its cache.
 
 use super::event::{Failure, Output};
 use super::state::State;
@@ -9,7 +9,7 @@ use super::{Glock, Outputs};
 /// The stages after the session was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lost {
-    /// Waiting for a hook that started before the loss.
+    /// Waiting for a sync, invalidate or instantiate hook that started before the loss.
     HookRuns,
     /// Waiting for the remaining holders.
     Held,

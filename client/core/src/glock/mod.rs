@@ -6,11 +6,11 @@
 //! - The minimum hold time protects only page faults ([`demote`]): it delays a demotion so that a faulting thread can
 //!   use its page. gfs2 delays the demotion of every inode glock with queued holders. The deadline is fixed when the
 //!   callback arrives, and releases do not extend it.
-//! - If serving a fault takes longer than the hold time, its thread gets a new one. A due demand still blocks new
-//!   grants meanwhile.
+//! - If serving a fault takes longer than the hold time, its thread gets a new hold time. A *demand* (a request to
+//!   demote) that is due still blocks new grants meanwhile.
 //! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`), and longer if they
 //!   stay in use.
-//! - A glock can linger between the operations of a series ([`Glock::linger`]), for a bounded turn.
+//! - A glock can linger between the operations of a series ([`Glock::linger`]), for a bounded time.
 //! - A holder that yields ([`Release::Yield`]) ends these delays.
 //! - A demotion never waits at the master: between SH and DF it is a try that falls back to UN (`plan.rs`).
 //! - A try waits for hooks and immediate replies, but never for another task. So it also fails while a due demotion
@@ -18,14 +18,15 @@
 //! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
 //! - The sync hook runs only on leaving EX. gfs2 always calls it, and finds nothing dirty in other states.
 //! - Other nodes' conversions cannot starve a node's first request (`newcomer.rs`).
-//! - A glock can be lent to a cache outside the process, which suspends the fairness below until it returns (`loan.rs`).
+//! - A glock can be lent to a cache outside the process, which suspends the fairness below until the loan is returned
+//!   (`loan.rs`).
 //!
 //! Fairness: a due demand precedes every local waiter. So only the holders at the time it becomes due, and the waiters
 //! whose reply is pending, can use the glock before the demotion. A delayed demand has a fixed deadline (`Due`). Local
 //! holders are served in arrival order.
 //!
-//! This file and those of the machine's parts import each other: [`Glock`] stores each part's state, such as its demand
-//! or its transition, and each part's file holds that type together with the methods of `Glock` that change it.
+//! This file and those of the state machine's parts import each other: [`Glock`] stores each part's state, such as its
+//! demand or its transition, and each part's file holds that type together with the methods of `Glock` that change it.
 
 pub mod demote;
 pub mod dump;
@@ -94,9 +95,9 @@ pub struct Glock {
     pub(crate) fault_served: bool,
     /// The time until which the glock is kept for operations on several glocks. A demotion clears it.
     pub(crate) kept: Option<Tick>,
-    /// Whether it has been kept since its last promotion. The next promotion then gets the minimum hold time.
+    /// Whether the glock has been kept since its last promotion. The next promotion then gets the minimum hold time.
     pub(crate) was_kept: bool,
-    /// How often `kept` was extended while another node waited.
+    /// How many times `kept` was extended while another node waited.
     pub(crate) extensions: u8,
     /// The time until which a thread may use its page after a slow fault.
     pub(crate) in_use_until: Tick,

@@ -1,4 +1,5 @@
-//! The hooks and the request flags that each state change needs. The tables are the specification.
+//! The cache hooks (sync, invalidate) and the DLM request flags that each change of a glock's state needs. The tables
+//! are the specification.
 
 use dlm_core::RequestFlags;
 

@@ -1,4 +1,5 @@
-//! The local half of a glock: enqueues, grants and dequeues holders.
+//! The local half of a glock: enqueues, grants and dequeues *holders*, which are the requests of this node's tasks. A
+//! *try* is a holder that fails instead of waiting. *Hooks* sync, invalidate or instantiate (read in) the object.
 
 use dlm_core::{Owner, Tick};
 

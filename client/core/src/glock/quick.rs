@@ -1,8 +1,8 @@
 //! The fast path: takes and releases a cached, uncontended glock.
 //!
-//! This happens many times per transfer between nodes, and is the whole cost of most locks. Each function either has
-//! the same effect as [`Glock::step`] with [`Input::Enqueue`] or [`Input::Dequeue`], or has none. `tests/quick.rs`
-//! compares the two paths.
+//! A glock is used many times for each time that it moves between nodes, so most acquisitions take only this path. Each
+//! function either has the same effect as [`Glock::step`] with [`Input::Enqueue`] or [`Input::Dequeue`], or has none.
+//! `tests/quick.rs` compares the two paths.
 //!
 //! [`Input::Enqueue`]: super::Input::Enqueue
 //! [`Input::Dequeue`]: super::Input::Dequeue
@@ -18,7 +18,7 @@ use super::transition::GlockPhase;
 use crate::limits::HOLDERS_PER_GLOCK_MAX;
 
 impl Glock {
-    /// Returns whether the glock is idle, with no waiter and no demand.
+    /// Returns whether the glock is idle, with no waiter and no demotion request.
     #[inline]
     fn is_quiet(&self) -> bool {
         self.phase == GlockPhase::Idle && self.demand.is_none() && !self.queue.any_waiter()

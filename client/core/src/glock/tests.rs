@@ -1,4 +1,5 @@
-//! Scripted scenarios for one glock. The test acts as both its caller and the lock manager.
+//! The harness for scripted tests of one glock's state machine, and a test of a glock's whole life. A test acts as both
+//! the glock's caller and the lock manager: it feeds inputs to a `Play`, and checks the outputs.
 
 mod demotion;
 mod failure;
@@ -17,13 +18,13 @@ use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 use super::*;
 use crate::{GlockType, HolderFlags, invariants};
 
-/// Drives one glock, and checks the invariants after every step.
+/// The test fixture: drives one glock on a simulated clock, and checks the invariants after every step.
 struct Play {
     glock: Glock,
     now: Tick,
 }
 
-/// A glock without a value; `values.rs` tests glocks that have one.
+/// A glock without a value block; `values.rs` tests glocks that have one.
 const NAME: GlockName = GlockName {
     kind: GlockType::Meta,
     number: 1,
@@ -163,7 +164,7 @@ const fn invalidate(to: State) -> Output {
 }
 
 #[test]
-fn the_life_of_a_glock() {
+fn a_glock_is_acquired_cached_demoted_reacquired_and_freed() {
     let mut play = Play::new();
     assert!(play.glock.is_free());
     assert_eq!(

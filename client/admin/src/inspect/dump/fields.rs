@@ -1,4 +1,5 @@
-//! The kernel's fields for a lock, as seen from the cluster or from one session.
+//! Computes a lock's fields for a dump in the format of fs/dlm's debugfs files, as seen from the cluster or from one
+//! session.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, ResourceName};
@@ -19,6 +20,7 @@ pub enum View {
 /// A resource together with the dump's viewpoint.
 pub(super) struct ViewedResource<'a> {
     pub(super) resource: &'a Resource,
+    /// The resource's position in the dump, which stands in for its kernel address.
     pub(super) number: u64,
     pub(super) view: View,
     pub(super) uptime_us: u64,
@@ -61,6 +63,7 @@ impl View {
     }
 }
 
+/// Returns an id that is unique in the cluster: the session's id, then 32 bits of the lock's id in that session.
 pub(super) fn id(lock: &Lock) -> u64 {
     lock.session << 32 | lock.lock & 0xffff_ffff
 }
@@ -83,6 +86,7 @@ pub(super) const fn is_printable(byte: u8) -> bool {
     byte >= 0x20 && byte < 0x7f
 }
 
+/// Returns the name unchanged if it is visible text, and otherwise with a dot for each unprintable byte.
 pub(super) fn dotted(name: &ResourceName) -> String {
     let shown = name.to_string();
     if shown.as_bytes() == name.as_bytes() {

@@ -1,4 +1,4 @@
-//! The human-readable debugfs file.
+//! Writes a resource and its locks in the format of fs/dlm's human-readable debugfs file, `dlm/<lockspace>`.
 
 use std::fmt::{self, Write};
 

@@ -1,13 +1,15 @@
-//! fs/dlm's debugfs files, as its tools read them: `dlm_tool lockdebug`, glocktop, and scripts.
+//! Writes a lock listing in the formats of fs/dlm's debugfs files, for the tools that read those: `dlm_tool lockdebug`,
+//! glocktop, and scripts.
 //!
 //! Kernel fields that have no counterpart here hold the kernel's empty value: addresses, transaction numbers,
 //! recovery counts and the time of the last blocking callback. The session id replaces the node id, and the task's
 //! number in its session (0 if unspecified) replaces the process id. A lock's id is the session id times 2³² plus the
-//! lock's id in its session. So it is the same in every view, and its low 32 bits are the session's own id.
+//! lock's id in its session. So it is the same in every view, and its low 32 bits are the id that the session uses for
+//! the lock.
 //!
-//! Names are printed as the kernel's own are if they are visible text. In other names, every byte that is not
-//! printable ASCII is a dot, so that a line stays one. [`DlmFile::All`] has names that are not printable
-//! ASCII in hexadecimal, and JSON has all of them.
+//! Resource names that are visible text are printed unchanged, as in the kernel. In other names, every byte that is not
+//! printable ASCII is a dot, so that a name cannot break a line. [`DlmFile::All`] prints such names in hexadecimal, and
+//! the JSON listing keeps every name intact.
 
 mod fields;
 mod human;

@@ -1,4 +1,5 @@
-//! The machine-readable debugfs files.
+//! Writes a resource and its locks in the formats of fs/dlm's machine-readable debugfs files: `<lockspace>_locks`,
+//! `_all` and `_waiters`. Fields that exist only in the kernel are written as 0.
 
 use std::fmt::{self, Write};
 
@@ -70,7 +71,7 @@ pub(super) fn write_waiters(seen: &ViewedResource<'_>, to: &mut String) -> fmt::
     Ok(())
 }
 
-/// Writes the fields with which a lock's row begins in both files.
+/// Writes the fields with which a lock's row begins in both `_locks` and `_all`.
 fn write_lock(seen: &ViewedResource<'_>, lock: &Lock, to: &mut String) -> fmt::Result {
     let (id, node, remote) = (id(lock), seen.view.node(lock), seen.view.remote(lock));
     let (owner, flags, internal) = (lock.owner, lock.flags.bits(), internal(seen, lock));
@@ -82,6 +83,7 @@ fn write_lock(seen: &ViewedResource<'_>, lock: &Lock, to: &mut String) -> fmt::R
     )
 }
 
+/// Returns the lock's internal flags, which the kernel calls `DLM_IFL_*`.
 fn internal(seen: &ViewedResource<'_>, lock: &Lock) -> u32 {
     let orphan = if lock.orphan { ORPHAN } else { 0 };
     let copy = if seen.view.node(lock) == 0 {

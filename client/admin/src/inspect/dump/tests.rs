@@ -1,4 +1,5 @@
-//! Compares each debugfs file with a text that was written by hand from the format's description.
+//! Tests the lock dumps that imitate fs/dlm's debugfs files. Each dump is compared with a text that was written by hand
+//! from the format's description.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, RequestFlags, ResourceName, StatusFlags};

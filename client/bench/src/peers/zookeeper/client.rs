@@ -1,4 +1,5 @@
-//! A ZooKeeper session that follows the lock recipes.
+//! The benchmark's minimal ZooKeeper client, which follows ZooKeeper's lock recipes. A lock is a directory that serves
+//! as a queue: each request creates an ephemeral sequential node in it, and waits until no earlier node conflicts.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Measures the live heap of a Java process. Resident memory would mislead, because most of it is garbage.
+//! Measures the live heap of ZooKeeper's Java process, for the benchmark's memory scenario. Resident memory would
+//! mislead, because most of it is garbage.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! ZooKeeper's lock recipes. A client creates an ephemeral sequential node. It holds the lock if no number is lower,
-//! and otherwise watches its predecessor. Readers wait only for writers.
+//! Starts ZooKeeper, so that the benchmark can measure its lock recipes. A client creates an ephemeral sequential node.
+//! It holds the lock if no number is lower, and otherwise watches its predecessor. Readers wait only for writers.
 //!
 //! Every create and delete reaches the disks of a majority before the reply. So a lock survives any server, and ends
 //! with its holder's session. Waiters are served in order. Settings are the defaults, except that sessions outlast the

@@ -1,11 +1,15 @@
-//! Callbacks: hooks before the message, the minimum hold time, and fairness to the other nodes.
+//! Tests how a glock is demoted after a blocking callback: the sync and invalidate hooks, the delays, and fairness to
+//! other nodes. `Play` drives one glock on a simulated clock, and `cached` starts it in a state without holders.
+//!
+//! A *demand* is a pending request to demote. It is delayed by the minimum hold time after a page fault, while the
+//! glock is *kept* for an operation that needs several glocks, or while it *lingers* between operations of a series.
 
 use super::*;
 
 const FAULT: HolderFlags = HolderFlags::FAULT;
 
 #[test]
-fn each_callback_has_its_state_and_its_hooks() {
+fn a_callback_runs_the_hooks_and_then_converts_to_a_compatible_mode() {
     let cases: [(State, Mode, &[Output], Mode); 6] = [
         (State::Ex, Mode::Pr, &[Output::Sync], Mode::Pr),
         (
@@ -56,7 +60,7 @@ fn a_refused_demotion_between_sh_and_df_goes_to_un() {
 }
 
 #[test]
-fn a_second_demand_for_another_state_makes_it_un() {
+fn two_callbacks_for_different_states_demote_to_un() {
     let mut play = Play::cached(State::Ex);
     assert_eq!(play.callback(Mode::Pr), vec![Output::Sync]);
     assert_eq!(play.callback(Mode::Ex), vec![]);
@@ -142,7 +146,7 @@ fn a_local_promotion_does_not_postpone_the_deadline() {
 }
 
 #[test]
-fn a_fault_before_the_last_change_delays_nothing() {
+fn a_fault_before_the_last_state_change_delays_no_demotion() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
     play.enqueue(1, State::Sh, FAULT | HolderFlags::SKIP);
     play.granted(Mode::Pr);
@@ -349,9 +353,9 @@ fn a_promotion_queues_as_usual_once_the_glock_is_no_longer_kept() {
     assert_eq!(play.callback(Mode::Ex), vec![Output::ArmTimer { at }]);
 }
 
-/// A program often prepares an operation on several glocks with one on a single glock.
+/// A program often prepares an operation on several glocks with an operation on a single glock.
 #[test]
-fn a_glock_that_was_kept_gets_one_minimum_hold_time_when_it_returns() {
+fn a_formerly_kept_glock_gets_the_minimum_hold_time_on_its_next_grant_only() {
     let mut play = kept();
     play.after(100).callback(Mode::Ex);
     for is_first in [true, false] {
@@ -400,7 +404,8 @@ fn a_glock_without_holders_is_not_kept() {
     assert_eq!(play.callback(Mode::Ex), vec![invalidate(State::Un)]);
 }
 
-/// Runs an operation that lingers for 10 microseconds, in turns of 100. Returns whether it was granted.
+/// Runs an operation that lingers for 10 microseconds. Another node waits at most 100 for the series. Returns whether
+/// it was granted.
 fn operate_and_linger(play: &mut Play, id: u64) -> bool {
     let is_granted = play.enqueue(id, State::Ex, PLAIN) == vec![granted(id)];
     if is_granted {
@@ -412,7 +417,7 @@ fn operate_and_linger(play: &mut Play, id: u64) -> bool {
 }
 
 #[test]
-fn a_series_of_operations_delays_another_node_by_one_turn() {
+fn a_series_of_lingering_operations_delays_another_node_only_up_to_the_limit() {
     let mut play = Play::cached(State::Ex);
     assert!(operate_and_linger(&mut play, 1));
     play.callback(Mode::Ex);
@@ -422,7 +427,7 @@ fn a_series_of_operations_delays_another_node_by_one_turn() {
 }
 
 #[test]
-fn a_lingering_glock_is_demoted_in_the_first_pause() {
+fn a_lingering_glock_is_demoted_if_no_operation_follows_in_time() {
     let mut play = Play::cached(State::Ex);
     assert!(operate_and_linger(&mut play, 1));
     play.callback(Mode::Ex);
