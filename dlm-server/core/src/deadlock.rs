@@ -1,8 +1,8 @@
-//! The wait-for graph of tasks, and its cycles.
+//! Deadlock detection: the wait-for graph of tasks, and its cycles.
 //!
-//! The lock table knows only sessions, while a node knows which of its tasks use each of its session's locks. This
-//! module joins both views. The graph is built from plain values, so that the server, tests and the model checker can
-//! all use it.
+//! The server's lock table knows only sessions. A node, which is a client with one session, caches its locks as glocks
+//! and reports which of its tasks hold or await each glock. This module joins both views. The graph is built from plain
+//! values, so that the server, tests and the model checker can all use it.
 //!
 //! [`build`] computes the edges (`deadlock/edges.rs` has the rules) and finds cycles (`deadlock/cycles.rs`). Nodes
 //! report at slightly different moments, so a cycle in one graph may be a phantom. Only a real deadlock is stable, so
@@ -30,10 +30,11 @@ use crate::mode::Mode;
 pub use edges::QUEUED_EDGES_PER_WAIT_MAX;
 pub use victims::{Victim, victim};
 
-/// An agent gives each `Hold` stream an owner of its own. If their names are equal and contain this, they are one task.
+/// An agent, which holds locks on behalf of programs, gives each `Hold` call an [`Owner`] of its own. Owners whose
+/// reported names are equal and contain this text count as one task.
 const TASK_MARK: &str = " task ";
 
-/// The queue of its resource that a lock is in.
+/// Which of its resource's three queues a lock is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Queue {
     /// Granted, nothing in progress.

@@ -1,4 +1,4 @@
-//! Detailed views of a table's locks, for listings and dumps.
+//! Read-only copies of the lock table's resources and locks, for listings and dumps.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ pub struct LockDetail {
     pub session: SessionId,
     /// Its number in that session.
     pub lock: LockId,
-    /// The task that asked last.
+    /// The task that made the last request or conversion.
     pub owner: Owner,
     pub queue: Queue,
     /// The mode it has; `None` while it waits for its first grant.
@@ -40,7 +40,7 @@ pub struct LockDetail {
     pub flags: RequestFlags,
     /// The flags of its last reply.
     pub status: StatusFlags,
-    /// The token of its last grant, zero before the first.
+    /// The fencing token of its last grant, zero before the first.
     pub token: Token,
     /// The strongest mode in a blocking callback since its last grant.
     pub told: Option<Mode>,
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_goes_on_after_a_resource_that_is_gone() {
+    fn a_listing_resumes_at_the_next_resource_if_the_cursors_resource_is_gone() {
         let from = DetailCursor {
             lockspace: LockspaceId(1),
             name: ResourceName::new(b"bb").expect("a name"),

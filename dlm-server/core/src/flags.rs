@@ -1,4 +1,4 @@
-//! Flags of requests and of answers, with the values that fs/dlm's user interface gives them.
+//! The flags of lock requests and replies, with the same numbers as in Linux' lock manager, fs/dlm.
 
 use bitflags::bitflags;
 
@@ -59,21 +59,21 @@ impl RequestFlags {
         .union(Self::IVVALBLK)
         .union(Self::FORCEUNLOCK);
 
-    /// Returns whether they are valid for a conversion, in any state of the lock (fs/dlm's `set_lock_args`).
+    /// Returns whether the flags are valid for a conversion, in any state of the lock (fs/dlm's `set_lock_args`).
     #[must_use]
     pub fn fit_conversion(self) -> bool {
         !self.intersects(Self::CANCEL | Self::EXPEDITE)
             && !self.contains(Self::CONVDEADLK | Self::NOQUEUE)
     }
 
-    /// Returns whether they are valid for an unlock or cancel, in any state of the lock (fs/dlm's
+    /// Returns whether the flags are valid for an unlock or cancel, in any state of the lock (fs/dlm's
     /// `set_unlock_args`).
     #[must_use]
     pub fn fit_unlock(self) -> bool {
         Self::OF_UNLOCK.contains(self) && !self.contains(Self::CANCEL | Self::FORCEUNLOCK)
     }
 
-    /// Returns whether they are valid for a new lock (fs/dlm's `set_lock_args`).
+    /// Returns whether the flags are valid for a new lock (fs/dlm's `set_lock_args`).
     #[must_use]
     pub fn fit_request(self, mode: Mode) -> bool {
         let expedites = self.contains(Self::EXPEDITE);
@@ -81,7 +81,7 @@ impl RequestFlags {
             && !(expedites && (self.contains(Self::NOQUEUE) || mode != Mode::Nl))
     }
 
-    /// Returns whether they are valid for a conversion between these modes. Only a conversion that may
+    /// Returns whether the flags are valid for a conversion between these modes. Only a conversion that may
     /// have to wait can ask for a place in the queue (fs/dlm's `__quecvt_compat_matrix`).
     #[must_use]
     pub const fn fit_order(self, from: Mode, to: Mode) -> bool {
@@ -97,7 +97,7 @@ bitflags! {
         const DEMOTED = 0x1;
         /// The resource's value is invalid: its last writer was lost, or invalidated it.
         const VALNOTVALID = 0x2;
-        /// It was granted in the mode that `ALTPR` or `ALTCW` names.
+        /// The lock was granted in the mode that `ALTPR` or `ALTCW` names.
         const ALTMODE = 0x4;
     }
 }

@@ -1,4 +1,4 @@
-//! Hashing with a seed.
+//! The seeded hash function of the lock table's indexes.
 //!
 //! Clients choose names and lock ids. A secret seed keeps them from choosing many that collide in an index. The
 //! function is a folded multiplication, as in wyhash. It is not cryptographic, but its collisions cannot be predicted

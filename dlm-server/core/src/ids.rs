@@ -1,4 +1,5 @@
-//! The identifiers and names that the lock manager uses.
+//! The identifiers and names that the lock manager uses. Resources are hashed to *slots*, the shards of the lock table.
+//! Each slot is served by one server, its *master*.
 
 use alloc::string::{String, ToString};
 use core::fmt;
@@ -7,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use crate::status::Refusal;
 use crate::visible::is_shown;
 
-/// Microseconds since a starting point that the caller chooses. The only clock of the pure crates.
+/// Microseconds since a starting point that the caller chooses. This crate reads no clock itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(pub u64);
 
@@ -25,13 +26,13 @@ impl Tick {
     }
 }
 
-/// The number of low bits in a 32-bit lockspace id that count how often its name was reopened.
+/// The number of low bits in a 32-bit [`LockspaceId`] that count how many times its name was reopened.
 pub const GENERATION_BITS: u32 = 20;
 
-/// The last generation of a base.
+/// The highest generation that a lockspace id can hold.
 pub const GENERATION_MAX: u32 = (1 << GENERATION_BITS) - 1;
 
-/// The number of bases.
+/// The number of possible values of a [`LockspaceBase`].
 pub const BASES: u32 = 1 << (u32::BITS - GENERATION_BITS);
 
 /// The id of a lockspace: a namespace of resources that exists from its first session to its last. Ids are never
@@ -138,7 +139,7 @@ pub struct LogIndex(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u32);
 
-/// The most bytes in a resource's name (fs/dlm's `DLM_RESNAME_MAXLEN`).
+/// The maximum length of a resource's name (fs/dlm's `DLM_RESNAME_MAXLEN`).
 pub const RESOURCE_NAME_BYTES_MAX: usize = 64;
 
 /// A resource's name: up to 64 arbitrary bytes. As in fs/dlm, the empty name is valid.

@@ -1,10 +1,13 @@
 //! The invariants of a lock table, which hold between any two steps.
 //!
+//! A *step* handles one input. A lock is *out of turn* if its flags exempt it from FIFO order. A resource is *closed*,
+//! and defers grants, while a dead session may have unknown locks on it. Tokens are fencing tokens.
+//!
 //! | name | statement | who relies on it |
 //! |---|---|---|
 //! | compatible-grants | the modes held by any two locks of a resource are compatible | all clients |
-//! | no-lost-waiter | the next lock in line is not grantable, unless it has `HEADQUE`, has an alternative mode and was demoted or may be deadlocked, was adopted while converting, or the resource is closed | clients, which ask once and wait |
-//! | blockers-called | a granted lock that blocks a queued one got a callback since its grant, unless it was granted with `NOORDER` or a conversion that may deadlock waits | glocks, which release only on request |
+//! | no-lost-waiter | the next lock in line is not grantable, unless (a) it has `HEADQUE`, (b) it has an alternative mode and was demoted or may be deadlocked, (c) it is an orphan adopted while converting, or (d) the resource is closed | clients, which ask once and wait |
+//! | blockers-called | a granted lock that blocks a queued one got a callback since its grant, unless it was granted with `NOORDER` or the queue has a conversion that may deadlock | glocks, which release only on request |
 //! | no-conversion-deadlock | no conversion is blocked by a later one, unless one is out of turn or chose to wait | clients, which would wait forever |
 //! | value-in-shape | a value has its lockspace's length; a value is kept for a lock only while it converts | code that copies it into a buffer |
 //! | queues-in-order | locks queue in arrival order, with `HEADQUE` first; out-of-turn locks are exempt | fairness |
@@ -15,8 +18,8 @@
 //! | session-owns-its-locks | each lock is in its session's list, and each entry is such a lock | the end of a session, which must leave nothing |
 //! | within-limits | no count is above its limit | the server's memory |
 //!
-//! The first comes from the mode matrix ([`Mode::compatible`](crate::Mode::compatible)). The rest come from fs/dlm's
-//! recorded behaviour, except for those on tokens, counts, sessions and limits, which are Glockwork's own.
+//! The first invariant comes from the mode matrix ([`Mode::compatible`](crate::Mode::compatible)). The rest come from
+//! fs/dlm's recorded behaviour, except for those on tokens, counts, sessions and limits, which are Glockwork's own.
 //!
 //! Two further properties concern histories, and the model test (`tests/against_model`) checks them. A token is larger
 //! than those of all earlier conflicting grants. After a writer is lost or invalidates a value, the value is invalid

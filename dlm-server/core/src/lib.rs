@@ -6,12 +6,13 @@
 //!
 //! How to read it:
 //!
-//! 1. [`mode`]: the six modes. The tables are the specification.
+//! 1. [`mode`]: the six lock modes and their compatibility matrix.
 //! 2. `resource/`: one resource, with its three queues, the grant rule, conversion deadlocks, blocking callbacks and
-//!    the value block. The observable behaviour is exactly that of Linux' fs/dlm, whose recordings are replayed against
-//!    this table.
+//!    the value block. The observable behaviour is exactly that of Linux' fs/dlm: tests replay recorded runs of fs/dlm
+//!    against this crate.
 //! 3. [`table`]: all resources and sessions; it takes an [`operation`] and gives [`outputs`].
-//! 4. [`recovery`]: a slot's table at its master, rebuilt after a failure or transferred in a planned move.
+//! 4. [`recovery`]: the table of one slot (a shard of the resources) at its master (the server that serves it), rebuilt
+//!    after a failure or transferred in a planned move.
 //! 5. [`limits`] and [`invariants`]: the table's bounds and consistency checks.
 //! 6. [`deadlock`]: the wait-for graph of locks and of the tasks that nodes report, and the choice of a victim.
 //!

@@ -1,15 +1,16 @@
-//! Limits on a lock table's size and on its tokens.
+//! Limits on a lock table's size and on its fencing tokens. The *master* is the server that has the table. An *epoch*
+//! is one assignment of the table to a master, and has its own range of tokens.
 
 /// The limits of one [`LockTable`](crate::LockTable). Each has its own refusal; the table never grows beyond them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The most locks of one session, whether held or waited for
+    /// The maximum number of locks of one session, whether held or waited for
     /// ([`Refusal::LocksPerSession`](crate::Refusal::LocksPerSession)).
     pub locks_per_session_max: usize,
-    /// The most locks that convert or wait on one resource ([`Refusal::QueueLength`](crate::Refusal::QueueLength)). It
+    /// The maximum number of locks queued on one resource ([`Refusal::QueueLength`](crate::Refusal::QueueLength)). It
     /// does not apply to operations that are granted at once or have `NOQUEUE`.
     pub queue_length_max: usize,
-    /// The most resources with a lock on them ([`Refusal::Resources`](crate::Refusal::Resources)).
+    /// The maximum number of resources with a lock on them ([`Refusal::Resources`](crate::Refusal::Resources)).
     pub resources_max: usize,
 }
 
@@ -39,8 +40,8 @@ pub const TOKEN_COUNT_BITS: u32 = 40;
 /// With fewer tokens left, the master asks for a new epoch. At a million grants a second they last 19 hours.
 pub const TOKENS_LEFT_MIN: u64 = 1 << 36;
 
-/// With fewer tokens left, the master accepts no operation. The reserve covers one step, which grants at most a full
-/// queue for each lock of a session.
+/// With fewer tokens left, the master accepts no operation. The reserve covers the largest single operation: removing
+/// all locks of a session, each of which lets a full queue be granted.
 pub const TOKENS_RESERVED: u64 = 1 << 35;
 
 const _: () = assert!(

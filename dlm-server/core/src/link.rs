@@ -1,4 +1,6 @@
-//! The messages on the stream between a session and a server.
+//! The messages on the stream between a client's session and a lock server. Resources are hashed to *slots*. Each slot
+//! is served by one server, its *master*, and gets a higher *epoch* whenever it moves. If a master is lost, the
+//! sessions *claim* their locks at the new one, which rebuilds the table from that.
 //!
 //! A session *numbers* its messages to each server process 1, 2, 3 and so on, without gaps and across streams. The
 //! server accepts each once and in order: it drops a duplicate, and ends the stream at a gap. An *operation* that is
@@ -185,7 +187,7 @@ pub enum BulkOperation {
     /// Removes orphans.
     PurgeOrphans {
         lockspace: LockspaceId,
-        /// Only those that this owner left.
+        /// If set, only the orphans that this owner left.
         owner: Option<Owner>,
     },
     /// Removes all the session's locks in a lockspace.
@@ -209,8 +211,8 @@ pub enum FromServer {
     },
     /// The slot map, or its changes. A change to a server's own slots precedes every event that follows from it.
     Map(SlotMap),
-    /// Asks the session for a keepalive, whose reply carries a decision of the cluster about it. This may be
-    /// lost: the next keepalive is due soon anyway.
+    /// Asks the session to send a keepalive now, because the reply will carry a decision of the cluster about the
+    /// session. This message may be lost: the next keepalive is due soon anyway.
     KeepAliveWanted,
     /// The stream ends.
     Refused { why: StreamRefusal },
@@ -247,7 +249,7 @@ pub enum Event {
         /// The mode that the other lock wants.
         mode: Mode,
     },
-    /// A lock outlived its owner.
+    /// A lock outlived its owner, and is now an orphan.
     Orphaned { lock: LockId, owner: Owner },
     /// An operator has purged this orphan.
     OrphanPurged { lock: LockId },
@@ -269,7 +271,7 @@ pub enum Event {
     ClaimsTaken { slot: SlotId, epoch: Epoch },
 }
 
-/// The answer to an operation. As [`Output::Done`](crate::Output::Done).
+/// The answer to an operation, with the same meaning as [`Output::Done`](crate::Output::Done).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     pub op: OpId,
@@ -317,7 +319,7 @@ pub struct SlotMap {
 pub struct SlotPlace {
     pub slot: SlotId,
     pub epoch: Epoch,
-    /// The entry that began the epoch.
+    /// The entry of the cluster's log that began the epoch.
     pub since: LogIndex,
     pub origin: PlaceOrigin,
     /// Whether the master already serves the slot.
@@ -329,9 +331,9 @@ pub struct SlotPlace {
 /// The source of a new master's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlaceOrigin {
-    /// The sessions' claims.
+    /// The previous master was lost, so the table is rebuilt from the sessions' claims.
     Lost,
-    /// The previous master's table.
+    /// The move was planned, so the previous master sends its table.
     Planned,
 }
 

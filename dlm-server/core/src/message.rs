@@ -1,4 +1,5 @@
-//! A lockspace's options, and the inputs and outputs of [`LockTable::step`](crate::LockTable::step).
+//! The inputs and outputs of the lock table's state machine ([`LockTable::step`](crate::LockTable::step)), and a
+//! lockspace's options. A session is one client, an owner is a task in it, and a value is a lock value block.
 
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Token};
@@ -36,7 +37,7 @@ pub enum Input {
         session: SessionId,
         op: OpId,
         lockspace: LockspaceId,
-        /// Only those that this owner left; `None` means all.
+        /// Only the orphans that this owner left; `None` means all.
         owner: Option<Owner>,
     },
     /// Sets a lockspace's options. Has no effect once the lockspace is configured or open.
@@ -120,13 +121,13 @@ pub enum Output {
         status: Status,
         /// The mode that the lock holds now; `None` if it holds none or no longer exists.
         mode: Option<Mode>,
-        /// The token of the grant by which it holds that mode; zero if it holds none.
+        /// The fencing token of the grant by which it holds that mode; zero if it holds none.
         token: Token,
         flags: StatusFlags,
         /// The resource's value, if the operation read it.
         value: Option<ValueBlock>,
-        /// The sequence number of the resource's value after the operation, if that was accepted or its lock is
-        /// held. It grows whenever the value is stored or invalidated; zero means never stored. Recovery uses it
+        /// The sequence number of the resource's value after the operation, if the operation was accepted or the lock
+        /// is held. It grows whenever the value is stored or invalidated; zero means never stored. Recovery uses it
         /// to find the newest copy.
         value_sequence: u64,
     },
@@ -135,7 +136,7 @@ pub enum Output {
         session: SessionId,
         op: OpId,
         lock: LockId,
-        /// Its position. A waiter with a smaller one on the same resource came earlier.
+        /// Its queue position. A waiter with a smaller serial on the same resource came earlier.
         serial: u64,
     },
     /// A blocking callback: the lock is in the way of another.

@@ -1,6 +1,6 @@
-//! The six lock modes and their tables.
+//! The six lock modes and their compatibility matrix.
 //!
-//! The tables are the specification: code compares modes only through them.
+//! The matrix is the specification: code decides only through it whether two modes conflict.
 
 use core::fmt;
 

@@ -1,4 +1,4 @@
-//! A session's operation, as the slot master and the lock table take it from the link.
+//! The lock table's input: a client's operation on one lock or on many, together with the session that sent it.
 
 use crate::flags::RequestFlags;
 use crate::ids::{OpId, SessionId};
@@ -12,7 +12,7 @@ pub struct Operation {
     pub action: Action,
 }
 
-/// The operation's content, in the link's own types.
+/// The operation's content, in the types of the client-server protocol (`link.rs`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Answered by exactly one [`Event::Done`](crate::link::Event::Done).

@@ -1,4 +1,4 @@
-//! The results of a table's step: events to send, and a trace of each change to a lock.
+//! The lock table's results for one input: events to send to sessions, and a trace of each change to a lock.
 
 use alloc::vec::Vec;
 
@@ -14,8 +14,8 @@ pub struct Outputs {
     /// Each session must get its events in this order:
     ///
     /// 1. the reply to the operation, or [`Event::Queued`]. A cancel or unlock that ends another
-    ///    operation answers that one first. A conversion that gave up its mode (`CONVDEADLK`) comes
-    ///    after the conversions that this lets through;
+    ///    operation answers the ended operation first. If a conversion gave up its mode (`CONVDEADLK`),
+    ///    its reply follows the grants of the conversions that it thereby unblocked;
     /// 2. the resulting grants: conversions, then new locks, each in queue order;
     /// 3. blocking callbacks, to the most recently granted lock first.
     ///
@@ -30,7 +30,7 @@ pub struct Outputs {
 pub enum Trace {
     /// Names the resource of the following records, so that they need no copy of the name.
     Resource(LockspaceId, ResourceName),
-    /// Shows the lock after a grant or after it has queued, and before every other change.
+    /// The view shows the lock after the change for `Granted` and `Queued`, and before the change otherwise.
     Lock(LockView, Change),
 }
 
@@ -44,7 +44,7 @@ pub enum Change {
     Granted {
         op: OpId,
         token: Token,
-        /// Set for a conversion that did not wait. Otherwise see its [`Change::Queued`].
+        /// The previous mode, if this is a conversion that did not wait. Otherwise its [`Change::Queued`] has it.
         from: Option<HeldSince>,
         /// The lock fell back to NL on the way (`CONVDEADLK`).
         demoted: bool,
@@ -64,7 +64,7 @@ pub enum Change {
     Blocking {
         wanted: Mode,
     },
-    /// The lock went with its session, task or lockspace, or was purged. No event reports this.
+    /// A bulk removal (*sweep*) took the lock with its session, task or lockspace, or purged it. No event reports this.
     Swept {
         /// How many locks the same sweep removed before this one.
         number: usize,

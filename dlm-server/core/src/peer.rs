@@ -1,4 +1,6 @@
-//! The messages between the servers of a cluster.
+//! The messages between the lock servers of a cluster, which share a Raft log. Resources are hashed to *slots*. One
+//! server, the *master*, has a slot's lock table, and each assignment to a master is a new *epoch*. In a planned move
+//! the table is sent as an *image*. An *incarnation* is one run of a server.
 
 use alloc::vec::Vec;
 
@@ -12,7 +14,7 @@ use crate::slot::SlotId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     Raft(Vec<u8>),
-    /// To the leader: a process renews its lease.
+    /// To the leader: a server process renews its lease, without which it may not serve slots.
     Renew {
         incarnation: Incarnation,
         /// When it sent this, by its own clock.
@@ -61,18 +63,18 @@ pub enum PeerMessage {
 /// A command that a server asks the leader to propose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    /// Its process started.
+    /// The server's process has started.
     Started(ServerStarted),
-    /// Its process serves slots.
+    /// The server's process now serves these slots.
     Serving {
         by: Incarnation,
         slots: Vec<(SlotId, Epoch)>,
     },
     /// A session is to be evicted.
     Evict { session: SessionId, why: Death },
-    /// A slot's tokens run out.
+    /// A slot is running out of fencing tokens, so it needs a new epoch.
     EpochExhausted { slot: SlotId, epoch: Epoch },
-    /// A slot's table did not arrive whole.
+    /// A slot's table did not arrive whole, so it must be rebuilt from the clients' records of their locks.
     Recover { slot: SlotId, epoch: Epoch },
 }
 
@@ -93,7 +95,7 @@ impl Proposal {
     }
 }
 
-/// A slot's reply cache, in transit to the next master.
+/// A slot's reply cache (the *ledger*), in transit to the next master. It keeps a resent operation from running twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandedLedger {
     /// Only sessions that have entries.
@@ -106,7 +108,7 @@ pub struct HandedSession {
     pub session: SessionId,
     /// Answered operations and their replies.
     pub answered: Vec<(OpId, Event)>,
-    /// Operations that wait in the table: lock and position.
+    /// Operations that wait in the table, each with its lock and queue position.
     pub waiting: Vec<(OpId, LockId, u64)>,
     /// Other unacknowledged events: blocking callbacks and orphan notices.
     pub notices: Vec<Event>,

@@ -1,4 +1,4 @@
-//! Reads a table in pieces of bounded work. The table may change between two pieces.
+//! Reads a lock table in bounded parts, so that listings do not stall the server. The table may change between parts.
 //!
 //! A lock or resource keeps its slab index ("place") for life, so a pass over all places visits it exactly once if it
 //! exists throughout the pass.
@@ -42,9 +42,9 @@ pub struct LockHead {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Part<T> {
-    /// The resource with these locks; there may be none.
+    /// The resource, with only this part's locks. The list of locks may be empty.
     pub resource: T,
-    /// How many locks were visited for it.
+    /// How many locks were visited for this part.
     pub work: usize,
     /// Where the next part begins.
     pub rest: Option<QueueCursor>,
@@ -115,7 +115,7 @@ impl LockTable {
         }))
     }
 
-    /// Reads as [`detail_part`](Self::detail_part) does, for the lock graph.
+    /// Reads as [`detail_part`](Self::detail_part) does, for the wait-for graph.
     #[must_use]
     pub fn view_part(
         &self,

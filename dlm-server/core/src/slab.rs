@@ -1,10 +1,10 @@
 //! The slab allocator for the lock table's locks and resources. A *place* is a numbered entry.
 //!
 //! The most recently freed place is reused first, so that keys stay small and memory use equals the peak occupancy.
-//! Keys depend only on the order of insertions and removals, so two tables that took the same steps are equal.
+//! Keys depend only on the order of insertions and removals, so two tables that took the same inputs are equal.
 //!
 //! Places are allocated in chunks that never move. A doubling vector would waste up to half its memory, and would
-//! occasionally stall a step to copy a hundred megabytes.
+//! occasionally stall an operation to copy a hundred megabytes.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -54,8 +54,8 @@ pub(crate) struct Slab<K, T> {
     /// The head of the free list: the most recently freed place.
     free: Option<NonZeroU32>,
     len: usize,
-    /// How many values were inserted, removed or visited. Counting in the slab measures every loop over locks without
-    /// that loop's cooperation.
+    /// How many values were inserted, removed or visited: the table's measure of work, by which it splits long jobs.
+    /// The slab counts this itself, so that a loop over locks cannot forget to.
     pub(crate) touched: Count,
     key: PhantomData<K>,
 }
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_optional_key_costs_nothing() {
+    fn an_optional_key_is_as_small_as_a_key() {
         assert_eq!(size_of::<Option<Number>>(), 4);
     }
 }

@@ -1,4 +1,4 @@
-//! Slots: the partitions of a cluster's resources, each with one master.
+//! Slots: the shards of a cluster's lock resources. Each is served by one server, its master.
 //!
 //! Clients and servers each compute a resource's slot, so the function is part of the protocol. Its exact definition:
 //!
@@ -9,8 +9,8 @@
 //!    do not depend on the high bits of the input.
 //! 3. The slot is the number in the eight highest bits of `h`.
 //!
-//! The id's lowest 20 bits, its generation, are left out. So a reopened lockspace has its resources in the same slots,
-//! and their tokens keep growing.
+//! The id's lowest 20 bits, which count reopenings, are left out. So a reopened lockspace has its resources in the same
+//! slots, and their fencing tokens keep growing.
 //!
 //! The function has no seed. A client can put many resources into one slot, but the only effect is that one server
 //! masters them all. Within a slot, the table finds them through a seeded hash.
@@ -95,7 +95,7 @@ mod tests {
 
     /// The values were computed by hand from the definition at the top of this file. Changing them breaks every client.
     #[test]
-    fn the_function_is_a_part_of_the_protocol() {
+    fn the_slot_function_gives_the_values_that_the_protocol_fixes() {
         let known = [
             (0, &b""[..], 92),
             (1 << 20, &b"a"[..], 87),

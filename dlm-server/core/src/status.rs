@@ -1,4 +1,4 @@
-//! How an operation ends.
+//! The result codes of lock operations (request, conversion, unlock, cancel), and the reasons for refusing one.
 
 use core::fmt;
 
@@ -22,9 +22,9 @@ pub enum Status {
     NothingToCancel,
     /// The cancel ended a waiting request or conversion, which was answered [`Status::Cancelled`].
     CancelDone,
-    /// The request adopted an orphan. The lock keeps the orphan's id, which the reply carries.
+    /// The request adopted an orphan: a lock that outlived its owner. It keeps its old id, which the reply carries.
     Adopted,
-    /// It was not accepted, and nothing changed.
+    /// The operation was not accepted, and nothing changed.
     Refused(Refusal),
 }
 

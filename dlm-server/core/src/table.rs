@@ -1,7 +1,7 @@
 //! The lock table: resources, sessions and their locks.
 //!
 //! The table validates an operation and checks the limits; `resource/` then applies it. In `table/`, `owners.rs`
-//! lists each session's locks, `sweep.rs` removes many at once, `chores.rs` cuts long work into pieces,
+//! lists each session's locks, `sweep.rs` removes many at once, `chores.rs` cuts long jobs (*chores*) into pieces,
 //! `index.rs` finds locks and resources, and `remnants.rs` remembers freed resources.
 //!
 //! This file, `owners.rs`, `sweep.rs`, `chores.rs` and the invariants import each other: the first four are one
@@ -42,7 +42,7 @@ pub(crate) use owners::Session;
 use remnants::Remnants;
 use sweep::Scope;
 
-/// The locks of one slot.
+/// The locks of one slot, which is a shard of the cluster's resources.
 #[derive(Clone, Debug)]
 pub struct LockTable {
     pub(crate) limits: Limits,
@@ -51,12 +51,14 @@ pub struct LockTable {
     pub(crate) index: Index,
     pub(crate) resources: Slab<ResourceKey, Resource>,
     pub(crate) locks: Locks,
+    /// The value blocks that came with queued conversions, which may store them when they are granted.
     pub(crate) unstored: BTreeMap<LockKey, ValueBlock>,
     pub(crate) counters: Counters,
     /// Lockspaces that grant nothing, because a dead session may hold unknown locks in them.
     pub(crate) closed: BTreeSet<LockspaceId>,
+    /// The recently freed resources whose value block was invalid.
     remnants: Remnants,
-    /// Blocking callbacks that did not fit into their step. They go before all chores.
+    /// Blocking callbacks that were too many to send at once. They go before all chores.
     callbacks: VecDeque<Callbacks>,
     chores: VecDeque<Chore>,
     /// Saves [`LockTable::step`] an allocation. Empty between steps.
@@ -304,7 +306,7 @@ impl LockTable {
         Ok(())
     }
 
-    /// Ends a wait that the deadlock search chose, if it is still that wait.
+    /// Fails the wait that the deadlock search chose as its victim, unless the wait with this serial is already over.
     pub(crate) fn end_wait(
         &mut self,
         now: Tick,
@@ -403,7 +405,7 @@ impl LockTable {
         result
     }
 
-    /// Checks a resource, unless callbacks are pending. The check does not count as work: release builds skip it.
+    /// Checks a resource, unless callbacks are pending. Restores the work counter, so that it is as in a release build.
     #[cfg(debug_assertions)]
     fn check_in_full(&self, place: ResourceKey) {
         let touched = self.locks.touched.get();

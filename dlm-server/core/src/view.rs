@@ -1,4 +1,4 @@
-//! Read-only views of a table: its locks as plain values, and counts.
+//! Read-only queries of the lock table: its locks as plain values, and counts.
 
 use alloc::vec::Vec;
 use core::iter;

@@ -27,7 +27,7 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
-/// Returns whether a character of a name is shown unescaped. A combining mark must follow text for that.
+/// Returns whether a character of a name is shown unescaped. A combining mark is shown only after other text.
 pub(crate) fn is_shown(character: char, follows_text: bool) -> bool {
     match character {
         ' '..='~' => character != '\\',

@@ -1,7 +1,8 @@
-//! Checks that a resource's tokens keep growing while its lockspace ends and is reopened, and while slots move.
+//! Checks that a resource's fencing tokens keep growing while its lockspace ends and is reopened, and while its slot
+//! (its shard of the resources) is recovered.
 //!
-//! The cluster state allocates the lockspace ids, and each slot has one table per epoch, as at a real master. A failure
-//! prints the shrunk steps and saves its seed in `proptest-regressions`.
+//! The cluster state allocates the lockspace ids, and each slot gets a new lock table with each epoch (each assignment
+//! to a server), as in a real cluster. A failure prints the shrunk steps and saves its seed in `proptest-regressions`.
 
 use std::collections::BTreeMap;
 
@@ -164,7 +165,7 @@ enum Step {
         resource: u8,
         leaves: bool,
     },
-    /// The slot's master is lost, and its table with it.
+    /// The slot's table is lost, and the slot starts a new epoch.
     Recover(u8),
     /// The state is restored from a snapshot.
     Snapshot,

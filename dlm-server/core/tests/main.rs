@@ -1,4 +1,4 @@
-//! Random histories of the lock table, its recovery and the cluster's state, checked against slow models.
+//! This crate's integration tests: mostly property tests of the lock table, its recovery and the replicated state.
 
 mod against_model;
 mod cluster_state;

@@ -1,4 +1,5 @@
-//! Tests of when a grant takes a new token and when it shares one.
+//! Tests of the lock table's fencing tokens, by which storage rejects a late writer: when a grant takes a new token,
+//! and when it shares the token of an earlier grant.
 
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
 use dlm_core::{RequestFlags, ResourceName, SessionId, Status, Tick};
@@ -95,7 +96,7 @@ fn locks_held_together_in_a_shared_mode_share_a_token() {
         assert_eq!(
             locks.convert(2, mode),
             first,
-            "or storage would take one for a late writer"
+            "with different tokens, storage would reject one holder as a late writer"
         );
         assert_eq!(locks.lock(3, mode), first);
     }

@@ -1,11 +1,11 @@
-//! How servers with empty disks become one cluster.
+//! Bootstrap (*founding*): how lock servers with empty disks become one Raft cluster.
 //!
 //! Each new server generates and persists a storage identity (`Draft` in `dlm-server`). It then repeatedly
 //! exchanges introductions with every server in its peer list. An introduction lists the identities that its sender
 //! knows. [`Founder`] receives the introductions and decides. There is no leader: once a server knows all identities,
-//! and all peers have reported the same ones, it creates its storage with them as the first members. The cluster id is
-//! a digest of the identities ([`cluster_of`]), so servers that agree on them found the same cluster, regardless of
-//! timing.
+//! and all peers have reported the same ones, it creates its Raft storage with those servers as the first members. The
+//! cluster id is a digest of the identities ([`cluster_of`]), so servers that agree on them create the same cluster,
+//! regardless of timing.
 //!
 //! # Why there are not two clusters
 //!
@@ -52,7 +52,7 @@ pub struct Introduction {
     pub identity: ServerIdentity,
     /// The cluster that its storage belongs to, if it has one yet.
     pub cluster: Option<ClusterId>,
-    /// The recipient's standing in the sender's cluster, if known.
+    /// Whether the recipient is a member of the sender's cluster, and with its present storage, if the sender knows.
     pub you: Option<Standing>,
     /// The servers that the sender wants to found a cluster with, itself included. `None` if it is not founding.
     pub founders: Option<Founders>,
@@ -61,7 +61,7 @@ pub struct Introduction {
 /// The founding servers, each with its identity if known.
 pub type Founders = BTreeMap<ServerId, Option<ServerIdentity>>;
 
-/// The most storage identities that one peer may present before founding fails.
+/// The maximum number of storage identities that one peer may present before founding fails.
 const STORAGES_MAX: usize = 16;
 
 impl From<wire::Introduction> for Introduction {
@@ -150,7 +150,7 @@ struct Heard {
     before: Vec<ServerIdentity>,
 }
 
-/// A server without a cluster.
+/// The state machine of a server that has no cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Founder {
     server: ServerId,

@@ -1,7 +1,8 @@
-//! The recent events of locks: of the whole server, and of each resource.
+//! A lock server's in-memory history of recent lock events (grants, waits, releases), for operators to inspect. It is
+//! kept for the whole server and for each resource, and includes recoveries and moves of slots (shards of resources).
 //!
-//! **Recording adds almost no cost to a lock**: an event goes into a ring, with ids in place of names. Readers poll, so
-//! a slow reader does not increase memory use. Sequence numbers show how many events a reader has missed.
+//! **Recording adds almost no cost to a lock**: an event goes into a ring buffer, with ids in place of names. Readers
+//! poll, so a slow reader does not increase memory use. Sequence numbers show how many events it has missed.
 //!
 //! | file | what |
 //! |---|---|
@@ -27,7 +28,7 @@ pub use resources::{OfResource, Remembered};
 
 use crate::limits::{EVENTS_MAX, EVENTS_SHOWN_MAX, WAITS_TIMED_MAX};
 
-/// An unwatched ring is cut back once it is longer than this, so that few steps pay for the copy.
+/// If no reader follows the events, the ring is shortened once it is longer than this, so that the copy is rare.
 const UNWATCHED_MAX: usize = 4 * EVENTS_SHOWN_MAX;
 
 #[doc(hidden)]
@@ -106,8 +107,8 @@ impl LockHistory {
         self.watching.clone()
     }
 
-    /// Cuts the ring back to what a newly opened page shows, unless there is a watcher. A full ring fills most of a
-    /// processor's cache. The resources keep their events.
+    /// Cuts the ring back to the events that the status web page shows at first, unless there is a watcher. A full
+    /// ring fills most of a processor's cache. The resources keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
         if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
             // Draining the front would move the ring through its whole buffer, and so out of the cache.
@@ -221,7 +222,7 @@ impl LockHistory {
     }
 }
 
-/// Creates the entry that records when service of a slot begins.
+/// Creates the entry that records when this server begins to serve a slot, after a recovery or a move.
 #[must_use]
 pub fn service(at: Tick, (slot, epoch): (SlotId, Epoch), kind: EventKind) -> Entry {
     let nothing = ResourceName::new(b"").expect("the empty name is valid");

@@ -1,4 +1,4 @@
-//! Cycles in the wait-for graph.
+//! Finds deadlocks as cycles in the wait-for graph, whose edges lead from a waiting task to a task that blocks it.
 //!
 //! Tasks that all wait for each other, directly or not, form a strongly connected component. Each component with a
 //! cycle is one deadlock and is shown as one shortest cycle. Among those, the cycle with the fewest `Queued` edges
@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use super::{Edge, Reason, Task};
 use crate::ids::Owner;
 
-/// The most tasks of one deadlock from which the search for its shortest cycle starts. For a larger deadlock the result
-/// is still a cycle: a shortest one through any of these tasks.
+/// The maximum number of start tasks in the search for a deadlock's shortest cycle. For a larger deadlock the result
+/// is still a cycle: a shortest one through any of the start tasks.
 const STARTS_MAX: usize = 256;
 
 /// Returns one cycle for each deadlock among the edges that `usable` accepts, sorted by first task.
@@ -46,7 +46,7 @@ struct Adjacency {
 
 impl Adjacency {
     fn new(edges: &[Edge], usable: impl Fn(&Edge) -> bool) -> Self {
-        // An edge from a whole session to itself proves nothing: its ends may be two different tasks.
+        // Owner 0 stands for a whole session. Its edge to itself proves nothing: the ends may be two different tasks.
         let is_vague = |edge: &Edge| edge.waiter == edge.holder && edge.waiter.owner == Owner(0);
         let usable: Vec<(usize, &Edge)> = edges
             .iter()

@@ -1,4 +1,6 @@
-//! The rules by which one task waits for another.
+//! Computes the edges of the wait-for graph for deadlock detection: which task waits for which. A node is a client with
+//! one session. It caches each lock from the server as a glock, which its tasks hold or await in a local queue. A node
+//! *reports* if it sends these queues to the server.
 //!
 //! *On a node that reports*, a task that waits for a glock waits for
 //!

@@ -1,4 +1,6 @@
-//! The two ends of an edge. Each comes from a node's report or, without a report, from the lock alone.
+//! The two ends of an edge in the wait-for graph for deadlock detection: the waiting task and the blocking task. A node
+//! (a client session) may report which of its tasks hold or await each of its cached locks, the glocks. An end comes
+//! from that report or, without a report, from the server's view of the lock alone.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,9 +20,10 @@ pub(super) type ByNode<'a> = BTreeMap<SessionId, LocalQueue<'a>>;
 
 /// All reports, by resource and node.
 pub(super) struct Reported<'a> {
+    /// The sessions whose tasks are taken from their reports instead of from their locks' owners.
     pub(super) sessions: BTreeSet<SessionId>,
     pub(super) queues: BTreeMap<(LockspaceId, &'a ResourceName), ByNode<'a>>,
-    /// The first owner of each task that has several.
+    /// An agent's task may use several owner numbers under one name. This maps each of them to the first.
     pub(super) firsts: BTreeMap<Task, Owner>,
 }
 
@@ -32,7 +35,8 @@ impl<'a> Reported<'a> {
             firsts: BTreeMap::new(),
         };
         for report in reports {
-            // An agent reports a name for owner 0. It caches no locks, so each lock's owner is the task that holds it.
+            // Only an agent, which holds locks on behalf of programs, reports a name for owner 0. It caches no locks,
+            // so each lock's owner is the task that holds it.
             if report.tasks.iter().all(|(owner, _)| owner.0 != 0) {
                 reported.sessions.insert(report.session);
             } else {

@@ -1,4 +1,5 @@
-//! Tests on graphs that are small enough to check by hand.
+//! Helpers for the deadlock detector's tests, which are in the submodules. They build the detector's inputs (the lock
+//! table's view, and the nodes' reports on their tasks) and format the resulting wait-for graph as text.
 
 mod cycle_model;
 mod nodes;

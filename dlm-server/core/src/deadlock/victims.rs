@@ -9,15 +9,15 @@ use crate::ids::{LockId, SessionId};
 pub struct Victim {
     pub session: SessionId,
     pub lock: LockId,
-    /// Which wait of that lock.
+    /// Identifies the wait, so that a later wait of the same lock is not ended by mistake.
     pub serial: u64,
 }
 
 /// Chooses the lock in a cycle that has waited at the server for the shortest time. It has the least to lose,
 /// and in a long queue it is not the next in turn.
 ///
-/// A lock with [`NODLCKWT`](RequestFlags::NODLCKWT) is exempt. `None` if all are, or if every task waits for
-/// another one of its own node: the lock manager has no part in that.
+/// A lock with [`NODLCKWT`](RequestFlags::NODLCKWT) is exempt. Returns `None` if all locks are exempt, or if
+/// every task waits for another task of its own node: the server cannot end such a wait.
 ///
 /// `resources` is the view that the graph was built from. The cycle should be a confirmed one
 /// ([`confirm`](super::confirm)): a phantom cycle must not end a wait.
@@ -44,8 +44,8 @@ fn wait_of<'a>(resources: &'a [ResourceView], edge: &Edge) -> Option<&'a LockVie
     let session = edge.waiter.session;
     let is_it = |lock: &&LockView| {
         let waits = lock.session == session && lock.requested.is_some();
-        // The tasks that a node reports have serials of their own. Ending a lock's wait cannot end their local
-        // waits.
+        // A task that a node reported has a serial of its own, not the lock's. Its edge counts only if it leads to
+        // another session, because ending the lock's wait cannot end a wait within the node.
         waits && (lock.serial == edge.waiter_serial || edge.holder.session != session)
     };
     let own = |lock: &&LockView| lock.serial == edge.waiter_serial;

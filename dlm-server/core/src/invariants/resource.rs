@@ -1,4 +1,6 @@
-//! The invariants of one resource.
+//! Checks the lock table's invariants for one resource: its queues, counts, value block and fencing tokens. Each check
+//! is named after its invariant, and `invariants.rs` states them all. A lock is *out of turn* if its flags exempt it
+//! from FIFO order. `told` is the mode of its last blocking callback, or NL if it had none.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -20,7 +22,7 @@ pub(crate) fn check_always(table: &LockTable, place: ResourceKey) -> Checked {
     token_within_tables(table, resource)
 }
 
-/// Checks one resource, which may be empty in the middle of a step.
+/// Checks one resource fully. It may be empty in the middle of a step (the handling of one input).
 pub(crate) fn check_resource(table: &LockTable, place: ResourceKey) -> Checked {
     let resource = &table.resources[place];
     queues_in_shape(table, place)?;
@@ -71,6 +73,7 @@ fn compatible_grants(table: &LockTable, place: ResourceKey) -> Checked {
     Ok(())
 }
 
+/// Checks that the first queued lock cannot be granted. A closed resource defers grants, so it is exempt.
 fn no_lost_waiter(table: &LockTable, resource: &Resource) -> Checked {
     if resource.closed() {
         return Ok(());
@@ -241,7 +244,7 @@ fn token_within_tables(table: &LockTable, resource: &Resource) -> Checked {
 fn tokens_grow(table: &LockTable, place: ResourceKey) -> Checked {
     let resource = &table.resources[place];
     token_within_tables(table, resource)?;
-    // PR and CW exclude each other: there is one shared token at most.
+    // All PR holders share one token, as do all CW holders. The two modes are never held together.
     let mut shared = None;
     for lock in locks_of(table, place) {
         if lock.granted.is_some() != (lock.token.0 > 0) || lock.token > resource.token {

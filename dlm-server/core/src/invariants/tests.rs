@@ -1,4 +1,4 @@
-//! Gives each checker a broken table that it must reject, to prove that the checker can fail.
+//! Tests of the lock table's invariant checks. Each corrupts a valid table and expects the matching violation.
 
 use super::*;
 use crate::deadlock::Queue;

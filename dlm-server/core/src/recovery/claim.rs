@@ -1,11 +1,14 @@
-//! A claim: a client's record of one lock, sent to the new master in a recovery.
+//! A claim: a client's record of one lock. If the lock's master (the server that had it in memory) is lost, the new
+//! master rebuilds the lock table from the clients' claims.
 //!
 //! A client claims its locks in request order. It claims unanswered operations as follows:
 //!
 //! | sent and not answered | the claim |
 //! |---|---|
-//! | a request, a conversion up | [`ClaimedState::Waiting`], [`ClaimedState::Converting`] with the mode as before |
-//! | either with `NOQUEUE` | none, or [`ClaimedState::Granted`] in the [`surely_held`] mode; it is sent again |
+//! | a request | [`ClaimedState::Waiting`] |
+//! | a conversion up | [`ClaimedState::Converting`] that holds the old mode |
+//! | a request with `NOQUEUE` | none; it is sent again |
+//! | a conversion up with `NOQUEUE` | [`ClaimedState::Granted`] in the [`surely_held`] mode; it is sent again |
 //! | a request with `ORPHAN` | none; it is sent again |
 //! | a conversion down | [`ClaimedState::Granted`] in the new mode, with the operation |
 //! | an unlock | [`ClaimedState::Unlocked`] |
@@ -29,14 +32,14 @@ pub struct Claim {
     /// The lockspace of its resource.
     pub lockspace: LockspaceId,
     pub name: ResourceName,
-    /// The task that asked last.
+    /// The task that made the last request or conversion.
     pub owner: Owner,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub flags: RequestFlags,
     pub stands: ClaimedState,
     /// The mode in the last reply. The claimed mode is the same or weaker.
     pub granted: Option<Mode>,
-    /// The token of that mode's grant; zero if there is none.
+    /// The fencing token of that mode's grant; zero if there is none.
     pub token: Token,
     /// Whether its owner has ended and it was not adopted.
     pub orphan: bool,

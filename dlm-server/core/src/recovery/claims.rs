@@ -1,6 +1,7 @@
-//! The claims that a recovering slot has accepted.
+//! Stores the claims (the clients' records of their locks) from which a server rebuilds a lost lock table.
 //!
-//! They are sorted on arrival, and a withdrawn claim stays in place but is ignored. So no step has to visit them all.
+//! Claims are grouped by resource on arrival. If a session dies or leaves a lockspace, its claims are *withdrawn*: they
+//! stay in place but are ignored. So no single call has to visit all claims, which would stall the server.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -17,15 +18,15 @@ pub(super) type One<'a> = (SessionId, &'a Claim);
 /// Beyond this many claims on a resource, twins (see `Claims::twins`) are stored separately.
 const CROWD: usize = 1024;
 
-/// How many of the latest claims are searched for a twin's original.
+/// How many of a resource's latest claims are searched for one that a new claim duplicates.
 const COMPARED_MAX: usize = 16;
 
 /// The claims of all sessions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
     pub(super) resources: BTreeMap<Name, Vec<Taken>>,
-    /// Holders of a crowded resource that duplicate another lock of their session, each with that lock's id. They
-    /// affect no decision about the resource, so they can be restored one by one after it.
+    /// *Twins*: granted locks on a crowded resource with the same session, mode, token and value as another lock, each
+    /// with that lock's id. They affect no decision about the resource, so they can be restored one by one after it.
     pub(super) twins: VecDeque<(LockId, Taken)>,
     pub(super) sessions: BTreeMap<SessionId, Claimed>,
 }
@@ -42,9 +43,9 @@ pub(super) struct Taken {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claimed {
     order: VecDeque<LockId>,
-    /// For each lock: its lockspace, its claim's number, and its holding if it is claimed as granted.
+    /// For each lock: its lockspace, its claim's number and, if it is granted, its mode, token and value sequence.
     locks: BTreeMap<LockId, (LockspaceId, usize, Option<Holding>)>,
-    /// How many claims it had made when it left a lockspace.
+    /// For each lockspace that the session left: how many claims it had made by then.
     left: BTreeMap<LockspaceId, usize>,
 }
 
@@ -55,14 +56,14 @@ impl Claimed {
 
     /// Removes and returns the lock that was claimed first.
     pub(super) fn pop(&mut self) -> Option<LockId> {
-        // Frees the map bit by bit.
+        // Frees the map one entry at a time, because dropping it at once could take long.
         self.locks.pop_first();
         self.order.pop_front()
     }
 }
 
 impl Claims {
-    /// Returns how many locks the session has claimed, or `None` if this one is among them.
+    /// Returns how many locks the session has claimed, or `None` if it has already claimed `lock`.
     pub(super) fn before(&self, session: SessionId, lock: LockId) -> Option<usize> {
         match self.sessions.get(&session) {
             Some(claimed) if claimed.locks.contains_key(&lock) => None,
@@ -109,7 +110,7 @@ impl Claims {
         }
     }
 
-    /// Returns a lock's holding, if it is claimed as granted.
+    /// Returns a lock's mode, token and value sequence number, if it is claimed as granted.
     pub(super) fn held(&self, session: SessionId, lock: LockId) -> Option<Holding> {
         let claimed = self.sessions.get(&session)?;
         let &(lockspace, number, held) = claimed.locks.get(&lock)?;

@@ -1,8 +1,9 @@
-//! Detects invalid and conflicting claims.
+//! Detects invalid and conflicting claims. A claim is a client's record of one lock, from which a server rebuilds the
+//! lost lock table of a slot (a shard of the resources).
 //!
 //! Both indicate a faulty client, which must not block the others, so its session is evicted with a warning. Of two
-//! conflicting locks, the one with the older token loses, since the newer was granted after the older was gone. All
-//! claims of an evicted session are dropped, and its locks count as unknown until it is purged.
+//! conflicting locks, the one with the older fencing token loses, since the newer was granted after the older was gone.
+//! All claims of an evicted session are dropped, and its locks count as unknown until the cluster removes the session.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

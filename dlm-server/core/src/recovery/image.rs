@@ -1,4 +1,5 @@
-//! Splits a table into pieces for another master, and reassembles it there.
+//! Moves a lock table from the server that serves it (its master) to another. The *image* is the table as a list of
+//! entries: the old master splits it into pieces, and the new master reassembles it.
 //!
 //! The old master has stopped, so its table does not change and any piece can be requested again. The new master
 //! requests the pieces one at a time. Times are sent as ages, since every server has its own clock.
@@ -52,7 +53,7 @@ pub struct ImageChunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageStart {
     pub streams: Vec<StreamPart>,
-    /// Dead sessions whose locks are not known, and the lockspaces that are closed for them.
+    /// Dead sessions whose locks were lost in an earlier recovery, and the lockspaces where grants therefore wait.
     pub unknown: Vec<(SessionId, Vec<LockspaceId>)>,
 }
 
@@ -72,9 +73,9 @@ pub enum ImageEntry {
 pub struct ImageResource {
     pub lockspace: LockspaceId,
     pub name: ResourceName,
-    /// The token of the last grant.
+    /// The fencing token of the last grant.
     pub token: Token,
-    /// The modes granted under it: one bit each, the weakest mode in the lowest.
+    /// The modes granted under that token: one bit each, with the weakest mode in the lowest bit.
     pub token_modes: u8,
     /// Its value, with the sequence number.
     pub value: Option<(u64, ValueBlock)>,
@@ -85,13 +86,13 @@ pub struct ImageResource {
 pub struct ImageLock {
     pub session: SessionId,
     pub lock: LockId,
-    /// The task that asked last.
+    /// The task that made the last request or conversion.
     pub owner: Owner,
     /// Its waiting operation, or else its last one.
     pub op: OpId,
     /// The time since it entered its queue, in microseconds.
     pub age_us: u64,
-    /// Its position.
+    /// Its position in the order of arrivals and grants.
     pub serial: u64,
     /// The token of its last grant.
     pub token: Token,
@@ -330,7 +331,7 @@ impl Arriving {
         Ok(())
     }
 
-    /// Checks the resource just completed. Checking the whole table at the end would be too long a step.
+    /// Checks the resource just completed. Checking the whole table at the end would stall the server.
     fn finish(&mut self, table: &LockTable) -> Result<(), Broken> {
         let Some(place) = self.resource.take() else {
             return Ok(());

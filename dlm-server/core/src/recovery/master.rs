@@ -1,4 +1,8 @@
-//! The master of one slot.
+//! The master of one slot: the state machine that owns the lock table of one shard of the resources. Each assignment of
+//! the slot to a server is a new *epoch*. If the previous master was lost, the new one rebuilds the table from
+//! *claims*, the sessions' records of their locks. In a planned move it receives the table in pieces, as an *image*. A
+//! dead session keeps its locks until the cluster *purges* it. If it died before it claimed them, they are *unknown*,
+//! and its lockspaces are *closed* until the purge: grants that might conflict with them wait.
 //!
 //! This file and `master/members.rs` import each other: they are one `impl SlotMaster`, and that file has the
 //! part that keeps the records of sessions.
@@ -61,7 +65,7 @@ pub struct SlotMaster {
 #[derive(Clone, Debug, Default)]
 struct MemberRecord {
     lockspaces: BTreeSet<LockspaceId>,
-    /// Its operations are ignored.
+    /// A dead session's operations are ignored.
     dead: bool,
 }
 
@@ -329,7 +333,7 @@ impl SlotMaster {
                     recovering.claims.leave(session, lockspace);
                 }
                 self.sweep(session, Scope::Lockspace(lockspace));
-                // The session's purge may wait for a replay, and the replayer may wait for a lock here.
+                // Reopen now: the purge may wait for a journal replay by a node that needs a lock in this lockspace.
                 if self.unknown.leave(session, lockspace)
                     && matches!(self.phase, MasterPhase::Serving)
                 {
@@ -375,7 +379,7 @@ impl SlotMaster {
         }
     }
 
-    /// Starts a sweep that needs no reply.
+    /// Starts to remove the session's locks in `scope`, without a reply.
     fn sweep(&mut self, session: SessionId, scope: Scope) {
         self.table
             .start_sweep(session, scope, None, &mut Outputs::default());
@@ -481,7 +485,7 @@ impl SlotMaster {
         out.append(&mut outputs.slot);
     }
 
-    /// Does one piece of an opening, and returns the remaining work.
+    /// Does one piece of the work that precedes the first new operation, and returns the remaining work.
     fn open(&mut self, now: Tick, opening: Opening, out: &mut MasterOutputs) -> Option<Opening> {
         Some(match opening {
             Opening::Check(mut claims, mut check) => match check.resume(&self.table, &claims) {

@@ -1,4 +1,7 @@
-//! The inputs and outputs of a slot's master.
+//! The inputs and outputs of a slot's master: the state machine that owns the lock table of one shard of the resources.
+//! Each assignment of the slot to a server is a new *epoch*. A new master rebuilds the table from *claims* (the
+//! sessions' records of their locks), or receives it as an *image* from the previous master. A dead session keeps its
+//! locks until the cluster *purges* it.
 
 use alloc::vec::Vec;
 
@@ -15,7 +18,7 @@ use crate::slot::SlotId;
 pub struct Config {
     /// The limits of the slot's table.
     pub limits: Limits,
-    /// For [`LockTable::new`](crate::LockTable::new).
+    /// The hash seed for [`LockTable::new`](crate::LockTable::new).
     pub seed: u64,
     /// How long a live session may take to send its claims, in microseconds.
     pub reassert_us_max: u64,
@@ -45,7 +48,7 @@ pub struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Live,
-    /// It may have had unknown locks in the slot.
+    /// The session cannot claim its locks, so any that it has in the slot are unknown.
     Dead,
 }
 
@@ -79,7 +82,7 @@ pub enum SlotInput {
     PurgeOrphans {
         session: SessionId,
         lockspace: LockspaceId,
-        /// Only those that this owner left.
+        /// If set, only the orphans that this owner left.
         owner: Option<Owner>,
     },
     Joined {
@@ -89,10 +92,10 @@ pub enum SlotInput {
     Died {
         session: SessionId,
     },
-    /// A session is gone.
+    /// The cluster has removed a session, so its locks are released.
     Purged {
         session: SessionId,
-        /// Whether its values may be half written.
+        /// Whether the value blocks that it held for writing may be half written, and so become invalid.
         dirty: bool,
     },
     LockspaceOpened {
@@ -162,7 +165,7 @@ pub enum SlotOutput {
     },
     /// The slot is served from now on.
     Serving,
-    /// The epoch is running out of tokens, so the slot needs a new one. Reported once.
+    /// The epoch is running out of fencing tokens, so the slot needs a new one. Reported once.
     TokensLow,
     /// A piece of the image, for the next master.
     Image(ImageChunk),
@@ -179,5 +182,5 @@ pub enum SlotOutput {
     ImageBroken,
 }
 
-// `SlotMaster::step` makes and moves one for every event.
+// Keep `SlotOutput` small: `SlotMaster::step` creates and moves one for every event.
 const _: () = assert!(size_of::<SlotOutput>() <= 96);

@@ -1,4 +1,5 @@
-//! One slot at its master: rebuilt from the clients' claims, served, and handed over.
+//! Recovers, serves and hands over the lock table of one slot. A slot is a shard of the resources, its master is the
+//! server that serves it, and each assignment to a master is a new epoch.
 //!
 //! | file | what |
 //! |---|---|
@@ -6,7 +7,7 @@
 //! | `claims.rs` | the claims that a slot has taken |
 //! | `message.rs` | a master's inputs and outputs |
 //! | `master.rs` | the master: its phases, and its sessions |
-//! | `queue.rs` | early operations of callers of `SlotMaster::step` |
+//! | `queue.rs` | operations that arrive before the slot is served |
 //! | `conflicts.rs` | invalid and conflicting claims |
 //! | `values.rs` | recovering a value block |
 //! | `rebuild.rs` | rebuilding a table from claims |
@@ -15,7 +16,7 @@
 //! Only a slot's master has its lock table, in memory. If the master is lost, the cluster assigns a new one under a
 //! higher epoch, and every existing session claims its held and waiting locks in the slot. The slot is served again
 //! once all have answered or been declared dead. If a session dies without answering, the only record of its locks is
-//! lost, so its lockspaces stay closed in this slot until it is purged.
+//! lost, so this slot defers grants in the session's lockspaces until the cluster has removed the session.
 //!
 //! A planned move loses nothing: the old master stops and sends its table.
 

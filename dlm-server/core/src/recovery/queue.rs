@@ -1,6 +1,7 @@
-//! Holds a [`SlotInput::Operation`](super::SlotInput::Operation) until the slot is served.
+//! A FIFO queue for lock operations that arrive while their lock table is still being recovered or transferred.
 //!
-//! It stays empty in the server, which calls `SlotMaster::operate` and keeps waiting work itself.
+//! Only [`SlotInput::Operation`](super::SlotInput::Operation) fills it. The real server calls `SlotMaster::operate`
+//! instead, and queues such operations itself.
 
 use alloc::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,10 @@
-//! Rebuilds a table from claims.
+//! Rebuilds a lost lock table from claims, which are the clients' records of their locks. The work is done in *pieces*
+//! of bounded size, so that the server stays responsive.
 //!
-//! Each resource gets its holders first, then the waiters with a known position in that order, then the other waiters
-//! as new arrivals, by session and operation. As in fs/dlm after a recovery, compatible conversions are granted
-//! regardless of order, because one whose grant never reached the client still claims its old position. A deadlocked
-//! conversion fails with `Deadlock`.
+//! Each resource gets its holders first, then the waiters whose queue position is known, by position, then the other
+//! waiters as new arrivals, by session and operation. As in fs/dlm after a recovery, compatible conversions are granted
+//! regardless of order, because a conversion whose grant never reached the client still claims its old position. A
+//! deadlocked conversion fails with `Deadlock`.
 //!
 //! A lock with `HEADQUE` keeps its place at the front.
 
@@ -130,7 +131,8 @@ impl Rebuild<'_> {
         self.table.free_if_empty(self.now, place);
     }
 
-    /// Restores a twin beside its original, unless both were withdrawn.
+    /// Restores a twin: a granted lock that equals the session's lock `original` in mode, token and value. Does nothing
+    /// if the session's claims were dropped.
     fn twin(&mut self, original: LockId, one: One<'_>) {
         let Ok(original) = self.table.find(one.0, original) else {
             return;
@@ -225,8 +227,8 @@ impl Rebuild<'_> {
         self.table.restore_lock(place, lock, unstored, first)
     }
 
-    /// Restores the resource's token. A lock whose token may belong to a stronger mode needs a new one, which also goes
-    /// into the reply to an unanswered down-conversion.
+    /// Restores the resource's fencing token. A lock whose token may belong to a stronger mode needs a new token, which
+    /// also goes into the reply to an unanswered down-conversion.
     ///
     /// PR and CW locks come first, because they share a token that weaker locks then reuse.
     fn tokens(&mut self, place: ResourceKey, claims: &[One<'_>]) {

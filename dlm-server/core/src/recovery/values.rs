@@ -1,4 +1,5 @@
-//! Recovers a resource's value after its master is lost.
+//! Recovers a resource's lock value block after the server that had it is lost. The sources are the claims: the
+//! clients' records of their locks, with any copy of the value and its sequence number, which grows with each store.
 //!
 //! A lock above CR excludes all other writers, so the value cannot have changed since that lock's last reply. The
 //! sequence number in that reply is therefore current, and so is any copy with that number. Without such a lock, a

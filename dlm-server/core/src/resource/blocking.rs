@@ -1,12 +1,13 @@
 //! Blocking callbacks to the holders that are in a request's way.
 //!
-//! A lock remembers the mode of its last callback since its grant, and gets none for that mode or a lower one
+//! A lock remembers the mode of its last callback since its grant (`told`), and gets none for that mode or a lower one
 //! again. PR and CW exclude each other and neither is weaker, so they have their own rule: a holder of one gets
 //! a callback for the other every time, until it has had one for EX. Both rules, and the moments at which they
 //! apply, are fs/dlm's (`modes_require_bast`, `lock_requires_bast`).
 //!
-//! A sweep applies the rules many times. It skips a callback that repeats the previous one, or that is weaker
-//! than a previous one above PR. fs/dlm merges undelivered callbacks in the same way (`dlm_add_lkb_callback`).
+//! A bulk removal of locks, as at a session's end, applies the rules many times. It skips a callback that repeats the
+//! previous one, or that is weaker than a previous one above PR. fs/dlm merges undelivered callbacks in the same way
+//! (`dlm_add_lkb_callback`).
 
 use super::pending::Blocked;
 use super::{List, LockFlags, LockKey, Resource, ResourceKey, Step};
@@ -15,7 +16,7 @@ use crate::link::Event;
 use crate::mode::Mode;
 use crate::outputs::Change;
 
-/// The most holders of a resource that get a callback in one step. The rest follow in later pieces.
+/// The maximum number of a resource's holders that get a callback at once. The rest follow in later batches.
 const CALLED_MAX: usize = 1024;
 
 /// Callbacks that are still due on a resource with many holders.
@@ -26,7 +27,7 @@ pub(crate) struct Callbacks {
     asking: Option<LockKey>,
     /// The mode to send, by the lock's held mode and the mode of its last callback.
     news: [[Option<Mode>; Mode::ALL.len()]; Mode::ALL.len()],
-    /// The highest serial of the holders that are still due.
+    /// Holders are called newest first. Those with a serial up to this one are still to be visited.
     newest: u64,
 }
 

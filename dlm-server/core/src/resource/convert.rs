@@ -1,4 +1,4 @@
-//! A lock that wants another mode, and the conversion deadlock.
+//! Converts a granted lock to another mode, and handles conversion deadlocks.
 //!
 //! Two locks that both hold PR and both convert to EX wait for each other: a converting lock goes on holding its
 //! old mode. As in fs/dlm (`conversion_deadlock_detect`, `do_convert`), the second conversion
@@ -27,7 +27,7 @@ pub(crate) struct Conversion {
     pub(crate) value: Option<ValueBlock>,
     /// Flags that the reply carries in any case.
     pub(crate) status: StatusFlags,
-    /// For the trace. `None` in a recovery, which does not know the time of the grant.
+    /// The previous mode and the time of its grant, for the trace. `None` in a recovery, which lacks the time.
     pub(crate) from: Option<HeldSince>,
 }
 
@@ -108,7 +108,7 @@ impl Resource {
         Ok(())
     }
 
-    /// Returns whether a waiting conversion is blocked by `own`, which a lock keeps while it queues behind it.
+    /// Returns whether a lock that holds `own` blocks a queued conversion, so that queueing behind it would deadlock.
     pub(crate) fn would_deadlock(&self, own: Mode) -> bool {
         !self.converting().wanted.admit(own)
     }

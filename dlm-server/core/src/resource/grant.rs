@@ -1,18 +1,18 @@
-//! The grant rule for an arriving request or conversion.
+//! Decides whether an arriving lock request or conversion is granted, queued or refused.
 //!
 //! As in fs/dlm (`_can_be_granted`, `can_be_granted`):
 //!
-//! | operation | is granted at once if it is compatible, and |
+//! | operation | if it is compatible, it is granted at once |
 //! |---|---|
-//! | a new request | no lock converts or waits; always with `NOORDER` |
+//! | a new request | if no lock converts or waits; always with `NOORDER` |
 //! | a new request with `EXPEDITE` (NL only) | always |
 //! | a conversion | always |
-//! | a conversion with `QUECVT` | no lock converts |
+//! | a conversion with `QUECVT` | if no lock converts |
 //!
 //! *Compatible* means with the modes of all other locks on the resource; a converting lock keeps its old mode.
-//! If only the mode of `ALTPR` or `ALTCW` can be granted, that one is. A closed resource grants only `EXPEDITE`
-//! and down-conversions. Everything else queues, or fails with `NOQUEUE`. For conversion deadlocks see
-//! `convert.rs`.
+//! If the requested mode conflicts, `ALTPR` or `ALTCW` lets the lock fall back to that mode. A resource is *closed*
+//! while a dead session may have unknown locks on it, and then grants only `EXPEDITE` and down-conversions. Everything
+//! else queues, or fails if it has `NOQUEUE`. For conversion deadlocks see `convert.rs`.
 
 use super::queue::ModeSet;
 use super::{LockFlags, LockKey, Resource, Step};
@@ -164,7 +164,7 @@ impl Resource {
         }
     }
 
-    /// Grants an offer to an unqueued lock and answers its operation. `given` is the operation's value.
+    /// Grants an offer to an unqueued lock and answers its operation. `given` is the value block to store.
     pub(super) fn grant(
         &mut self,
         step: &mut Step<'_>,

@@ -1,8 +1,8 @@
 //! Finds the holders that need a blocking callback on a resource with many granted locks.
 //!
-//! A few holders are simply scanned. With ten thousand, every step would scan them all while a lock waits, even
-//! if all have had their callback. So many holders are indexed by held mode and last callback, and a step
-//! touches only those that get one.
+//! A few holders are simply scanned. With ten thousand, every operation would scan them all while a lock waits, even
+//! if all have had their callback. So a resource with many holders indexes them by held mode and by the mode of their
+//! last callback (`told`), and an operation touches only the holders that need a callback.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -53,7 +53,7 @@ impl HolderIndex {
         self.select_some(news, u64::MAX, usize::MAX)
     }
 
-    /// Returns the first `max` granted locks for which there is `news`, from the serial `newest` down.
+    /// Returns up to `max` holders whose mode and last callback satisfy `news`, from the serial `newest` down.
     pub(super) fn select_some(
         &self,
         news: impl Fn(Mode, Mode) -> bool,
@@ -143,8 +143,8 @@ impl Resource {
         self.queues.get_or_insert_default().holder_index = Some(holder_index);
     }
 
-    /// Frees unused queues. The index stays until it has halved, so that one lock that comes and goes does not
-    /// rebuild it each time.
+    /// Frees unused queues. The index stays until only half of `MANY` holders are left, so that one lock that comes
+    /// and goes does not rebuild it each time.
     #[inline]
     pub(super) fn shrink(&mut self) {
         let Some(queues) = &mut self.queues else {

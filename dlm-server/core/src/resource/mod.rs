@@ -20,6 +20,9 @@
 //!
 //! The behaviour is that of Linux' fs/dlm on the master of a resource (`fs/dlm/lock.c`).
 //!
+//! A *step* is the handling of one input of the lock table. An *orphan* is a lock that outlived its owner, and another
+//! task of the session may *adopt* it. A *value* is the lock value block, and a *token* is a fencing token.
+//!
 //! These files import each other because they are one `impl Resource`, split by rule, together with the types of
 //! its fields. None of them imports the table.
 
@@ -88,7 +91,7 @@ bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub(crate) struct ResourceFlags: u8 {
         const VALUE_INVALID = 0x1;
-        /// Nothing is granted for now.
+        /// Grants are deferred, because a dead session may have unknown locks here.
         const CLOSED = 0x2;
         /// An ending session had a lock here, and the waiters have not been reconsidered yet.
         const UNSETTLED = 0x4;
@@ -100,13 +103,13 @@ pub(crate) struct Lock {
     pub(crate) session: SessionId,
     /// Its number in that session.
     pub(crate) id: LockId,
-    /// The task that asked last.
+    /// The task that made the last request or conversion.
     pub(crate) owner: Owner,
     /// The operation that waits, if `queue` is not [`Queue::Granted`].
     pub(crate) op: OpId,
     /// When it entered its queue.
     pub(crate) since: Tick,
-    /// Changes whenever `since` does.
+    /// Its number in the table-wide order of queue entries. It is renewed whenever `since` is.
     pub(crate) serial: u64,
     /// The token of its last grant, zero before the first.
     pub(crate) token: Token,
@@ -194,7 +197,7 @@ pub(crate) struct Step<'a> {
     pub(crate) counters: &'a mut Counters,
     /// Values that queued conversions may yet store; see `value.rs`.
     pub(crate) unstored: &'a mut BTreeMap<LockKey, ValueBlock>,
-    /// During a sweep: the last callback to each lock since its last reply.
+    /// During a bulk removal of locks: the last callback to each lock since its last reply.
     pub(crate) called: Option<&'a mut BTreeMap<LockKey, Mode>>,
     pub(crate) callbacks: &'a mut VecDeque<Callbacks>,
     pub(crate) queue_length_max: usize,
@@ -208,7 +211,7 @@ impl Step<'_> {
         self.send(key, self.locks[key].done(op, status, value_sequence));
     }
 
-    // A call would copy the reply once more.
+    // Without inlining, the reply would be copied once more.
     #[inline(always)]
     fn send(&mut self, key: LockKey, done: Done) {
         self.out
@@ -329,8 +332,8 @@ impl Resource {
         })
     }
 
-    /// Stamps an unqueued lock and inserts it into `lock.queue`: at the front if it is granted or has `HEADQUE`,
-    /// otherwise at the back.
+    /// Sets an unqueued lock's `since` and `serial`, and inserts it into `lock.queue`: at the front if it is granted or
+    /// has `HEADQUE`, otherwise at the back.
     pub(crate) fn enter(&mut self, step: &mut Step<'_>, key: LockKey) {
         step.counters.serial += 1;
         let lock = &mut step.locks[key];
@@ -343,7 +346,7 @@ impl Resource {
         self.stand(step, key, first);
     }
 
-    /// Inserts an unqueued lock at either end of `lock.queue`, and counts it. Its stamp and marks must already
+    /// Inserts an unqueued lock at either end of `lock.queue`, and counts it. Its serial and marks must already
     /// fit that position.
     #[inline]
     pub(crate) fn stand(&mut self, step: &mut Step<'_>, key: LockKey, first: bool) {

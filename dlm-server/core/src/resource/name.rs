@@ -1,4 +1,4 @@
-//! The compact form in which a resource stores its name.
+//! The compact form in which the lock table stores a resource's name, to save memory with millions of resources.
 
 use alloc::boxed::Box;
 

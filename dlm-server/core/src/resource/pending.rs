@@ -3,11 +3,11 @@
 //! As in fs/dlm (`grant_pending_convert`, `grant_pending_wait`): conversions first, then new requests once no lock
 //! converts, each in FIFO order. A blocked head of a queue blocks all locks behind it, except those with `NOORDER`.
 //!
-//! So a step checks only the head, and the first new `NOORDER` request for each choice of modes, and its cost does not
+//! So a release checks only the head, and the first new `NOORDER` request for each choice of modes. Its cost does not
 //! depend on the queue length. But if a queued conversion has jumped the queue (`HEADQUE`), may wait in a deadlock
-//! (`NODLCKWT`) or may be granted out of turn (`NOORDER`), the step walks the whole queue and rechecks each conversion
-//! for deadlock. Otherwise no recheck is needed: each conversion was checked on arrival, later ones were checked
-//! against it, and none was inserted ahead of it.
+//! (`NODLCKWT`) or may be granted out of turn (`NOORDER`), the release walks the whole queue and rechecks each
+//! conversion for deadlock. Otherwise no recheck is needed: each conversion was checked on arrival, later ones were
+//! checked against it, and none was inserted ahead of it.
 
 use alloc::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ enum QueuedOutcome {
 
 impl Resource {
     /// Grants all locks that have become grantable, then sends blocking callbacks for the rest. Call it after a
-    /// release.
+    /// release. A closed resource, on which a dead session may have unknown locks, only sends the callbacks.
     pub(crate) fn settle(&mut self, step: &mut Step<'_>) {
         if self.queue_length() == 0 {
             return;
@@ -386,7 +386,7 @@ mod tests {
                     _ => None,
                 })
                 .collect();
-            assert_eq!(grants, [LockId(granted)], "after {gone} went");
+            assert_eq!(grants, [LockId(granted)], "after unlocking {gone}");
         }
     }
 }

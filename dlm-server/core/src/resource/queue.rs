@@ -1,7 +1,7 @@
-//! Lists and queues of locks, and counts and sets of modes.
+//! The data structures of one resource in the lock table: lists and queues of locks, and counts and sets of modes.
 //!
 //! The lists are intrusive, so removing any lock takes constant time. The grant rule reads counts instead of locks, so
-//! a step costs the same with a thousand waiters as with one.
+//! an operation costs the same with a thousand waiters as with one.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -131,7 +131,7 @@ impl ModeCounts {
     }
 }
 
-/// The most locks of a mode that [`FewCounts`] counts.
+/// The maximum count of one mode in [`FewCounts`].
 pub(crate) const FEW_MAX: u8 = u8::MAX;
 
 /// Lock counts by mode, up to [`FEW_MAX`] each. It takes only six bytes, because there can be millions of resources.
@@ -196,7 +196,7 @@ pub(crate) struct Queues {
     pub(crate) passers: BTreeMap<WantedModes, BTreeMap<i64, LockKey>>,
     /// An index of the granted locks, if there are many.
     pub(crate) holder_index: Option<Box<HolderIndex>>,
-    /// The value, from the first time it is stored.
+    /// The lock value block, once one has been stored.
     pub(crate) value: Option<Box<Stored>>,
 }
 

@@ -1,4 +1,4 @@
-//! Ends a lock or its wait: by a cancel, an unlock, a purge, or the end of its owner.
+//! Ends a lock or its wait on one resource: by a cancel, by an unlock, or because its owner (a task) or session ended.
 
 use super::{Lock, LockFlags, LockKey, Resource, Step};
 use crate::deadlock::Queue;
@@ -35,8 +35,8 @@ impl Lock {
 }
 
 impl Resource {
-    /// Cancels the lock's wait on behalf of `op`. Returns whether the lock is gone: a new lock is, while a converting
-    /// lock keeps its mode.
+    /// Cancels the lock's wait on behalf of `op`. Returns whether the lock is gone: a lock that was never granted
+    /// goes, while a converting lock keeps its mode.
     pub(crate) fn cancel(
         &mut self,
         step: &mut Step<'_>,
@@ -65,7 +65,7 @@ impl Resource {
     fn stop_waiting(&mut self, step: &mut Step<'_>, key: LockKey, status: Status) -> bool {
         let lock = &step.locks[key];
         let (op, gone) = (lock.op, lock.granted.is_none());
-        // The sweep has already traced a waiter that is removed with its owner.
+        // If the waiter is removed because its owner ended, the caller has already written the trace record.
         if !(gone && lock.marks.contains(LockFlags::ORPHAN)) {
             step.trace(key, Change::Failed { op, status });
         }
@@ -105,7 +105,7 @@ impl Resource {
         self.settle(step);
     }
 
-    /// Removes a lock whose owner or session has ended. If `dirty`, it may have been writing the value.
+    /// Removes a lock whose owner or session has ended. If `dirty`, it may have been writing the value block.
     pub(crate) fn purge(&mut self, step: &mut Step<'_>, key: LockKey, dirty: bool) {
         let lock = &mut step.locks[key];
         lock.flags.set(RequestFlags::IVVALBLK, dirty);
@@ -113,7 +113,7 @@ impl Resource {
         self.remove(step, key, None);
     }
 
-    /// Marks a lock as an orphan and cancels its wait.
+    /// Marks a lock as an orphan, which outlives its owner, and cancels its wait.
     pub(crate) fn orphan(&mut self, step: &mut Step<'_>, key: LockKey) {
         let lock = &mut step.locks[key];
         lock.marks |= LockFlags::ORPHAN;

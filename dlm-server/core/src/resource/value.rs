@@ -1,8 +1,8 @@
-//! Reads and stores a resource's value: on a grant, according to [`Transfer`](crate::value::Transfer), and on the
-//! release of a PW or EX lock.
+//! Reads and stores a resource's lock value block (its *value*): on a grant, where the old and new modes decide the
+//! direction ([`Transfer`](crate::value::Transfer)), and on the release of a PW or EX lock.
 //!
 //! As in fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). An invalid value stays invalid until the next store. A grant
-//! reports that, unless its transfer is a write, or a read that finds no value or does not ask for it.
+//! reports it as `VALNOTVALID`, unless the transfer is a write, or a read that finds no value or does not ask for it.
 
 use super::{Lock, LockFlags, LockKey, Resource, ResourceFlags, Step};
 use crate::flags::{RequestFlags, StatusFlags};

@@ -1,4 +1,5 @@
-//! Requests for new locks, and the adoption of orphans.
+//! Handles a request for a new lock on one resource: grants, queues or fails it. A request can instead adopt an
+//! *orphan*, a lock that has outlived the task that owned it.
 
 use super::grant::Admission;
 use super::pending;
@@ -130,7 +131,7 @@ impl Resource {
         lock.flags = request.flags;
         lock.marks
             .set(LockFlags::ADOPTED, lock.queue == Queue::Converting);
-        // It keeps the position that its old flags gave it.
+        // The lock keeps its position, so it stays marked as exempt from FIFO order if its old flags made it so.
         let fits = !lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let (true, Some(queued)) = (fits, self.queued_mut(lock.queue)) {
             let out_of_turn = request.flags.intersects(pending::out_of_turn(lock.queue));

@@ -1,4 +1,6 @@
-//! Work on many locks, done in bounded pieces.
+//! Chores: the lock table's jobs that touch many locks. They run in bounded pieces, so that they do not stall the
+//! server. A *sweep* removes many locks of one session. *Closing* a lockspace defers its grants, because a dead session
+//! may have unknown locks in it.
 //!
 //! An input that may touch any number of locks only queues a chore. Chores run in order, one piece per
 //! [`LockTable::resume`]. Between pieces the table accepts operations that no chore can affect ([`LockTable::admits`]),
@@ -18,7 +20,7 @@ use crate::resource::{Resource, ResourceFlags, ResourceKey};
 /// boundaries.
 pub(crate) const PIECE: usize = if cfg!(debug_assertions) { 3 } else { 64 };
 
-/// The most locks of a resource that are searched to let an operation overtake the chores.
+/// An operation on a resource with more locks than this never overtakes the chores: the check would take too long.
 const SEARCHED_MAX: usize = 64;
 
 /// Pending or partly done work.
@@ -36,7 +38,7 @@ pub(crate) struct SetClosed {
     lockspace: LockspaceId,
     closed: bool,
     visited: Option<ResourceKey>,
-    /// The resources with waiters. They settle in name order, so that two masters with the same locks behave alike.
+    /// The resources with waiters. They are handled in name order, so that two tables with the same locks behave alike.
     contended: BTreeMap<ResourceName, ResourceKey>,
 }
 

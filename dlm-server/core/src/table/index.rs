@@ -2,9 +2,9 @@
 //! lock or resource.
 //!
 //! A large table is split into parts, so that growth never stalls the server: a table that doubles rehashes all its
-//! entries. Each slot has its own index, so on a server with a million locks a doubling rehashes only the 250 in one
-//! part. A small table stays whole, which keeps its entries close together in memory. Most of a server's 256 indexes
-//! are small.
+//! entries. Each of a server's up to 256 slots (shards of the resources) has its own index, so with a million locks a
+//! doubling rehashes only the 250 in one part. A small table stays whole, which keeps its entries close together in
+//! memory. Most indexes are small.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,5 @@
-//! The list of each session's locks, and the adoption of orphans.
+//! The lock table's list of each client session's locks, and the adoption of orphans. An *orphan* is a lock that has
+//! outlived the task that owned it; another task of the same session can take it over.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -19,7 +20,7 @@ pub(crate) struct Session {
     pub(crate) oldest: Option<LockKey>,
     newest: Option<LockKey>,
     pub(crate) locks: usize,
-    /// How many sweeps of its locks are among the chores.
+    /// How many bulk removals of its locks are queued or in progress.
     pub(super) sweeps: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Marks that record which removed resources had an invalid value block.
+//! Remnants: marks that record which resources had an invalid value block when the lock table removed them.
 //!
 //! fs/dlm keeps a resource without locks for a while (`ci_toss_secs`). It frees the value at once, but the mark that
 //! the value is invalid survives. This table keeps only the mark.
@@ -7,13 +7,13 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::ids::{LockspaceId, ResourceName, Tick};
 
-/// fs/dlm's `ci_toss_secs`, in microseconds.
+/// How long a mark is kept: fs/dlm's `ci_toss_secs`, in microseconds.
 const KEPT_US: u64 = 10_000_000;
 
-/// The most marks. Beyond that the oldest is dropped, because a value block has no guarantees while no lock is held.
+/// The maximum number of marks. Dropping the oldest is safe: a value block has no guarantees while no lock is held.
 const REMNANTS_MAX: usize = 1 << 12;
 
-/// The most marks that one call drops. This bounds the work when all marks of a large session expire together.
+/// The maximum number of marks that one call drops. This bounds the work if many marks expire together.
 const EXPIRED_MAX: usize = 2;
 
 type Name = (LockspaceId, ResourceName);

@@ -1,8 +1,9 @@
-//! Restores locks from an earlier table, with their tokens, positions and values.
+//! Restores locks from an earlier lock table, with their fencing tokens, queue positions and value blocks.
 //!
-//! A slot gets a new table with each epoch. Its tokens and positions start from that epoch, so they exceed those of all
-//! the slot's earlier tables. The callers decide where each lock goes, from claims (`recovery/rebuild.rs`) or from a
-//! copy (`recovery/image.rs`).
+//! A slot (a shard of the resources) gets a new table with each *epoch*, that is, each assignment to a server. Tokens
+//! and positions have the epoch in their high bits, so they exceed those of all the slot's earlier tables. The callers
+//! decide where each lock goes: from *claims*, the clients' records of their locks (`recovery/rebuild.rs`), or from a
+//! copy of the old table (`recovery/image.rs`).
 
 use alloc::vec::Vec;
 
@@ -45,7 +46,7 @@ impl LockTable {
         self.counters.token >> TOKEN_COUNT_BITS << TOKEN_COUNT_BITS
     }
 
-    /// Returns the remembered freed resources, oldest first.
+    /// Returns the recently freed resources whose value block was invalid, oldest first.
     pub(crate) fn remnants(&self) -> Vec<(Tick, (LockspaceId, ResourceName))> {
         self.remnants.all().cloned().collect()
     }
@@ -119,7 +120,7 @@ impl LockTable {
         }
         let resource = &mut self.resources[place];
         (resource.token, resource.token_modes) = (shared.unwrap_or(top), modes);
-        // A weaker lock cannot have a larger token, so such a claim is false.
+        // No holder can have a token above the resource's, so a larger claimed token is wrong and is capped.
         let keys: Vec<LockKey> = self.keys_of(place).collect();
         for key in keys {
             let lock = &mut self.locks[key];

@@ -1,4 +1,6 @@
-//! A sweep walks a session's locks and removes some or all of them, one at a time.
+//! Bulk removal of locks from the lock table, as when a session or one of its tasks ends. A *sweep* walks a session's
+//! locks and removes some or all of them, one at a time, so that it can be interrupted. A held `PERSISTENT` lock
+//! outlives its task (its *owner*) as an *orphan*.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -15,8 +17,8 @@ use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceFlags, Resourc
 /// Which of a session's locks a sweep removes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Scope {
-    /// All locks. Waiters are granted only afterwards, so that the session's own requests are not. If `dirty`,
-    /// values that it held in PW or EX may be half written.
+    /// All locks. Waiters are granted only afterwards, so that none of the session's own requests is granted. If
+    /// `dirty`, the value blocks of its PW or EX locks may be half written.
     Session { dirty: bool },
     /// A task's locks (fs/dlm's `dlm_clear_proc_locks`).
     Owner(Owner),
@@ -36,8 +38,9 @@ pub(crate) struct Sweep {
     /// The next lock; `None` before the walk has begun.
     next: Option<Option<LockKey>>,
     gone: u32,
+    /// The last blocking callback that this sweep sent to each lock, to avoid repeats.
     called: BTreeMap<LockKey, Mode>,
-    /// Resources with waiters, in the order of the ended session's first lock on each.
+    /// Resources whose waiters are yet to be reconsidered, in the order of the ended session's first lock on each.
     unsettled: VecDeque<ResourceKey>,
 }
 

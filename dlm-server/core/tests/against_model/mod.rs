@@ -1,7 +1,7 @@
 //! Compares the lock table with a slow, simple model (`model/`) on random operations.
 //!
 //! Both must give the same outputs in the same order, and have every lock in the same queue position. The model has no
-//! tokens, so each token is checked against the earlier ones.
+//! fencing tokens, so each token is checked against the earlier ones.
 //!
 //! To run a million operations, or to repeat one sequence:
 //!
@@ -76,7 +76,7 @@ fn agree(
     let setup = setup(options);
     let all = setup.iter().chain(ops);
     for (number, op) in (1..).zip(all) {
-        // Every 40 steps, the clock jumps far enough for the marks of freed resources to expire.
+        // Every 40 steps, the clock jumps so far that the table forgets which freed resources had invalid values.
         let now = Tick(number + number / 40 * 11_000_000);
         let (input, for_model) = input(op, number, &table);
         let mut out = Vec::new();

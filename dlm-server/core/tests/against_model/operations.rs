@@ -1,11 +1,12 @@
-//! Random operations, both valid and invalid, that cover every input and flag.
+//! Generates the random inputs on which tests compare the lock table with its reference model. They are both valid and
+//! invalid, and cover every kind of input and every flag.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Input, LockId, LockTable, LockspaceId, LockspaceOptions, Mode, OpId, Owner};
 use dlm_core::{RequestFlags as F, ResourceName, SessionId, ValueBlock};
 use proptest::prelude::*;
 
-/// A step whose operation id is not assigned yet.
+/// An input whose operation id is not assigned yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Input(Input),

@@ -1,4 +1,5 @@
-//! Checks that slots stay evenly spread as servers come and go, with no more moves than necessary.
+//! A property test of the cluster's replicated state: the 256 slots (shards of the lock resources) stay evenly spread
+//! over their masters (the servers that serve them) as servers come and go, with no more moves than necessary.
 
 use dlm_core::cluster::limits::MOVES_MAX;
 use dlm_core::cluster::{

@@ -1,5 +1,6 @@
-//! Applies random commands to the cluster state. Checks that it never panics, its invariants hold, replicas agree, a
-//! restored snapshot behaves like the original, and slots are placed correctly.
+//! Applies random commands to the cluster state, which the lock servers replicate with Raft. Checks that it never
+//! panics, its invariants hold, replicas agree, a restored snapshot behaves like the original, and slots (the shards of
+//! the lock resources) are assigned to servers correctly.
 //!
 //! A failure prints the shrunk commands and saves its seed in `proptest-regressions`, which later runs try first.
 //! `GLOCKWORK_LONG=1` runs twenty times as many cases.
@@ -16,7 +17,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use steps::{Step, commands, setup, step_or_force};
 
-/// Checks that a purge comes only after the fence and the replay of every journal. `before` is the state to which the
+/// Checks that a session is purged (removed with its locks) only when that is safe: it said goodbye, a new session
+/// attests that it has ended, or it was fenced and all its journals were replayed. `before` is the state to which the
 /// command was applied.
 fn check_purges(
     before: &ClusterState,
@@ -111,7 +113,7 @@ proptest! {
     #![proptest_config(cases(1000))]
 
     #[test]
-    fn replicas_agree_and_nothing_breaks(steps in vec(step_or_force(), 1..60)) {
+    fn replicas_agree_and_invariants_hold_from_an_empty_cluster(steps in vec(step_or_force(), 1..60)) {
         run(&steps)?;
     }
 

@@ -1,4 +1,7 @@
-//! Random steps, and their translation into commands for a given state.
+//! Generates random steps for the property tests of the cluster state, which the lock servers replicate with Raft, and
+//! translates each step into log commands for a given state. A *slot* is a shard of the lock resources. Its *master* is
+//! the server that serves it, and its *epoch* grows whenever it moves. A dead session is *fenced* (cut off from
+//! storage), and then another session *replays* its journal.
 
 use dlm_core::cluster::{
     Attest, ClusterOptions, ClusterState, Command, Death, Endpoint, FenceOutcome, Fenced, Join,
@@ -18,7 +21,7 @@ pub(crate) enum Step {
     Lose(usize),
     /// The masters report every nth slot as served.
     Serve(usize),
-    /// The due moves begin.
+    /// The slot moves that would even out the servers' load begin.
     Move,
     /// A command on a slot: a move, a recovery, the exhaustion of its tokens, or a move with a stale epoch.
     Slot(u8, ServerId, u8),
@@ -26,7 +29,7 @@ pub(crate) enum Step {
     Fence(usize, bool),
     /// The nth pending replay succeeds or fails.
     Replay(usize, bool),
-    /// A client joins and attests this earlier session, if it exists.
+    /// A client joins with this nonce, and attests that this earlier session of its own, if it exists, has ended.
     Attest(u128, SessionId),
 }
 

@@ -1,4 +1,6 @@
-//! A model client that knows only the replies it has received, and makes correct claims from them.
+//! A simulated client for the tests of lock recovery. If the master (the server that has the lock table) is lost, the
+//! new master rebuilds the table from *claims*: each client's records of its locks. This client knows only what it has
+//! sent and received, and derives correct claims from that.
 
 use std::collections::BTreeMap;
 
@@ -280,8 +282,10 @@ impl Lock {
     }
 }
 
+/// Adds the effect that an unanswered operation has on the value block to a claim.
 trait Unanswered {
     fn stored(&mut self, bytes: ValueBlock);
+    /// The operation marks the value as invalid.
     fn marked(&mut self);
 }
 

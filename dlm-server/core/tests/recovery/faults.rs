@@ -1,4 +1,7 @@
-//! Tests of invalid or conflicting claims, silent or dying sessions, early operations, and events during a move.
+//! Tests of faults and races while a new master (server) takes over the lock table of a slot (a shard of resources).
+//! After a failure the master rebuilds the table from *claims*, the sessions' records of their locks. In a planned move
+//! it receives the table as an *image*. Each takeover is a new *epoch*, which forms the high bits of its fencing
+//! tokens. If a session dies before it has claimed, its lockspaces are *closed* (grants wait) until it is *purged*.
 
 use super::client::LOCKSPACE;
 use super::{CONFIG, begin, names};
@@ -167,7 +170,7 @@ fn invalid_claims_evict_their_session() {
             bad(&|claim| claim.name = elsewhere.clone()),
             ClaimError::OtherSlot,
         ),
-        // With another base, names hash to other slots. With another opening of the same base, they do not.
+        // Only a lockspace id's high bits (its base) affect the slot. The next case changes just the low bits.
         (
             bad(&|claim| claim.lockspace = another_base),
             ClaimError::OtherSlot,
@@ -223,7 +226,7 @@ fn a_silent_session_is_reported_and_a_dead_one_closes_its_lockspaces() {
     step(&mut master, request(A, 2, Mode::Nl, F::empty()));
     let out = step(&mut master, SlotInput::Died { session: B });
     assert_eq!(out[0], SlotOutput::Serving);
-    assert_eq!(answers(&out), [], "it waits");
+    assert_eq!(answers(&out), [], "the request waits");
     let tried = step(&mut master, request(A, 3, Mode::Pr, F::NOQUEUE));
     assert_eq!(answers(&tried), [(3, Status::TryFailed)]);
     // Down-conversions and unlocks never wait.
@@ -262,7 +265,7 @@ fn a_silent_session_is_reported_and_a_dead_one_closes_its_lockspaces() {
 }
 
 #[test]
-fn early_operations_wait_in_order_up_to_a_limit() {
+fn operations_during_a_recovery_wait_in_order_up_to_a_limit() {
     let mut master = recovering();
     step(&mut master, claims(A, vec![granted(1, Mode::Pr, token(1))]));
     let max = CONFIG.waiting_per_session_max as u64;
@@ -315,7 +318,7 @@ fn early_operations_wait_in_order_up_to_a_limit() {
 }
 
 #[test]
-fn another_epoch_is_not_served() {
+fn an_operation_for_another_epoch_is_answered_with_not_master() {
     let mut master = recovering();
     let SlotInput::Operation { operation, .. } = request(A, 1, Mode::Pr, F::empty()) else {
         unreachable!("`request` builds an operation")
@@ -414,7 +417,7 @@ fn a_large_table_moves_in_pieces() {
     }
     assert_eq!(
         pieces, 6,
-        "a resource, 3000 locks, 3000 places in their session"
+        "one resource, 3000 locks, and 3000 entries for their order"
     );
     assert_eq!(next.table().detail(None), master.table().detail(None));
     assert_eq!(invariants::check(next.table()), Ok(()));

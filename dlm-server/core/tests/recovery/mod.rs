@@ -1,8 +1,11 @@
-//! Replaces a slot's master, by recovery or by a planned move, while clients keep working and lose messages.
+//! A property test that replaces the master of a slot while clients keep working and lose messages. A *slot* is a shard
+//! of the lock resources, and its *master* has its lock table. In a *recovery* the new master rebuilds the table from
+//! *claims*, the clients' records of their locks. In a planned *move* it receives the old table. If a session dies
+//! before it claims, the lockspace is *closed* (grants wait) until the session is *purged*.
 //!
 //! After every recovery: no honest client is evicted, no lock is lost, waiters that received a queue position keep
-//! their order, new tokens exceed earlier ones, and every value is preserved or marked invalid. After every move the
-//! table is unchanged.
+//! their order, new fencing tokens exceed earlier ones, and every value block is preserved or marked invalid. After
+//! every move the table is unchanged.
 
 mod client;
 mod faults;
@@ -37,6 +40,8 @@ fn names() -> (SlotId, Vec<ResourceName>) {
     (slot, names.take(3).collect())
 }
 
+/// A random action. The first number selects a session, and the second a resource (`Request`) or one of the session's
+/// locks. The `Option<u8>` of `Convert` and `Unlock` is the byte that fills the value block.
 #[derive(Clone, Debug)]
 enum Op {
     Request(u8, u8, Mode, F),
@@ -464,7 +469,7 @@ impl World {
                     let (_, lock) = found.ok_or_else(|| TestCaseError::fail("forgotten"))?;
                     let answer = was(*session, op);
                     prop_assert_eq!(answer.is_none(), lock.granted.is_none(), "{:?}", claim);
-                    prop_assert!(!closed || answer.is_none(), "closed");
+                    prop_assert!(!closed || answer.is_none(), "answered while closed");
                 }
                 ClaimedState::Unlocked { op, ends } => {
                     prop_assert!(found.is_none());
@@ -555,7 +560,7 @@ impl World {
                 .any(|(_, claim)| matches!(claim.stands, ClaimedState::Unlocked { .. }));
             prop_assert!(
                 now.value_valid || marked || unlocks || knows.next().is_none(),
-                "kept"
+                "the value is invalid although a lock that excludes writers knew it"
             );
         }
         Ok(())

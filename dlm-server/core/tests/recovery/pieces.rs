@@ -1,4 +1,7 @@
-//! Tests that work on many locks runs in bounded pieces, and that inputs between the pieces change no reply.
+//! Tests that a slot's master (the owner of one shard of the lock table) does long jobs in pieces of bounded work, and
+//! that inputs accepted between the pieces get the same replies as if each job had run at once. The jobs: rebuilding
+//! the table from *claims* (the sessions' records of their locks), moving it to another master, sending blocking
+//! callbacks, and removing a session's locks, as when it is *purged*. A and B are sessions.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +43,7 @@ fn in_slot() -> impl Iterator<Item = ResourceName> {
     all.filter(move |name| SlotId::of(LOCKSPACE, name) == slot)
 }
 
-/// Runs an input to completion, and checks that no piece touches more than `max`.
+/// Runs an input to completion, and checks that no piece touches more than `max` locks and resources.
 fn bounded(master: &mut SlotMaster, input: SlotInput, max: u64) -> Vec<SlotOutput> {
     let (mut out, mut before) = (Vec::new(), master.table().touched());
     start(master, input, &mut out);
@@ -98,7 +101,7 @@ fn ends(session: SessionId, op: OpId) -> [SlotInput; 5] {
 }
 
 #[test]
-fn a_large_slot_is_recovered_opened_emptied_and_moved_in_pieces() {
+fn recovering_unblocking_emptying_and_moving_a_large_slot_run_in_pieces() {
     let mut master = large(in_slot(), SlotInput::Died { session: B }, 300);
     let [purged, ..] = ends(B, OpId(0));
     bounded(&mut master, purged, 300);
@@ -136,7 +139,7 @@ fn many_holders_are_recovered_called_back_and_removed_in_pieces() {
 }
 
 #[test]
-fn only_requests_for_an_ending_sessions_resources_wait() {
+fn during_a_purge_only_requests_for_that_sessions_resources_wait() {
     for (skipped, admitted) in [(0, false), (1, true)] {
         let mut master = large(in_slot().skip(skipped), claims(B, vec![]), 300);
         let [purged, ..] = ends(A, OpId(0));
@@ -190,13 +193,13 @@ fn by_lock(out: Vec<SlotOutput>) -> BTreeMap<(SessionId, Option<LockId>), Vec<St
 
 proptest! {
     #[test]
-    fn overtaking_changes_no_answer(
+    fn operations_between_pieces_get_the_same_replies_as_after_the_whole_job(
         script in vec((0..60_usize, 3..9_u64, 0..12_u64, 0..12_usize, 0..6_usize, 0..4_usize), 1..300),
     ) {
         let names: Vec<_> = in_slot().take(12).collect();
         let mut whole = recovering();
         let (mut expected, mut got) = (Vec::new(), Vec::new());
-        // The lockspace is closed until B is purged.
+        // B dies before it claims its locks, so grants in the lockspace wait until B is purged.
         let mut first = vec![claims(A, vec![]), SlotInput::Died { session: B }];
         let (lockspace, options, owner) = (LOCKSPACE, dlm_core::LockspaceOptions::default(), Owner(0));
         for session in (3..9).map(SessionId) {

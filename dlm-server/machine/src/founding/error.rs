@@ -1,4 +1,5 @@
-//! Why a server does not found a cluster, and what it waits for.
+//! The errors and reasons to wait of a lock server with an empty disk that founds (bootstraps) or joins a Raft cluster.
+//! Such servers introduce themselves to their peers, each with the random identity of its data directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -87,7 +88,7 @@ pub enum FoundingError {
     },
 }
 
-/// Why a server is waiting. Its text goes to the log.
+/// Why a server is waiting. Each variant is named after the awaited event. Its text goes to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// These peers have not introduced themselves.

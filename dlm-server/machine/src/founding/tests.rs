@@ -1,9 +1,12 @@
-//! Tests of what a server decides from the introductions it receives. `every_order` tests all orders of events.
+//! Tests of founding (bootstrapping) a Raft cluster from servers with empty disks. `every_order` explores the races.
+//! The servers exchange *introductions*: their number, the identity of their storage, and either their cluster or the
+//! identities that they know. From these a server's `Founder` decides to wait, fail, or create its storage.
 
 use super::*;
 
 mod every_order;
 
+/// The storage identity of server 1, which is the server under test.
 const ME: ServerIdentity = ServerIdentity(10);
 
 fn servers(numbers: &[u64]) -> BTreeSet<ServerId> {

@@ -1,4 +1,5 @@
-//! An event as the history stores it: with ids, and no name except the resource's.
+//! One entry in a server's history of recent lock events, such as a grant, a wait or a release. To stay cheap, it
+//! has the ids of the session and the lockspace instead of their names.
 
 use dlm_core::{
     Epoch, LockId, LockspaceId, Mode, OpId, Owner, ResourceName, SessionId, SlotId, Status, Tick,
@@ -20,18 +21,18 @@ pub struct Entry {
     pub op: Option<OpId>,
     /// The task that made the latest request.
     pub owner: Owner,
-    /// The mode before.
+    /// The lock's mode before the event.
     pub had: Option<Mode>,
-    /// The mode now, or the one that is wanted.
+    /// The lock's mode after the event, or the requested mode.
     pub mode: Option<Mode>,
     pub token: Token,
-    /// How long it had waited, in microseconds.
+    /// How long the operation had waited, in microseconds.
     pub waited_us: Option<u64>,
     /// How long the lock held the previous mode, in microseconds.
     pub held_us: Option<u64>,
-    /// Why it was denied.
+    /// Why the operation was denied.
     pub status: Option<Status>,
-    /// The session that caused a callback.
+    /// The session that caused a blocking callback.
     pub by: Option<SessionId>,
     /// Whether the lock was removed because its task or session ended.
     pub ended: bool,
@@ -67,7 +68,7 @@ impl Entry {
     }
 }
 
-/// An entry without the name, which its resource stores once.
+/// An entry in the history of one resource. It omits the resource's name, which that history stores once.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     sequence: u64,
@@ -89,7 +90,7 @@ pub(super) struct Kept {
     ended: bool,
 }
 
-// A server has tens of thousands of them.
+// A server keeps tens of thousands of `Kept` entries.
 const _: () = assert!(size_of::<Kept>() <= 136);
 
 impl Kept {

@@ -1,5 +1,6 @@
-//! The names of sessions and lockspaces. An event is read a little later than it happened, and a session that
-//! ran one command has ended by then, with its lockspace.
+//! Remembers the names of sessions and lockspaces for the history of lock events, whose entries have only ids. An event
+//! is read a little later than it happened. By then a short-lived session and its lockspace may have ended, and the
+//! cluster's state no longer has their names.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The recent events of a limited number of resources. The least recently used resource is dropped first.
+//! Part of a server's history of lock events: an LRU cache with the last few events of each recently used resource.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -11,7 +11,7 @@ use super::Entry;
 use super::entry::Kept;
 use crate::limits::{EVENTS_PER_RESOURCE_MAX, RESOURCES_REMEMBERED_MAX};
 
-/// A reopened lockspace keeps its base, so its resources keep their history.
+/// The base is the part of a lockspace's id that stays the same if it is reopened, so its resources keep their history.
 type Key = (LockspaceBase, ResourceName);
 
 #[derive(Debug, Default)]

@@ -1,4 +1,5 @@
-//! Tests of the lock history.
+//! Tests of a server's history of recent lock events: the ring buffer of all events, the last events of each resource,
+//! and the start times of waits. A slot is a shard of the resources, and a watcher is a reader that follows the events.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +79,7 @@ fn the_most_recently_used_resources_are_remembered() {
         random ^= random << 13;
         random ^= random >> 7;
         random ^= random << 17;
-        // A few are busy and many are not.
+        // A third of the events go to seven busy resources, and the rest to many others.
         let of = if random.is_multiple_of(3) {
             7
         } else {
@@ -140,7 +141,7 @@ fn a_resources_history_includes_the_last_recovery_of_its_slot() {
 }
 
 #[test]
-fn waits_are_forgotten_with_their_slot_and_their_session() {
+fn a_wait_is_forgotten_when_its_slot_leaves_or_its_session_ends() {
     let slots: Vec<SlotId> = SlotId::all().take(2).collect();
     let wait = |slot| Wait {
         slot,
@@ -187,7 +188,7 @@ fn a_resources_history_keeps_every_field_of_an_event() {
 }
 
 #[test]
-fn the_ring_keeps_the_pages_events_and_more_only_for_watchers() {
+fn the_ring_is_cut_back_to_the_latest_events_unless_it_has_a_watcher() {
     let mut history = LockHistory::default();
     let step = |history: &mut LockHistory| {
         history.write(entry(0, 0));

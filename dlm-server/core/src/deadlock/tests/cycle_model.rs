@@ -1,4 +1,5 @@
-//! Checks the cycle search against the distances between all pairs of tasks.
+//! Tests of the search for deadlock cycles in a wait-for graph, with all-pairs shortest paths as the reference. An arc
+//! is `(waiter, holder, reason)`. `1.2>1.3 r Holds` means that task 2 of session 1 waits for task 3 on `r`.
 
 use super::*;
 use proptest::collection::vec as vec_of;
@@ -57,7 +58,7 @@ proptest! {
 }
 
 #[test]
-fn holds_are_preferred_to_queues_of_the_same_length() {
+fn among_shortest_cycles_the_one_with_fewest_queued_edges_is_chosen() {
     let arcs = [(1, 2, Holds), (2, 1, Queued), (2, 3, Holds), (3, 2, Holds)];
     assert_eq!(
         cycles(&graph_of(&arcs)),

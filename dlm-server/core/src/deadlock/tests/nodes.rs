@@ -1,4 +1,6 @@
-//! Tests with nodes that report the tasks behind their locks.
+//! Tests of the deadlock detector with nodes that report which tasks hold or await their cached locks (glocks). `held`,
+//! `waiting` and `converting` take a session, an owner and modes. `holder` takes a serial, a task, a mode and whether
+//! it is granted. The edge `1.4>2.5 b Holds` means that task 4 of node 1 waits for task 5 of node 2 on `b`.
 
 use super::*;
 
@@ -87,7 +89,7 @@ fn a_task_behind_a_pending_demotion_waits_for_the_current_holders() {
 }
 
 #[test]
-fn reporting_and_silent_sessions_mix() {
+fn a_cycle_can_span_sessions_with_and_without_a_report() {
     let views = [
         resource("a", vec![held(1, 8, EX), waiting(2, 0, EX)]),
         resource("b", vec![held(2, 0, EX), waiting(1, 8, EX)]),

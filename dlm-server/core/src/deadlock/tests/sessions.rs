@@ -1,4 +1,6 @@
-//! Tests with sessions that send no report, so that the graph has only their locks.
+//! Tests of the deadlock detector with sessions that do not report their tasks, so each lock's owner counts as a task.
+//! `held`, `waiting` and `converting` take a session, an owner and modes. The edge `1.10>2.20 b Holds` means that owner
+//! 10 of session 1 waits for owner 20 of session 2 on the resource `b`. Owner 0 stands for a whole session.
 
 use super::*;
 
@@ -173,7 +175,7 @@ fn a_self_edge_of_a_session_without_tasks_is_not_a_cycle() {
 }
 
 #[test]
-fn a_cycle_is_confirmed_edge_for_edge() {
+fn a_cycle_is_confirmed_only_if_both_graphs_have_the_same_waits_and_holds() {
     let first = build_at(Tick(2000), &opposite_orders(), &[]);
     let second = build_at(Tick(9000), &opposite_orders(), &[]);
     let confirmed = confirm(&first, &second);

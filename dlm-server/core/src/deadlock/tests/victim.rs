@@ -5,7 +5,7 @@ use crate::deadlock::{Victim, victim};
 use crate::{Output, Status};
 
 /// Builds a table in which each session holds the resource with its number and waits for the next session's. The
-/// waiting requests have these flags, and session 1 makes the first.
+/// waiting requests have these flags, one for each session. Session 1 starts to wait first.
 fn ring(flags: &[RequestFlags]) -> LockTable {
     let count = flags.len() as u64;
     let (mut table, none) = (table_of(count), RequestFlags::empty());

@@ -1,4 +1,5 @@
-//! A master's records of sessions.
+//! The records that a slot's master keeps of client sessions. A slot is a shard of the resources, and its master is the
+//! state machine that owns its lock table.
 //!
 //! A server has up to 256 masters, and most of its thousands of sessions use only a few. So a master records only the
 //! sessions that it encounters. Until it serves, it looks the others up in its initial cluster state, which all masters
@@ -16,9 +17,9 @@ use crate::recovery::{Begin, Config, SlotInput, SlotOutput};
 use crate::slot::SlotId;
 
 impl SlotMaster {
-    /// Creates the master of a slot that the last entry of `state` has moved. The slot's origin decides whether it
-    /// waits for claims or for a table. It needs no [`SlotInput::Joined`], but needs [`SlotMaster::introduce`] before a
-    /// session's operations and claims.
+    /// Creates the master of a slot that the last entry of `state` has moved. If the previous master was lost, the new
+    /// one waits for claims (the sessions' records of their locks), and otherwise for the previous master's table. It
+    /// needs no [`SlotInput::Joined`], but needs [`SlotMaster::introduce`] before a session's operations and claims.
     #[must_use]
     pub fn take_over(
         now: Tick,
@@ -119,7 +120,7 @@ pub(super) const fn session_of(event: &SlotInput) -> Option<SessionId> {
     }
 }
 
-/// Dead or evicted sessions whose locks are unknown, and the lockspaces where they may hold some.
+/// Sessions that died or were evicted before they claimed their locks, and the lockspaces where they may hold some.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unknown {
     sessions: BTreeMap<SessionId, BTreeSet<LockspaceId>>,
@@ -154,7 +155,7 @@ impl Unknown {
         open
     }
 
-    /// Removes a session from one lockspace, and returns whether that has thereby lost its last unknown locks.
+    /// Removes a session from one lockspace, and returns whether the lockspace thereby lost its last unknown locks.
     pub(super) fn leave(&mut self, session: SessionId, lockspace: LockspaceId) -> bool {
         let Some(mut open) = self.sessions.get(&session).cloned() else {
             return false;

@@ -1,7 +1,8 @@
-//! One resource of the model: three lists of locks, which every rule scans.
+//! One resource in the slow reference model against which tests compare the real lock table. It has three lists of
+//! locks, which every rule scans.
 //!
-//! It follows the rules in fs/dlm's comments and recordings lock by lock, without the real resource's counts, shortcuts
-//! and queue types.
+//! It follows the rules in the comments and recorded runs of Linux' fs/dlm lock by lock, without the real resource's
+//! counts, shortcuts and queue types. A *step* handles one input, and to *call* a lock sends it a blocking callback.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,13 @@ pub(crate) struct Lock {
     pub(crate) flags: F,
     pub(crate) granted: Option<Mode>,
     pub(crate) requested: Option<Mode>,
+    /// The mode of its last blocking callback since its grant, or NL if it had none.
     pub(crate) told: Mode,
     pub(crate) status: StatusFlags,
     pub(crate) orphan: bool,
+    /// Whether an operation with `VALBLK` was tried on it.
     pub(crate) values_seen: bool,
+    /// Whether `values_seen` was set when its last operation was accepted. Only then can it read or store the value.
     pub(crate) values_attached: bool,
     pub(crate) given: Option<ValueBlock>,
 }
@@ -44,6 +48,7 @@ pub(crate) struct Step<'a> {
     pub(crate) queue_length_max: usize,
 }
 
+/// Whether a lock can be granted. `Demote` is a conversion deadlock that `CONVDEADLK` resolves by falling back to NL.
 enum Can {
     Grant(Mode),
     Demote,
@@ -151,6 +156,7 @@ impl Resource {
             }
     }
 
+    /// Detects a conversion deadlock: the lock blocks an earlier conversion, or it and a later one block each other.
     fn waits_for_itself(&self, lock: &Lock) -> bool {
         let stops = |one: &Lock, other: &Lock| match (one.granted, other.requested) {
             (Some(held), Some(wanted)) => !held.compatible(wanted),

@@ -1,4 +1,6 @@
-//! The model's sessions and resources.
+//! The slow reference model against which tests compare the real lock table on random operations. This file keeps the
+//! sessions and resources, and validates each input; `resource.rs` has the grant rules. An *orphan* is a `PERSISTENT`
+//! lock that has outlived its owner (a task of the session), and another task may *adopt* it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ pub(crate) struct Model {
     lockspaces: BTreeMap<LockspaceId, LockspaceOptions>,
     sessions: BTreeMap<SessionId, Session>,
     resources: BTreeMap<Name, Resource>,
-    /// Resources that were freed with an invalid value, and when.
+    /// Resources that were freed with an invalid value block, and when. The value stays invalid for ten seconds.
     marked: BTreeMap<Name, Tick>,
 }
 

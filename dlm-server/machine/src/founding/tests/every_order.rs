@@ -1,5 +1,7 @@
-//! Explores every order of events for three servers with empty disks: they introduce themselves, an answer is lost or
-//! arrives, a message is delayed, they stop and restart, they create their storages, and one loses its disk.
+//! A model check of founding (bootstrapping): three servers with empty disks must always form exactly one Raft cluster.
+//! It explores every order of these events: a server introduces itself to a peer with the identity of its disk, an
+//! answer is lost or arrives, a message is delayed, a server stops, restarts or creates its Raft storage, and one loses
+//! its disk. A *world* is one state of the whole system. Running it *to its end* continues it without further faults.
 //!
 //! `GLOCKWORK_LONG=1` adds delayed messages and more restarts, and runs every world to its end. That gives at least a
 //! hundred times as many worlds: run it with `--release` and allow an hour.
@@ -40,7 +42,7 @@ struct World {
     late: Option<Message>,
     /// How many more messages may be delayed.
     lates: u8,
-    /// How often the last server's disk may still be wiped. Which server it is makes no difference.
+    /// How many times the last server's disk may still be wiped. Which server it is makes no difference.
     wipes: u8,
     /// How many more restarts may happen.
     restarts: u8,
@@ -334,14 +336,14 @@ fn three_servers_found_one_cluster() {
 }
 
 #[test]
-fn with_a_disk_lost_on_the_way_the_others_found_one_cluster() {
+fn if_a_disk_is_wiped_during_founding_the_other_servers_form_one_cluster() {
     let first = World {
         wipes: 1,
         restarts: is_long().into(),
         lates: is_long().into(),
         ..World::new()
     };
-    // Counts the ends with the wiped server in the cluster, and without it.
+    // Counts the final worlds with the wiped server in the cluster, and without it.
     let mut ends = [0; 2];
     let mut looked = 0;
     let worlds = search(first, |world| {
