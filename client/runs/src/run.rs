@@ -103,7 +103,6 @@ impl Run {
         } = seen;
         events.sort_by_key(|event| event.at_us);
         let events_dropped = events.len().saturating_sub(EVENTS_MAX) as u64;
-        events.truncate(EVENTS_MAX);
         let (total, nodes, interval_us) = counted(&seen_nodes, elapsed_us);
         let recoveries = recoveries(&events, &troubles(&events), &nodes, interval_us, elapsed_us);
         let mut run = Self {
@@ -121,6 +120,8 @@ impl Run {
             nodes,
         };
         run.verdict = Verdict::of(&run);
+        // The verdict needs all events, but the document has a limit.
+        run.events.truncate(EVENTS_MAX);
         run
     }
 

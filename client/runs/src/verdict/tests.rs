@@ -265,6 +265,17 @@ fn a_session_loss_that_is_observed_late_is_dated_from_the_nodes_last_report() {
 }
 
 #[test]
+fn the_verdict_counts_events_that_the_document_has_no_room_for() {
+    let verdict = verdict(|seen| {
+        seen.events = vec![node(1, Heal, "node1"); crate::limits::EVENTS_MAX];
+        seen.events.push(node(5, Kill, "node2"));
+        seen.events.push(node(8, Restart, "node2"));
+        seen.nodes[1].lives = vec![lost(0, 5), told(9, 40)];
+    });
+    assert!(verdict.clean, "{verdict:?}");
+}
+
+#[test]
 fn io_errors_are_excused_if_the_servers_had_no_majority() {
     let verdict = verdict(|seen| {
         of_node1(seen, |told| told.tally.io_errors = errors(3));
