@@ -19,7 +19,7 @@ use glockwork_proto::{render, wire};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::timeout;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Status};
 
 use crate::raw::{Link, PATIENCE, Raw, SessionCalls, first_frame, hello, join_request, nonce};
@@ -120,12 +120,17 @@ async fn a_client_without_a_trusted_certificate_cannot_join() {
     let without = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
     let known = authority.issue("node7", &[]);
     let target = to_server(&at, Some(&known)).unwrap();
-    let none = joins(target.clone().tls_config(without).unwrap()).await;
+    let none = joins(target.clone().tls_config(without.clone()).unwrap()).await;
     assert!(none.is_err(), "without a certificate");
     let plain = joins(to_server(&at, None).unwrap()).await;
     assert!(plain.is_err(), "in plain text");
-    let foreign = Authority::new().issue("node7", &[]);
-    let other = joins(to_server(&at, Some(&foreign)).unwrap()).await;
+    // The client trusts the server's authority, so that only the server can refuse.
+    let stranger = Authority::new();
+    stranger.issue("node7", &[]);
+    let [cert, key] = ["node7.pem", "node7.key"].map(|file| stranger.directory.path().join(file));
+    let identity = Identity::from_pem(fs::read(cert).unwrap(), fs::read(key).unwrap());
+    let foreign = without.identity(identity);
+    let other = joins(target.clone().tls_config(foreign).unwrap()).await;
     assert!(other.is_err(), "of another authority");
     assert!(joins(target).await.is_ok(), "with a trusted certificate");
 }

@@ -102,9 +102,8 @@ fn unsafe_occurs_only_in_the_listed_files() {
             .lines()
             .filter(|line| !line.trim_start().starts_with("//"));
         let has_unsafe = code.into_iter().any(|line| {
-            line.contains("unsafe {")
-                || line.contains("unsafe fn")
-                || line.contains("unsafe extern")
+            let uses = ["unsafe {", "unsafe fn", "unsafe extern", "unsafe impl"];
+            uses.iter().any(|it| line.contains(it))
         });
         let listed = UNSAFE.contains(&path.as_str()) || path == "tests/checks/tidy/mod.rs";
         assert!(

@@ -87,6 +87,11 @@ impl Emulator {
         let guest = booted.expect("the kernel boots");
         loop {
             let line = guest.next_line(SILENCE_MAX).expect("the guest goes on");
+            // A test program succeeds if its filter names no test, as after a rename.
+            assert!(
+                !line.contains("running 0 tests"),
+                "a filter matches no test"
+            );
             if line.contains(PASSED) {
                 return;
             }

@@ -179,6 +179,7 @@ fn the_table_does_what_the_model_does_for_long() {
     if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
         let seed = seed.parse().expect("GLOCKWORK_SEED is a number");
         run_seed(seed, Limits::DEFAULT, &reached);
+        run_seed(seed, SMALL, &reached);
         return;
     }
     let operations_min = if is_long() { 1_000_000 } else { 3_000 };
