@@ -16,7 +16,7 @@ use glockwork_volume::replay::Replay;
 
 use crate::laboratory::bench::BenchArgs;
 use crate::laboratory::workload::layout::{
-    FILES_MAX, HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
+    FILES_MAX, IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
 };
 
 const NODE_EXAMPLES: &str = "\
@@ -170,7 +170,7 @@ pub(crate) enum Command {
     /// End a freeze; fails unless the volume has been frozen all the time
     #[command(after_long_help = THAW_EXAMPLES)]
     Thaw(Box<FrozenArgs>),
-    /// Spare this machine the fence for its former sessions, without waiting for their volumes. A unit runs this at boot
+    /// Tell the servers that this machine's former sessions have ended and need no fence. A unit runs this at boot
     #[command(after_long_help = VOUCH_EXAMPLES)]
     Vouch(VouchArgs),
     /// Run a cluster node that shares a volume with other nodes and accepts commands over gRPC
@@ -212,7 +212,7 @@ pub(crate) struct Offline<T: Args> {
     pub(crate) command: T,
 }
 
-/// Flags that say whom to ask whether a volume is mounted on another machine.
+/// Flags that name the lock servers which know whether a volume is mounted on another machine.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Check for mounts on other machines")]
 pub(crate) struct ClusterArgs {
@@ -228,7 +228,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
     pub(crate) lockspace: Option<String>,
     /// Go on even if the lock servers list nodes of the volume, or cannot say. Use this for a copy of a mounted volume,
-    /// or if you know that all its nodes are down. A node that is seen to beat on it, or to hang, still stops the command
+    /// or if you know that all its nodes are down. A heartbeat on the volume, or a hung node, still stops the command
     #[arg(long)]
     pub(crate) no_cluster_check: bool,
     #[command(flatten)]
@@ -712,10 +712,10 @@ fn volume_bytes(text: &str) -> Result<u64, &'static str> {
 fn io_bytes(text: &str) -> Result<usize, String> {
     let bytes = glockwork_net::size::bytes(text)?;
     let pages = bytes / PAGE_BYTES as u64;
-    if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=HALF_PAGES_MAX as u64).contains(&pages) {
+    if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=IO_PAGES_MAX as u64).contains(&pages) {
         return Err(format!(
             "give a multiple of {PAGE_BYTES} bytes from 4k to {}m",
-            (HALF_PAGES_MAX * PAGE_BYTES) >> 20
+            (IO_PAGES_MAX * PAGE_BYTES) >> 20
         ));
     }
     Ok(bytes as usize)

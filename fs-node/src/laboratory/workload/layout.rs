@@ -19,7 +19,7 @@ pub(crate) const TASKS_MAX: usize = 32;
 pub(crate) const FILES_MAX: usize = 256;
 /// The maximum number of pages in one I/O (4 MiB), which is half of a region with two parts. It is far larger than the
 /// pieces into which the node splits an I/O.
-pub(crate) const HALF_PAGES_MAX: usize = 1024;
+pub(crate) const IO_PAGES_MAX: usize = 1024;
 
 /// The workload's geometry, the same on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub(crate) struct Layout {
     pub(crate) tasks: usize,
     /// How many files, 2 to [`FILES_MAX`].
     pub(crate) files: usize,
-    /// Pages in one I/O, 1 to [`HALF_PAGES_MAX`].
+    /// Pages in one I/O, 1 to [`IO_PAGES_MAX`].
     pub(crate) io_pages: usize,
     /// The number of parts in a region, at least 2.
     pub(crate) part_ios: usize,

@@ -13,7 +13,7 @@
 //! where it came from.
 
 pub(crate) use super::layout::Writer;
-use super::layout::{HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
+use super::layout::{IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
 
 /// Words in a page.
 pub(crate) const WORDS: usize = PAGE_BYTES / 8;
@@ -22,7 +22,7 @@ pub(crate) const WORDS: usize = PAGE_BYTES / 8;
 pub(crate) const SEQUENCE_MAX: u64 = (1 << 33) - 1;
 
 const _: () = assert!(NODES_MAX <= 32 && TASKS_MAX <= 32, "five bits each");
-const _: () = assert!(WORDS <= 1 << 9 && HALF_PAGES_MAX <= 1 << 12);
+const _: () = assert!(WORDS <= 1 << 9 && IO_PAGES_MAX <= 1 << 12);
 
 /// The words of one page.
 pub(crate) type PageWords = [u64; WORDS];

@@ -29,7 +29,7 @@ struct Cli {
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
 
-    /// How often each fault is tried.
+    /// How many times each fault is tried.
     #[arg(long, default_value_t = 1)]
     times: usize,
 
