@@ -9481,13 +9481,13 @@ pub struct FenceRequest {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// 16 bytes that identify the session's cluster, because session numbers are unique only within a cluster. If unset,
-    /// the cluster is unknown and the agent does not remember the fence.
+    /// the cluster is unknown and the fencer does not remember the fence.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub cluster: ::core::option::Option<::prost::bytes::Bytes>,
     /// The session joined at least this long ago. A container started since then belongs to another session.
     #[prost(uint64, tag = "4")]
     pub age_us: u64,
-    /// How much longer the session may hold a lease by its own clock. If unset, the time is unknown and the agent
+    /// How much longer the session may hold a lease by its own clock. If unset, the time is unknown and the fencer
     /// assumes a full lease.
     #[prost(uint64, optional, tag = "5")]
     pub lease_left_us: ::core::option::Option<u64>,
@@ -9622,8 +9622,8 @@ pub mod fence_client {
         }
         /// Returns only once the session certainly cannot write any more. An error means that it may still write.
         ///   NOT_FOUND            the node has no container here, and this agent vouches only for its own containers
-        ///   UNAVAILABLE          the container engine does not respond, or the agent is stopping
-        ///   RESOURCE_EXHAUSTED   the agent is running too many fences
+        ///   UNAVAILABLE          the container engine does not respond, or the fencer is stopping
+        ///   RESOURCE_EXHAUSTED   the fencer is running too many fences
         ///   FAILED_PRECONDITION  the container engine does not stop the container, or not in time
         pub async fn fence(
             &mut self,
@@ -9661,8 +9661,8 @@ pub mod fence_server {
     pub trait Fence: std::marker::Send + std::marker::Sync + 'static {
         /// Returns only once the session certainly cannot write any more. An error means that it may still write.
         ///   NOT_FOUND            the node has no container here, and this agent vouches only for its own containers
-        ///   UNAVAILABLE          the container engine does not respond, or the agent is stopping
-        ///   RESOURCE_EXHAUSTED   the agent is running too many fences
+        ///   UNAVAILABLE          the container engine does not respond, or the fencer is stopping
+        ///   RESOURCE_EXHAUSTED   the fencer is running too many fences
         ///   FAILED_PRECONDITION  the container engine does not stop the container, or not in time
         async fn fence(
             &self,
