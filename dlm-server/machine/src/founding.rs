@@ -9,12 +9,15 @@
 //!
 //! # Why there are not two clusters
 //!
-//! Two clusters from one peer list could differ only in a server whose disk was wiped in between. A server that reports
-//! the new identity has not founded with the old one, and never will: it rejects a replaced identity, and after a
-//! restart it no longer receives the old one. No server founds with the new identity before all others have reported
-//! it. So a cluster with the old identity existed at most on the wiped disk. For this to hold, the caller must process
-//! an introduction ([`Founder::hear`]) before answering it, and must answer as a member ([`Introduction::of_member`])
-//! as soon as it has a storage.
+//! Servers with the same peer list could compute different cluster ids only if the disk of one, X, is wiped during the
+//! founding, so that X has an old and a new identity. No server founds with the new identity before all others have
+//! reported it. A server that reports it has not founded with the old one, or it would answer as a member. Nor will it
+//! do so later: it rejects an identity that was replaced, and if it restarts and forgets that, no process is left to
+//! send it the old one. So if a cluster with the new identity exists, one with the old identity existed at most on X's
+//! wiped disk.
+//!
+//! For this to hold, the caller must process an introduction ([`Founder::hear`]) before answering it, and must answer
+//! as a member ([`Introduction::of_member`]) as soon as it has a storage.
 //!
 //! Servers with different peer lists detect that in each other's introductions, and refuse to found.
 
@@ -52,7 +55,8 @@ pub struct Introduction {
     pub identity: ServerIdentity,
     /// The cluster that its storage belongs to, if it has one yet.
     pub cluster: Option<ClusterId>,
-    /// Whether the recipient is a member of the sender's cluster, and with its present storage, if the sender knows.
+    /// The recipient's standing in the sender's cluster: a member, a member with another storage, or no member. `None`
+    /// if the sender has no cluster or does not know its members yet.
     pub you: Option<Standing>,
     /// The servers that the sender wants to found a cluster with, itself included. `None` if it is not founding.
     pub founders: Option<Founders>,
@@ -156,7 +160,7 @@ pub struct Founder {
     server: ServerId,
     identity: ServerIdentity,
     join: bool,
-    /// All but this server.
+    /// The servers of the plan's peer list, without this one.
     peers: BTreeSet<ServerId>,
     heard: BTreeMap<ServerId, Heard>,
 }
@@ -286,13 +290,16 @@ impl Founder {
                 () => self.together(),
             });
         };
+        // A peer already has a cluster. If the identities known here yield the same id, that peer merely founded first,
+        // and this server founds the same cluster. Otherwise it can only join, if the cluster lists it as a member.
         let complete = !self.join && missing.is_empty();
         if complete && self.cluster() == cluster {
             return Ok(self.together());
         }
         let server = self.server;
         let waiting = match self.standing() {
-            // If `complete`, the cluster ids differ because a peer's disk was wiped after the founding.
+            // If `complete`, the id computed here differs from the cluster's because a peer's disk was wiped after the
+            // founding. This server cannot reconstruct the first members, so it joins and receives them.
             Some((Standing::Member, _)) if self.join || complete => {
                 let identity = self.identity_in(cluster);
                 return Ok(Decision::Create(identity, Founding::Join));
@@ -368,6 +375,7 @@ impl Founder {
         }
     }
 
+    /// Returns the decision to found the cluster, with this server and all its peers as voters.
     fn together(&self) -> Decision {
         let voter = true;
         let members = self

@@ -26,7 +26,8 @@
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
 //! methods of `Replica` that act on it.
 //!
-//! Reads never rely on a leader lease: each is a quorum round that begins after it was requested.
+//! A *read* asks whether this server still leads. The answer never relies on a leader lease. It takes a *quorum round*,
+//! in which a majority answers a heartbeat that was sent after the read was requested.
 
 pub mod action;
 pub mod event;
@@ -90,11 +91,13 @@ pub struct Replica {
     term_on_disk: u64,
     disk_lag: DiskLag,
     last_round: LastRound,
+    /// This server's proposals that are not applied yet, by log index: the term of each, and the caller's id for it.
     proposals: BTreeMap<u64, (u64, Context)>,
+    /// The reads whose quorum round is under way, by read number.
     reads: BTreeMap<u64, Context>,
     /// The number of the last read.
     read: u64,
-    /// Reads that the quorum has confirmed, and that wait for the entries before them to be applied.
+    /// Reads that the quorum has confirmed, each with the log index that must be applied before it is answered.
     reads_waiting: VecDeque<(u64, Context)>,
 }
 
@@ -277,8 +280,8 @@ impl Replica {
         Some(last.saturating_sub(progress.matched))
     }
 
-    /// Returns a time after which no earlier leader has begun a quorum round that it could finish. This holds from the
-    /// moment at which this server wins an election.
+    /// Returns the latest time at which an earlier leader can have begun a successful quorum round. Leaders renew
+    /// leases only after such a round, so this bounds their leases. Valid once this server has won an election.
     pub(crate) const fn last_round(&self) -> Tick {
         self.last_round.0
     }
@@ -314,8 +317,9 @@ impl Replica {
         Some(self.ticked.plus(ticks as u64 * self.config.tick_us))
     }
 
-    /// Returns a little more than a heartbeat's interval, so that the next heartbeat wakes an idle follower before its
-    /// timer.
+    /// Returns the maximum number of ticks that `tick` makes up for at once, and so the longest that a follower may
+    /// sleep. It is a little more than a heartbeat's interval, so that the next heartbeat normally wakes an idle
+    /// follower before its timer does.
     const fn catch_up_ticks_max(&self) -> usize {
         self.config.heartbeat_ticks + 3
     }
@@ -364,6 +368,8 @@ impl Replica {
     fn message(&mut self, now: Tick, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
         let message = Envelope::open(self.identity, self.members(), from, bytes)?;
         self.last_round.received(now, &message);
+        // A leader that hands over asks this server to campaign at once. As in `tick`, it must not do so while writes
+        // are pending.
         let elects = message.get_msg_type() == MessageType::MsgTimeoutNow;
         if elects && !self.persisting.is_empty() {
             return Ok(());

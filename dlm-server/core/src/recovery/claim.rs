@@ -1,7 +1,9 @@
 //! A claim: a client's record of one lock. If the lock's master (the server that had it in memory) is lost, the new
 //! master rebuilds the lock table from the clients' claims.
 //!
-//! A client claims its locks in request order. It claims unanswered operations as follows:
+//! A client claims its locks in request order. If an operation is unanswered, the client cannot know whether the lost
+//! master applied it, and so whether another client has since been granted a conflicting lock. So it claims only the
+//! mode that it holds either way:
 //!
 //! | sent and not answered | the claim |
 //! |---|---|
@@ -17,8 +19,8 @@
 //! | a conversion up from PW with `ALTPR`, `ALTCW` | [`ClaimedState::Converting`] that holds that mode |
 //! | a cancel | as if it had not been sent; it is sent again |
 //!
-//! An operation that only got its position ([`Output::Queued`](crate::Output::Queued)) counts as unanswered, and its
-//! claim carries the position. The new master answers every operation that a claim names.
+//! A waiting operation that only got its queue position ([`Output::Queued`](crate::Output::Queued)) counts as
+//! unanswered, and its claim carries the position. The new master answers every operation that a claim names.
 
 use crate::flags::RequestFlags;
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, Token};
@@ -27,7 +29,7 @@ use crate::value::ValueBlock;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Its number in the session.
+    /// The lock's id within its session.
     pub lock: LockId,
     /// The lockspace of its resource.
     pub lockspace: LockspaceId,
@@ -36,6 +38,7 @@ pub struct Claim {
     pub owner: Owner,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub flags: RequestFlags,
+    /// Whether the lock is held, waits or is being unlocked.
     pub stands: ClaimedState,
     /// The mode in the last reply. The claimed mode is the same or weaker.
     pub granted: Option<Mode>,
@@ -45,7 +48,8 @@ pub struct Claim {
     pub orphan: bool,
     /// Whether any operation on it carried `VALBLK`.
     pub uses_values: bool,
-    /// The value's sequence number in the last reply, plus one if an unanswered operation stores or invalidates it.
+    /// The sequence number of the resource's value block, which grows with each change: the number in the last reply,
+    /// plus one if an unanswered operation stores or invalidates the value.
     pub value_sequence: u64,
     /// The value that was last read or stored through this lock.
     pub value: Option<KnownValue>,
@@ -135,7 +139,8 @@ impl Claim {
         }
     }
 
-    /// Returns whether the claim's token was issued for the claimed mode rather than a stronger one.
+    /// Returns whether the claimed mode is the one in the last reply, so that the token was issued for it. If not, an
+    /// unanswered conversion has weakened the claim, and the token belongs to the earlier, stronger mode.
     pub(super) fn is_sure(&self) -> bool {
         self.granted == self.held()
     }

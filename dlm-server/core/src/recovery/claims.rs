@@ -1,7 +1,12 @@
 //! Stores the claims (the clients' records of their locks) from which a server rebuilds a lost lock table.
 //!
-//! Claims are grouped by resource on arrival. If a session dies or leaves a lockspace, its claims are *withdrawn*: they
-//! stay in place but are ignored. So no single call has to visit all claims, which would stall the server.
+//! A server must not stall, so no single call may visit all claims. They are therefore grouped by resource on arrival.
+//! If a session dies or leaves a lockspace, its claims are not searched for and deleted, but *withdrawn*: they stay in
+//! place, and later readers skip them.
+//!
+//! The rebuild handles each resource in one call, which would take too long for a resource with very many holders. But
+//! a holder with the same session, mode, fencing token and value as another one affects no decision about the resource.
+//! Such a *twin* is stored separately, and restored on its own after the resource.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -15,7 +20,7 @@ pub(super) type Name = (LockspaceId, ResourceName);
 /// A claim and its session.
 pub(super) type One<'a> = (SessionId, &'a Claim);
 
-/// Beyond this many claims on a resource, twins (see `Claims::twins`) are stored separately.
+/// Twins are stored separately only if their resource has more claims than this.
 const CROWD: usize = 1024;
 
 /// How many of a resource's latest claims are searched for one that a new claim duplicates.
@@ -25,16 +30,16 @@ const COMPARED_MAX: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
     pub(super) resources: BTreeMap<Name, Vec<Taken>>,
-    /// *Twins*: granted locks on a crowded resource with the same session, mode, token and value as another lock, each
-    /// with that lock's id. They affect no decision about the resource, so they can be restored one by one after it.
+    /// The twins, each with the id of the lock that it duplicates.
     pub(super) twins: VecDeque<(LockId, Taken)>,
     pub(super) sessions: BTreeMap<SessionId, Claimed>,
 }
 
+/// A claim as it is stored.
 #[derive(Clone, Debug)]
 pub(super) struct Taken {
     pub(super) session: SessionId,
-    /// How many claims its session made before.
+    /// How many claims its session made before this one.
     number: usize,
     pub(super) claim: Claim,
 }
@@ -42,6 +47,7 @@ pub(super) struct Taken {
 /// One session's claims.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claimed {
+    /// The locks in the order in which they were claimed.
     order: VecDeque<LockId>,
     /// For each lock: its lockspace, its claim's number and, if it is granted, its mode, token and value sequence.
     locks: BTreeMap<LockId, (LockspaceId, usize, Option<Holding>)>,
@@ -50,6 +56,7 @@ pub(super) struct Claimed {
 }
 
 impl Claimed {
+    /// Returns whether the claim with this number is still in force: the session has not left the lockspace since.
     fn counts(&self, lockspace: LockspaceId, number: usize) -> bool {
         self.left.get(&lockspace).is_none_or(|&left| number >= left)
     }
@@ -117,7 +124,7 @@ impl Claims {
         held.filter(|_| claimed.counts(lockspace, number))
     }
 
-    /// Returns those of a resource's claims that were not withdrawn, by session.
+    /// Returns those of a resource's claims that were not withdrawn, sorted by session.
     pub(super) fn standing<'a>(&self, all: &'a [Taken]) -> Vec<One<'a>> {
         let standing = all.iter().filter(|one| {
             let claimed = self.sessions.get(&one.session);
@@ -129,6 +136,7 @@ impl Claims {
     }
 }
 
+/// Returns whether both claims hold the same shareable mode, with nothing unanswered, and agree in token and value.
 fn are_twins(one: &Claim, other: &Claim) -> bool {
     let ClaimedState::Granted {
         mode,

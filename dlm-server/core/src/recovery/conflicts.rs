@@ -1,9 +1,10 @@
 //! Detects invalid and conflicting claims. A claim is a client's record of one lock, from which a server rebuilds the
 //! lost lock table of a slot (a shard of the resources).
 //!
-//! Both indicate a faulty client, which must not block the others, so its session is evicted with a warning. Of two
-//! conflicting locks, the one with the older fencing token loses, since the newer was granted after the older was gone.
-//! All claims of an evicted session are dropped, and its locks count as unknown until the cluster removes the session.
+//! An invalid or conflicting claim indicates a faulty client, which must not block the others, so its session is
+//! evicted with a warning. Of two conflicting locks, the one with the older fencing token loses, since the newer was
+//! granted after the older was gone. All claims of an evicted session are dropped. The server then does not know which
+//! locks the session holds, so grants in its lockspaces wait until the cluster removes the session.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -109,6 +110,7 @@ impl Bounds<'_> {
         if before >= self.limits.locks_per_session_max {
             return Err(ClaimError::TooMany);
         }
+        // The new epoch issues tokens and queue positions above this number, so no earlier master can have.
         let new = base(self.epoch);
         if let Some(held) = claim.held() {
             let weaker = claim.granted.is_some_and(|mode| mode.is_down_to(held));
@@ -139,7 +141,9 @@ impl Bounds<'_> {
     }
 }
 
-/// Finds the first claim on a resource, in descending token order, that conflicts with a newer one.
+/// Finds the first of one resource's claims, in descending token order, that conflicts with a newer one, and returns
+/// the session to evict. Two claims conflict if their modes are incompatible. They also conflict if both were granted
+/// in PR, or both in CW, under different tokens, because locks held together in these modes always share a token.
 pub(super) fn excluded(on_one: &[(SessionId, &Claim)]) -> Option<(SessionId, EvictReason)> {
     let held = on_one.iter();
     let mut held: Vec<(SessionId, &Claim, Mode)> = held

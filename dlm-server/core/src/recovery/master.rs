@@ -1,8 +1,12 @@
 //! The master of one slot: the state machine that owns the lock table of one shard of the resources. Each assignment of
-//! the slot to a server is a new *epoch*. If the previous master was lost, the new one rebuilds the table from
-//! *claims*, the sessions' records of their locks. In a planned move it receives the table in pieces, as an *image*. A
-//! dead session keeps its locks until the cluster *purges* it. If it died before it claimed them, they are *unknown*,
-//! and its lockspaces are *closed* until the purge: grants that might conflict with them wait.
+//! the slot to a server is a new *epoch*, with a new master that must first get the table.
+//!
+//! In a planned move, the previous master sends a copy of its table (the *image*) in pieces. If that master was lost,
+//! the new one rebuilds the table from *claims*: each client session's records of its own locks.
+//!
+//! A dead session keeps its locks until the cluster *purges* (removes) it. If it died before it sent its claims, its
+//! locks are *unknown*, and any grant might conflict with them. So the master *closes* the lockspaces that the session
+//! had open: grants there wait until the purge.
 //!
 //! This file and `master/members.rs` import each other: they are one `impl SlotMaster`, and that file has the
 //! part that keeps the records of sessions.
@@ -58,7 +62,9 @@ pub struct SlotMaster {
     began_with: Option<Arc<ClusterState>>,
     unknown: Unknown,
     operations: Operations,
+    /// The work that remains before the master accepts new operations, once it has all claims or the whole image.
     opening: Option<Opening>,
+    /// Whether the master has reported that the epoch is running out of fencing tokens.
     tokens_low: bool,
 }
 
@@ -72,8 +78,8 @@ struct MemberRecord {
 #[derive(Clone, Debug)]
 enum MasterPhase {
     Recovering(Recovering),
-    /// `next` is the number of the next piece. Session events wait, because the table is as of the log entry
-    /// that moved the slot.
+    /// `next` is the number of the next piece. The image shows the table as of the log entry that moved the slot, so
+    /// later session events wait in `events` until the image is complete.
     Arriving {
         arriving: Arriving,
         next: u32,
@@ -333,7 +339,8 @@ impl SlotMaster {
                     recovering.claims.leave(session, lockspace);
                 }
                 self.sweep(session, Scope::Lockspace(lockspace));
-                // Reopen now: the purge may wait for a journal replay by a node that needs a lock in this lockspace.
+                // Reopen the lockspace without waiting for the purge. The purge may wait for a journal replay, and the
+                // replaying node may need a lock in this lockspace.
                 if self.unknown.leave(session, lockspace)
                     && matches!(self.phase, MasterPhase::Serving)
                 {
@@ -554,8 +561,8 @@ impl SlotMaster {
         self.fail_try(operation, &mut out.table).is_some()
     }
 
-    /// Fails an operation that may not wait. The reply to a conversion names the lock's mode, so a
-    /// conversion of an unknown lock waits anyway.
+    /// Fails a `NOQUEUE` operation that would have to wait for the slot. Returns `None` for any other operation, and
+    /// for the conversion of a lock that the master does not know yet, because the reply must name the lock's mode.
     fn fail_try(&self, operation: &Operation, out: &mut Outputs) -> Option<()> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -591,6 +598,7 @@ impl SlotMaster {
         }
     }
 
+    /// Asks, once for each, for the eviction of the sessions that have not sent their claims in time.
     fn clock(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
         let MasterPhase::Recovering(recovering) = &mut self.phase else {
             return;
@@ -632,6 +640,7 @@ impl SlotMaster {
         }
     }
 
+    /// Adds the next piece of the image to the table, and asks for the one after it. Ignores any other piece.
     fn image(&mut self, now: Tick, chunk: ImageChunk, out: &mut Vec<SlotOutput>) {
         if self.phase() == PhaseName::Arriving {
             for entry in &chunk.entries {

@@ -1,12 +1,13 @@
 //! Rebuilds a lost lock table from claims, which are the clients' records of their locks. The work is done in *pieces*
 //! of bounded size, so that the server stays responsive.
 //!
-//! Each resource gets its holders first, then the waiters whose queue position is known, by position, then the other
-//! waiters as new arrivals, by session and operation. As in fs/dlm after a recovery, compatible conversions are granted
-//! regardless of order, because a conversion whose grant never reached the client still claims its old position. A
-//! deadlocked conversion fails with `Deadlock`.
+//! Each resource gets its holders first. Then come the waiters whose clients had received a queue position, in that
+//! order; a lock with `HEADQUE` keeps its place at the front. The other waiters are submitted again as new arrivals,
+//! ordered by session and operation.
 //!
-//! A lock with `HEADQUE` keeps its place at the front.
+//! The lost master may have granted a conversion whose reply never reached the client. That client still claims its old
+//! queue position, perhaps behind a conversion that cannot be granted. So, as in fs/dlm after a recovery, compatible
+//! conversions are granted regardless of order. A deadlocked conversion fails with `Deadlock`.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -131,8 +132,8 @@ impl Rebuild<'_> {
         self.table.free_if_empty(self.now, place);
     }
 
-    /// Restores a twin: a granted lock that equals the session's lock `original` in mode, token and value. Does nothing
-    /// if the session's claims were dropped.
+    /// Restores a twin: a granted lock that equals the session's lock `original` in mode, token and value, and was set
+    /// aside to keep its resource's piece small. Does nothing if the session's claims were dropped.
     fn twin(&mut self, original: LockId, one: One<'_>) {
         let Ok(original) = self.table.find(one.0, original) else {
             return;
@@ -148,8 +149,8 @@ impl Rebuild<'_> {
         }
     }
 
-    /// Restores the holders that are not in `waiting`. Returns the waiters without a position, in the order in which to
-    /// resubmit them.
+    /// Restores the holders that are not in `waiting`. Returns the waiters that must be submitted again, in order: each
+    /// one's operation, its restored lock if it is a conversion, and its claim.
     fn held<'a>(
         &mut self,
         place: ResourceKey,
@@ -179,6 +180,7 @@ impl Rebuild<'_> {
         again
     }
 
+    /// Puts a claimed lock into the table: at its claimed queue position if `queues` is set, and otherwise as a holder.
     fn restore(&mut self, place: ResourceKey, (session, claim): One<'_>, queues: bool) -> LockKey {
         let mut lock = Lock {
             owner: claim.owner,
@@ -227,10 +229,11 @@ impl Rebuild<'_> {
         self.table.restore_lock(place, lock, unstored, first)
     }
 
-    /// Restores the resource's fencing token. A lock whose token may belong to a stronger mode needs a new token, which
-    /// also goes into the reply to an unanswered down-conversion.
+    /// Restores the fencing tokens of a resource and its holders. If a conversion is unanswered, the lock may claim a
+    /// weaker mode than the one for which its token was issued. Such a lock gets another token. If the conversion was a
+    /// down-conversion, it is answered here, with that token.
     ///
-    /// PR and CW locks come first, because they share a token that weaker locks then reuse.
+    /// All PR or CW holders must share one token (`shared`), and weaker locks may reuse it. So PR and CW come first.
     fn tokens(&mut self, place: ResourceKey, claims: &[One<'_>]) {
         let mut later = Vec::new();
         let (mut top, mut shared) = (Token(0), None);
@@ -264,6 +267,7 @@ impl Rebuild<'_> {
         self.table.restore_token(place, shared, top);
     }
 
+    /// Answers each unanswered unlock, and the waiting operation that it ended, if any.
     fn unlocked(&mut self, place: ResourceKey, claims: &[One<'_>]) {
         let value_sequence = self.table.resources[place].value_sequence();
         for &(session, claim) in claims {
@@ -280,6 +284,7 @@ impl Rebuild<'_> {
         }
     }
 
+    /// Submits a claimed conversion or request as if it had just arrived.
     fn again(&mut self, place: ResourceKey, op: OpId, key: Option<LockKey>, one: One<'_>) {
         let (session, claim) = one;
         match (&claim.stands, key) {
@@ -321,7 +326,8 @@ impl Rebuild<'_> {
     }
 }
 
-/// Returns the flags for a conversion's reply: `DEMOTED` if it may have been demoted, which its owner expects.
+/// Returns the flags for a conversion's reply. The lost master may have demoted a `CONVDEADLK` conversion to NL, so the
+/// client claims only NL, and the reply must say `DEMOTED`.
 fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
     if claim.flags.contains(RequestFlags::CONVDEADLK) && held == Mode::Nl {
         StatusFlags::DEMOTED
@@ -330,8 +336,9 @@ fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
     }
 }
 
-/// Returns the waiters with a known position, in order. Omits conversions that would block an earlier one, and waiters
-/// beyond the queue limit; the caller resubmits those.
+/// Returns the waiters that keep their claimed queue position, in order. Omits waiters beyond the queue limit. Also
+/// omits a conversion whose held mode blocks an earlier conversion: each would wait for the other, unless flags let
+/// conversions overtake. The caller submits the omitted ones again, so that the usual checks apply to them.
 fn answered<'a>(claims: &[One<'a>], queue_length_max: usize) -> Vec<One<'a>> {
     let mut waiting: Vec<One<'a>> = claims
         .iter()

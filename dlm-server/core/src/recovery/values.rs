@@ -6,8 +6,9 @@
 //! writer may have come and gone, so the newest copy is kept but marked invalid (fs/dlm's `recover_lvb`). If there is
 //! no copy, the value is zeros and invalid. So a value is never lost silently.
 //!
-//! A lock with an unanswered unlock may have been the resource's last, and sequence numbers restart when a resource is
-//! recreated. So its claim has no part in deciding validity, and can at best supply an invalid value.
+//! A lock with an unanswered unlock is a special case. If it was the resource's last lock, the resource may have been
+//! freed and recreated, which restarts the sequence numbers. The number in its claim then cannot be compared with the
+//! others. So that claim has no part in deciding validity, and its copy is used only for a value marked invalid.
 
 use super::claim::{Claim, ClaimedState, KnownValue};
 use crate::mode::Mode;
@@ -50,8 +51,9 @@ fn filled(known: &KnownValue, length: ValueLength) -> ValueBlock {
     said.clone().fitted(length).unwrap_or_else(|| said.clone())
 }
 
-/// Returns whether no other lock can have stored a value since this lock's last reply, and the claim includes its own
-/// stores. A conversion to an alternative mode may have stored a value that the claim omits.
+/// Returns whether the claim's sequence number is certainly the current one. The lock must be above CR, so that no
+/// other lock can have stored a value. The claim must also count the lock's own stores. It does so for an unanswered
+/// down-conversion, but not for a conversion that may have been granted in a weaker mode (`ALTPR`, `ALTCW`).
 fn keeps_writers_out(claim: &&Claim) -> bool {
     let tells_all = matches!(
         claim.stands,

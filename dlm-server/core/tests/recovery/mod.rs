@@ -63,6 +63,7 @@ fn flags(chances: &'static [(F, u32)]) -> impl Strategy<Value = F> {
     })
 }
 
+/// The flags of a request, each with its probability in percent.
 const OF_REQUEST: &[(F, u32)] = &[
     (F::NOQUEUE, 10),
     (F::VALBLK, 60),
@@ -107,6 +108,7 @@ struct World {
     master: SlotMaster,
     clients: BTreeMap<SessionId, Client>,
     now: Tick,
+    /// The last number used as an operation id or lock id.
     last: u64,
     session_last: u64,
     /// The largest token of every mode so far, by resource.
@@ -252,6 +254,7 @@ impl World {
         })
     }
 
+    /// Selects one of the session's locks that satisfy `wanted`. Returns its id, held mode and resource.
     fn pick(
         &self,
         session: SessionId,
@@ -292,6 +295,7 @@ impl World {
         out
     }
 
+    /// Checks the table and the master's outputs, and passes each output to its client unless that one is cut off.
     fn deliver(&mut self, out: &[SlotOutput]) -> Checked {
         let checked = invariants::check(self.master.table());
         prop_assert!(checked.is_ok(), "{checked:?}");
@@ -399,6 +403,7 @@ impl World {
         self.check_nobody_waits_for_nothing()
     }
 
+    /// Purges a dead session, and lets a new one join so that there are always three.
     fn purge(&mut self, session: SessionId) -> Checked {
         let dirty = true;
         let out = self.step(SlotInput::Purged { session, dirty });
@@ -411,7 +416,7 @@ impl World {
     }
 
     /// Checks that the table has exactly the claimed locks, and that none is stronger than claimed unless a reply
-    /// granted it.
+    /// granted it. If `closed`, a session died before it claimed, so no waiter may have been granted.
     fn check_rebuilt(
         &self,
         claimed: &[(SessionId, Claim)],
@@ -505,6 +510,7 @@ impl World {
         for (session, claim) in claimed {
             if let (Some(serial), Some(lock)) = (claim.serial(), locks.get(&(*session, claim.lock)))
             {
+                // A conversion may lose its position: the master submits it again if it would deadlock in its old one.
                 let arrives_again = matches!(claim.stands, ClaimedState::Converting { .. });
                 let stays = lock.queue == Queue::Granted || lock.serial == serial;
                 prop_assert!(stays || arrives_again, "{:?}", claim);
@@ -566,6 +572,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks the table's invariants once more, after the resent operations and any purge.
     fn check_nobody_waits_for_nothing(&self) -> Checked {
         let checked = invariants::check(self.master.table());
         prop_assert!(checked.is_ok(), "{checked:?}");

@@ -5,17 +5,19 @@
 //! order of the readies. A leader's messages may be sent before that write, all others only after it. An entry is
 //! applied only once it is committed *and* on this server's disk.
 //!
-//! One kind of message does not wait: **a heartbeat response whose term is already on disk**. It reports only that this
-//! server follows that term's leader. A quorum round concludes from it that no other leader was elected before the
-//! round began. That holds on two conditions: this server sends no vote for a later term before the vote is on disk,
-//! which is always true; and it casts no vote for an earlier term after a crash, which is why the term must be on disk.
-//! Pending writes of entries affect neither, so leases are renewed even while a disk is slow.
+//! A leader renews leases only after a *quorum round*, in which a majority answers its heartbeat. If those answers
+//! waited for writes, slow disks would let leases expire. So **a heartbeat response whose term is already on disk is
+//! sent at once**. That is safe, because the leader concludes from it only that this server had not helped to elect
+//! another leader when the round began. Pending writes of entries cannot make that false, only votes can. A vote for a
+//! later term is never sent before it is on disk. A vote for an earlier term could be cast only if a crash made this
+//! server forget the current term, which is why the term must be on disk.
 //!
-//! Membership changes are safe across a crash. The commit index is written without a sync, so a restarted server may
-//! have forgotten that a change was committed. But it can be at most one change behind its log. The next change is
-//! proposed only after the previous one was applied, and its message carries that commit index. So its entry is written
-//! in the same batch as that commit index or in a later one, and batches are never lost out of order. Majorities of two
-//! memberships that differ by one change have a server in common.
+//! The commit index is written without a sync, so a restarted server may have forgotten that a membership change was
+//! committed, and use the older members. That is safe if it is only one change behind, because majorities of two
+//! memberships that differ by one change have a server in common. And it cannot be further behind its log. A leader
+//! proposes a change only after it has applied the previous one, so the message with the new entry also carries a
+//! commit index that covers the previous change. The server writes that index no later than the entry, and a crash
+//! never keeps a later write while losing an earlier one.
 
 use dlm_core::{LogIndex, ServerId, Tick};
 use raft::StateRole;
@@ -54,6 +56,7 @@ impl Replica {
                 compact: None,
                 entries: ready.take_entries(),
             };
+            // `now_sent` collects the messages that go out at once, and `then_sent` those that wait for the write.
             let mut now_sent = self.close(now, ready.take_messages());
             let (at_once, then) = ready
                 .take_persisted_messages()
@@ -89,7 +92,8 @@ impl Replica {
         self.want_snapshot(out);
     }
 
-    /// Emits a ready's write, and holds back the messages that must wait for it.
+    /// Emits the write of the ready with number `ready`, and holds back the messages in `then` until it is on disk. If
+    /// there is nothing to write, they wait only for earlier writes. `advance` hands the ready back to `raft`.
     fn persist(
         &mut self,
         ready: u64,
@@ -269,6 +273,7 @@ impl Replica {
         }
     }
 
+    /// Records that a read's quorum round has succeeded. `index` was the commit index when the read began.
     fn read_confirmed(&mut self, number: &[u8], index: u64) {
         let number = number.try_into().map(u64::from_le_bytes);
         let context = number.ok().and_then(|number| self.reads.remove(&number));
@@ -277,6 +282,7 @@ impl Replica {
         }
     }
 
+    /// Answers the confirmed reads whose commit index has been applied.
     fn say_reads(&mut self, out: &mut Vec<Action>) {
         while let Some(&(index, context)) = self.reads_waiting.front() {
             if index > self.applied {
@@ -288,6 +294,7 @@ impl Replica {
         }
     }
 
+    /// Reports a change of the role, term or leader, if any, which also fails the reads that are not confirmed yet.
     fn say_role(&mut self, out: &mut Vec<Action>) {
         let raft = &self.raw.raft;
         let role = match raft.state {
@@ -314,6 +321,7 @@ impl Replica {
         });
     }
 
+    /// Asks the caller for a snapshot if the log has grown long, or if another server needs a newer one.
     fn want_snapshot(&mut self, out: &mut Vec<Action>) {
         let view = self.raw.store();
         let since = self.applied - view.snapshot.index;

@@ -2,14 +2,15 @@
 //! only after a *quorum round*, in which a majority answers its heartbeat. This file tracks the latest time at which
 //! such a round can have begun.
 //!
-//! Every lease was acknowledged after a round, and a majority took part in that round. At least one server of that
-//! majority voted for the new leader, and has taken part in no earlier leader's round since. So each vote reports how
-//! long ago its sender last took part in a round, and **no earlier leader has acknowledged a renewal that was sent
-//! after the latest of those times**. The wait for a dead leader's lease then overlaps the election instead of
-//! following it.
+//! A majority took part in each such round, and a majority voted for the new leader, so at least one server did both.
+//! After its vote, that server answers no earlier leader. So each vote reports its *age*: how long ago its sender last
+//! took part in a round. The new leader takes the latest of those times. A leader acknowledges a renewal only after a
+//! round that began after the renewal arrived, so **no earlier leader has acknowledged a renewal that was sent after
+//! that time**. The new leader can therefore count a dead leader's lease from then, and not from the end of the
+//! election.
 //!
-//! That *age* is in the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts
-//! as age zero.
+//! The age is in the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts as
+//! age zero, which is the safe assumption.
 
 use dlm_core::Tick;
 use raft::eraftpb::{Message, MessageType};

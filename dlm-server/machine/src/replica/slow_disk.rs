@@ -3,9 +3,10 @@
 //! A server applies an entry only after its own disk has it. If that disk hangs, a leader answers no call and a
 //! follower learns of no new session, although both keep renewing their leases.
 //!
-//! The measure is how long the disk lacks an entry that the cluster has *committed*, not how long a write takes. The
-//! commit proves that a majority makes progress without this server. If all disks are slow, no server hands over,
-//! because an election would need those disks and would let every lease expire.
+//! The measure is how long the disk lacks an entry that the cluster has *committed*, not how long a write takes. An
+//! entry is committed once a majority has it on disk, so the commit proves that the others can work without this
+//! server. If all disks are slow, commits are just as slow, and no server hands over. That is intended: an election
+//! would have to wait for the same disks, and every lease would expire meanwhile.
 
 use raft::StateRole;
 
@@ -16,8 +17,8 @@ const PATIENCE: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskLag {
-    /// The last entry that the leader is known to have applied. Raft stops telling an unresponsive follower what is
-    /// committed.
+    /// The last entry that the leader has applied, as reported with its lease renewals. Raft's own commit index is not
+    /// enough, because Raft stops telling a follower what is committed if the follower acknowledges no entries.
     reported: u64,
     /// The committed entry that the disk has yet to write. `ticks` is how long the server has waited for it.
     awaited: u64,
@@ -31,7 +32,8 @@ impl Replica {
         self.disk_lag.ticks >= PATIENCE * self.config.election_ticks
     }
 
-    /// Returns whether quorum rounds have waited for this server's disk for two heartbeats.
+    /// Returns whether the disk has lagged for two heartbeats, and so holds up a read (a check that this server still
+    /// leads). A read that a majority has confirmed is answered only once the entries before it are applied.
     pub(crate) fn rounds_wait_for_disk(&self) -> bool {
         !self.reads_waiting.is_empty() && self.disk_lag.ticks >= 2 * self.config.heartbeat_ticks
     }
@@ -46,7 +48,8 @@ impl Replica {
         let lagged = self.disk_lags();
         let (log, lag) = (&self.raw.raft.raft_log, &mut self.disk_lag);
         let committed = log.committed.max(lag.reported);
-        // Once the disk counts as lagging, it must catch up with all committed entries.
+        // Normally it is enough that the disk writes the awaited entry. Once it counts as lagging, it must catch up
+        // with all committed entries.
         let owed = if lagged { committed } else { lag.awaited };
         if self.persisting.is_empty() || log.persisted >= owed {
             (lag.awaited, lag.ticks) = (committed, 0);

@@ -74,8 +74,9 @@ impl SlotMaster {
 
     #[cold]
     fn record(&mut self, session: SessionId, state: &ClusterState) {
-        // Claims refer to the lockspaces open in the initial state. Any later event has either created the record or is
-        // still to come.
+        // Prefer the initial state to `state`, because a session's claims refer to the lockspaces that were open then.
+        // No later change is lost: if the master had received an event of this session, the record would exist already,
+        // so all such events are still to come.
         let then = self
             .began_with
             .clone()

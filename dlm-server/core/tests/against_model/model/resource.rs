@@ -28,6 +28,7 @@ pub(crate) struct Lock {
     pub(crate) values_seen: bool,
     /// Whether `values_seen` was set when its last operation was accepted. Only then can it read or store the value.
     pub(crate) values_attached: bool,
+    /// The value that came with its pending conversion, to be stored at the grant.
     pub(crate) given: Option<ValueBlock>,
 }
 
@@ -43,7 +44,8 @@ pub(crate) struct Resource {
 /// The outputs and context of one step.
 pub(crate) struct Step<'a> {
     pub(crate) out: &'a mut Vec<Output>,
-    /// During a bulk removal: the last callback to each lock since its last reply.
+    /// Set while many locks of a session are removed in one step: the mode of the last blocking callback to each lock
+    /// since that lock's last reply. It suppresses callbacks that would only repeat an earlier one.
     pub(crate) called: Option<&'a mut BTreeMap<Id, Mode>>,
     pub(crate) queue_length_max: usize,
 }
@@ -80,6 +82,7 @@ impl Step<'_> {
         });
     }
 
+    /// Sends a blocking callback for `mode`, and records `told` in the lock even if the callback is suppressed.
     fn call(&mut self, lock: &mut Lock, mode: Mode, told: Mode) {
         lock.told = told;
         // A callback is not delivered to an orphan, or if its mode is compatible with the lock's granted mode.
@@ -138,6 +141,8 @@ impl Resource {
         others.all(|other| other.granted.is_none_or(|held| held.compatible(mode)))
     }
 
+    /// Returns whether compatibility and queue order allow a grant in `mode`. `arrives` is true for an operation that
+    /// has just arrived, and false for one that waits in a queue.
     fn can_in(&self, lock: &Lock, mode: Mode, arrives: bool) -> bool {
         let first_of = |list: &[Lock]| list.first().is_some_and(|first| first.id == lock.id);
         let converts = lock.granted.is_some();
@@ -169,6 +174,7 @@ impl Resource {
         })
     }
 
+    /// Decides on a lock's requested mode, and falls back to the alternative mode of `ALTPR` or `ALTCW`.
     fn can(&self, lock: &Lock, arrives: bool) -> Can {
         let wanted = lock.requested.expect("a requested mode");
         if self.can_in(lock, wanted, arrives) {
@@ -208,6 +214,8 @@ impl Resource {
         self.granted.insert(0, lock);
     }
 
+    /// Transfers the value block at a grant in mode `to`. A holder of PW or EX stores or invalidates it, except from PW
+    /// to EX. Otherwise the lock reads it, unless its mode goes down. Returns the value that was read.
     fn move_value(&mut self, lock: &mut Lock, to: Mode) -> Option<ValueBlock> {
         let carries = lock.flags.contains(F::VALBLK) && lock.values_attached;
         let held = lock.granted.unwrap_or(Mode::Nl);
@@ -243,6 +251,7 @@ impl Resource {
         list.insert(place, lock);
     }
 
+    /// Sends a blocking callback to each holder in `list` that blocks `asking`, unless an earlier callback covers it.
     fn call_list(list: &mut [Lock], step: &mut Step<'_>, asking: &Lock) {
         let wanted = asking.requested.expect("a requested mode");
         for lock in list.iter_mut().filter(|lock| lock.id != asking.id) {
@@ -297,6 +306,7 @@ impl Resource {
             step.answer(&old, op, Status::Refused(Refusal::QueueLength), None);
             return;
         }
+        // The granted lock takes the conversion's flags and owner even if the conversion then fails.
         let kept = Lock {
             requested: None,
             given: None,
@@ -331,7 +341,8 @@ impl Resource {
         }
     }
 
-    /// Grants conversions until none is grantable. Returns the strongest mode that the remaining ones request.
+    /// Grants conversions until none is grantable. Returns the strongest mode that the remaining ones request. Sets
+    /// `cw` if a blocked one requests CW: that mode sorts below PR but conflicts with it, so the strongest can hide it.
     fn grant_converting(&mut self, step: &mut Step<'_>, cw: &mut bool) -> Option<Mode> {
         let mut after_demotion = false;
         loop {

@@ -12,6 +12,7 @@ use dlm_core::{StatusFlags, Tick, Token, ValueBlock};
 use super::resource::{Id, Lock, Resource, Step};
 
 pub(crate) type Name = (LockspaceId, ResourceName);
+/// A lock as the tests compare it: its session, id, owner, queue, granted mode and requested mode.
 pub(crate) type Place = (SessionId, LockId, Owner, Queue, Option<Mode>, Option<Mode>);
 
 /// The model of a lock table.
@@ -120,7 +121,8 @@ impl Model {
                 lock,
                 serial,
             } => {
-                // The model has no serials: the test passes 0 if it means the current wait.
+                // The real table identifies a wait by a serial number, and ignores a stale one. The model has no
+                // serials: the test passes 0 if it means the current wait.
                 let id = (session, lock);
                 if let (0, Some(name)) = (serial, self.resource_of(session, lock)) {
                     let queue = self.resources[&name].find(id).map(|(queue, _)| queue);
@@ -137,6 +139,7 @@ impl Model {
         out
     }
 
+    /// Handles an operation on one lock, and sends the reply if it is refused.
     fn operation(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         let (session, op, lock) = match &input {
             Input::Request {
@@ -290,6 +293,7 @@ impl Model {
         Ok(())
     }
 
+    /// Gives the session's oldest orphan that holds the requested mode on this resource to the owner of `asking`.
     fn adopt(&mut self, name: &Name, asking: &Lock, out: &mut Vec<Output>) -> Result<(), Refusal> {
         let (session, _) = asking.id;
         let its = &self.sessions[&session].locks;
@@ -456,6 +460,8 @@ impl Model {
         }
     }
 
+    /// Removes the session's locks that `wanted` selects, and answers `op` with their number. A `PERSISTENT` lock that
+    /// is not yet an orphan has its wait cancelled instead, and stays as an orphan if it holds a mode.
     fn take_away(
         &mut self,
         now: Tick,
@@ -508,6 +514,8 @@ impl Model {
         out.push(Output::Purged { session, op, locks });
     }
 
+    /// Runs `act` on a resource, with a `Step` that appends to `out`. `called` is set only by `take_away`, to suppress
+    /// repeated blocking callbacks across the locks that it removes.
     fn act(
         &mut self,
         name: &Name,
@@ -526,6 +534,7 @@ impl Model {
         );
     }
 
+    /// Moves a lock to the end of its session's list.
     fn move_last(&mut self, (session, id): Id) {
         let locks = &mut self
             .sessions
@@ -563,6 +572,7 @@ impl Model {
         self.resource_of(session, lock).ok_or(Refusal::NoSuchLock)
     }
 
+    /// Pads a value with zeros to the lockspace's value length. Refuses a value that is longer.
     fn fitted(
         &self,
         name: &Name,
