@@ -57,11 +57,13 @@ pub(crate) struct Host<P: Process> {
     pub(crate) process: Option<P>,
     /// Streams that the process knows.
     pub(crate) known: BTreeSet<StreamKey>,
-    /// When the processor finishes the steps so far, and whether arrivals have to wait until then.
+    /// When the processor finishes the steps so far. The flag is set if that was more than `BEHIND_US_MAX` ahead at the
+    /// last step. Arrivals then wait in `inbox`.
     pub(crate) busy: (Tick, bool),
     /// Arrivals queued while the process was suspended or busy.
     pub(crate) inbox: VecDeque<Arrival<P>>,
-    /// The alarm's sequence number, and its time by the host's clock.
+    /// The alarm's sequence number, and its time by the host's clock. Setting the alarm raises the number, which voids
+    /// the event that was scheduled for the previous alarm.
     pub(crate) alarm: (u64, Option<Tick>),
     /// Pending writes.
     pub(crate) writes: VecDeque<(u64, <P::Disk as Device>::Write)>,
@@ -79,9 +81,9 @@ pub(crate) enum Arrival<P: Process> {
     Parcel(StreamKey, Parcel<P::Message>),
 }
 
-/// A scheduled event. A `u32` is a life of the process (its count of starts), so that a restart voids the event.
+/// A scheduled event. A `u32` numbers the life in which it was scheduled, so that a restart voids the event.
 pub(crate) enum Due<P: Process> {
-    /// A datagram arrives.
+    /// A datagram from the first process arrives at the second.
     Datagram(ProcessId, ProcessId, P::Message),
     /// A parcel that this process sent over this stream may have arrived.
     Stream(StreamKey, ProcessId),
@@ -105,6 +107,7 @@ pub struct World<P: Process> {
     pub(crate) now: Tick,
     pub(crate) seed: u64,
     pub(crate) places: Vec<Host<P>>,
+    /// The event queue. Events with the same time are ordered by `sequence`, which counts all scheduled events.
     due: BTreeMap<(Tick, u64), Due<P>>,
     sequence: u64,
     /// The links.
@@ -112,6 +115,7 @@ pub struct World<P: Process> {
     pub(crate) streams: Streams<P::Message>,
     /// Datagrams that wait for a link to open.
     pub(crate) held: BTreeMap<(ProcessId, ProcessId), Vec<P::Message>>,
+    /// This and the next two fields supply random numbers: for clocks, for disks, and for the seeds of new processes.
     pub(crate) clocks: Random,
     pub(crate) disks: Random,
     pub(crate) lives: Random,
@@ -318,6 +322,7 @@ impl<P: Process> World<P> {
         }
     }
 
+    /// Sends a parcel from one end of a stream, and schedules its arrival.
     pub(crate) fn put(&mut self, key: StreamKey, from: ProcessId, parcel: Parcel<P::Message>) {
         let Some(to) = self.streams.other_end(key, from) else {
             return;
@@ -338,6 +343,7 @@ impl<P: Process> World<P> {
         }
     }
 
+    /// Ends a stream whose opening has not reached the other host in time, and notifies the opener.
     fn give_up(&mut self, key: StreamKey) {
         if self.streams.is_opening(key) {
             self.streams.forget(key);
@@ -365,6 +371,7 @@ impl<P: Process> World<P> {
         self.at(when, Due::Wake(id, life, number));
     }
 
+    /// Completes the oldest pending write. A failed write kills the process.
     fn written(&mut self, id: ProcessId, life: u32) {
         let place = self.place_mut(id);
         if place.life != life || place.disk_state == DiskState::Hangs {
@@ -436,6 +443,7 @@ impl<P: Process> World<P> {
         self.act(id, out);
     }
 
+    /// Carries out a process's outputs in order, and adds them to the run's digest.
     fn act(&mut self, id: ProcessId, out: Vec<OutputOf<P>>) {
         let life = self.place(id).life;
         for output in out {

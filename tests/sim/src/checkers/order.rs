@@ -1,21 +1,23 @@
-//! Checks that in a simulated run lock requests are served first come, first served, even if their *slot* (hash
-//! partition) gets a new master, and so a new *epoch*. A request is *plain* if no flag exempts it from queue order.
+//! Checks that in a simulated run lock requests are served first come, first served. Only *plain* requests count: those
+//! without a flag that exempts them from queue order.
 //!
 //! Of two plain requests on a resource, A precedes B if A received its queue position before B was made, or if A's
-//! position is smaller. If both are granted, A is granted first, so its token is not larger. The check compares tokens
-//! because replies can overtake each other.
+//! position is smaller. The master must then grant A first. Replies can overtake each other, so their arrival does not
+//! show the order of the grants. The check compares fencing tokens instead: A's must not be larger than B's.
 //!
-//! A grant whose reply never arrived is lost with its master, and the next master grants it again. So A may have been
-//! granted in order and still end up with a larger token than B, whose reply from the lost master did arrive. This
-//! requires both of the following:
+//! There are two exceptions. Both arise if the resource's *slot* (hash partition) loses its master. The next master
+//! recovers the slot under a higher *epoch*, a counter that forms the upper bits of every token.
 //!
-//! - The slot was recovered in an epoch above that of the smaller token, and not above that of the larger.
-//! - A's mode, or its alternative mode, is compatible with B's, because A was still granted when B was. A session
-//!   cannot release a grant that it has not received: it reports an unlock sent meanwhile to the next master, and the
-//!   request then does not end as granted.
+//! First, the lost master may have granted A and then B, but only B's reply arrived. The next master grants A again,
+//! now with a larger token than B's. The check accepts this if both of the following hold:
 //!
-//! If A's grant arrived before B was made, A came first regardless of tokens. Compatible grants share a token. After
-//! the loss of a master, that is the token of the remaining holders, which may be smaller than a former holder's.
+//! - The slot was recovered between the two grants: in an epoch above that of B's token, and not above that of A's.
+//! - A's mode, or its alternative mode, is compatible with B's, because A was still granted when B was. A's session
+//!   cannot have released it in between: it had not received the grant, so it would have reported the unlock to the
+//!   next master, and A would not have ended as granted.
+//!
+//! Second, compatible grants share a token. If A was released before its master was lost, B may share the token of a
+//! remaining holder, which can be smaller than A's. So the check ignores tokens if A's grant arrived before B was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +55,7 @@ struct Granted {
 /// The epochs in which a slot was recovered.
 type Anew = BTreeSet<Epoch>;
 
-/// Returns a token's upper 24 bits.
+/// Returns the epoch in which a token was issued: its upper 24 bits.
 const fn epoch_of(token: Token) -> Epoch {
     Epoch((token.0 >> 40) as u32)
 }
@@ -67,8 +69,8 @@ impl Request {
         told < other.asked || place
     }
 
-    /// Returns whether a lost master may have granted this request without the reply arriving, together with a lock in
-    /// `mode` under the token `smaller`.
+    /// Returns whether the first exception explains that this request (A) got `token`, although a later one (B) was
+    /// granted `mode` with the token `smaller`.
     fn is_granted_anew(&self, token: Token, smaller: Token, mode: Mode, anew: &Anew) -> bool {
         let (lost, now) = (epoch_of(smaller), epoch_of(token));
         let was_lost = anew.iter().any(|&epoch| lost < epoch && epoch <= now);
@@ -116,6 +118,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Returns the epochs in which each slot was recovered, by slot number.
 fn recovered(history: &History) -> BTreeMap<u32, Anew> {
     let mut found: BTreeMap<u32, Anew> = BTreeMap::new();
     for entry in history.entries() {
@@ -126,6 +129,7 @@ fn recovered(history: &History) -> BTreeMap<u32, Anew> {
     found
 }
 
+/// Collects the plain requests that were granted, by resource.
 fn requests(history: &History) -> BTreeMap<&Resource, BTreeMap<Lock, Request>> {
     let mut found: BTreeMap<&Resource, BTreeMap<Lock, Request>> = BTreeMap::new();
     let mut under_way: BTreeMap<(Lock, Ticket), Request> = BTreeMap::new();

@@ -1,6 +1,8 @@
-//! Checks journal recovery in the history of a simulated cluster run. If a session dies holding a lock, no conflicting
-//! lock may be granted until another session reports that it has replayed the dead session's journal. No replay may
-//! begin after such a grant. Only locks that the dead session certainly held count.
+//! Checks journal recovery in the history of a simulated cluster run. A session that dies holding a lock may leave the
+//! data under that lock half written, and another session repairs it by replaying the dead session's journal.
+//!
+//! So no conflicting lock may be granted until that replay is reported. And no replay may be ordered after such a
+//! grant, because it would overwrite the new holder's changes. Only locks that the dead session certainly held count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +19,12 @@ type Left = BTreeMap<Lock, Mode>;
 /// Reports the first lock granted too early, or the first replay ordered too late. All lockspaces in the history must
 /// require replay.
 pub fn check(history: &History) -> Result<(), Violation> {
+    // Tracks the mode that each live session can rely on for each of its locks.
     let mut book = Book::default();
     let mut sessions: BTreeMap<ClientId, SessionId> = BTreeMap::new();
     let mut left: BTreeMap<&Resource, Left> = BTreeMap::new();
     let mut replayed: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
+    // The dead sessions whose locks have gone to others, each with the lockspace. It is too late to replay these.
     let mut given: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
     for entry in history.entries() {
         match &entry.fact {

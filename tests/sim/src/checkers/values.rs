@@ -1,17 +1,19 @@
-//! Checks lock value blocks in a simulated run. A valid read returns the last value stored by a completed or pending
-//! operation, and an invalid read needs one of the reasons below. A `place` is an index into the run's history.
+//! Checks the reads of lock value blocks in the history of a simulated run. A `place` is an index into that history.
 //!
-//! **Writers exclude each other** (only PW and EX store), so stores are ordered by the time of their requests. A store
-//! is *overwritten* for a read if a later store completed before the read was requested.
+//! **A valid read** must return the last store that completed before the read was requested, or a later store, even a
+//! pending one. Only PW and EX locks store, and they exclude each other, so stores take effect in request order.
 //!
-//! **No value** (empty or all zeros) is a resource's initial state, to which it returns whenever it has no locks. A
-//! lock certainly exists from when its session receives the grant until the session requests an unlock or ends.
+//! **A read of no value** (empty or all zeros) is correct if the resource may have had no locks since that last store,
+//! because a resource forgets its value with its last lock. The checker is sure that a lock exists only from when its
+//! session receives the grant until the session requests an unlock or ends.
 //!
-//! **A value may be invalid** until the next store if a possible writer's session ended, if an operation set
-//! `IVVALBLK`, or if the resource's *slot* (hash partition) lost its master and was recovered from the locks that the
-//! sessions reported, their *claims*. A store that was pending when its session claimed is part of that recovery. Until
-//! the servers purge a dead session, its pending requests may still be granted, and its locks in a recovered slot are
-//! unknown.
+//! **A read of an invalid value** is correct if one of these may have happened since that last store:
+//!
+//! - An operation invalidated the value with `IVVALBLK`.
+//! - A session ended that held or wanted PW or EX. The servers remove (*purge*) a dead session's locks only later, and
+//!   may grant its pending requests until then.
+//! - The resource's *slot* (hash partition) lost its master. The next master recovers the slot from the locks that the
+//!   sessions report (*claim*), and a value that no session can vouch for becomes invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,13 +30,15 @@ struct Store {
     by: (Lock, Ticket),
     /// The index of the request in the history.
     asked: usize,
+    /// The index of the reply, or `None` if the store is pending.
     done: Option<usize>,
-    /// The store may have left the value invalid instead: it was pending when its session claimed, or its lock may have
-    /// had `IVVALBLK` from an earlier operation.
+    /// The store may have left the value invalid instead. Either it was pending when its session claimed, so that the
+    /// recovery decided its outcome, or its lock may still have had `IVVALBLK` from an earlier operation.
     unsure: bool,
 }
 
-/// Whether a lock has `IVVALBLK` from its last request or conversion.
+/// Whether a lock has `IVVALBLK` from its last request or conversion. After a failed try, the checker cannot always
+/// tell, and sets only `perhaps`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Marks {
     surely: bool,
@@ -62,6 +66,7 @@ impl Value {
     fn allows(&self, read: &Stored, asked: usize, anew: &[(usize, usize)]) -> bool {
         let last = self.settled(asked);
         let settled = last.map(|store| store.asked);
+        // Whether an event at `place` can still affect the read, because no completed store came after it.
         let after = |place: usize| settled.is_none_or(|settled| settled <= place);
         match read {
             Stored::NotValid => {
@@ -91,8 +96,10 @@ struct Reader<'a> {
     anew: BTreeMap<u32, Vec<(usize, usize)>>,
     /// Pending operations, with their start times.
     asked: BTreeMap<(Lock, Ticket), (usize, &'a Want)>,
-    /// The marks from each lock's last request or conversion. `marked` has those from before each pending one.
+    /// The marks from each lock's last request or conversion.
     marking: BTreeMap<Lock, Marks>,
+    /// For each pending request or conversion, the marks that its lock had before. A failed try may leave them in
+    /// place.
     marked: BTreeMap<(Lock, Ticket), Marks>,
 }
 
@@ -158,7 +165,8 @@ impl Lives {
         self.purged.get(&client).copied().unwrap_or(usize::MAX)
     }
 
-    /// Returns until when a dead session's locks may be unknown in a slot whose recovery begins at `place`.
+    /// Returns until when a recovery of `slot` that begins at `place` explains an invalid value. A session that ends
+    /// before the slot is served again may not have claimed, so its locks are unknown until the servers purge it.
     fn unknown_until(&self, slot: u32, place: usize) -> usize {
         let mut served = self.served.get(&slot).into_iter().flatten();
         let served = served.find(|served| **served > place).copied();
@@ -199,6 +207,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Records the start of an operation, and the store or invalidation that it may cause.
     fn asks(&mut self, place: usize, lock: Lock, ticket: Ticket, fact: &'a Fact) {
         let Fact::Asked {
             want, flags, value, ..
@@ -251,6 +260,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Records the result of an operation. Returns the resource and an error text if it read an impossible value.
     fn ends(
         &mut self,
         place: usize,
@@ -354,6 +364,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Updates `Value::empty`, the last time at which the resource may have had no locks.
     fn is_empty(&mut self, place: usize, resource: &'a Resource) {
         let there = self.there.get(resource);
         let there = there.is_some_and(|there| !there.is_empty());

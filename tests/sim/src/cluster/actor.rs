@@ -69,6 +69,7 @@ pub(super) struct Actor {
     leaving: bool,
     /// The run is ending, so the client requests no more locks.
     pub(super) finishing: bool,
+    /// The number of value blocks generated so far. Each contains this count, so that no two are equal.
     values: u64,
 }
 
@@ -162,6 +163,7 @@ impl Actor {
         }
     }
 
+    /// Chooses a lock operation, and how many microseconds the client will wait for it before it gives up.
     fn operation(
         &mut self,
         now: Tick,
@@ -204,6 +206,7 @@ impl Actor {
         Some(self.unlock(random, lock, held))
     }
 
+    /// Converts or unlocks a random idle lock, or requests a new one.
     fn wants_more(&mut self, random: &mut Random, book: &mut Book) -> Option<OperationKind> {
         if self.leaving || self.finishing {
             return None;
@@ -213,6 +216,7 @@ impl Actor {
             .filter_map(|(&lock, mine)| Some((lock, mine.held()?)))
             .collect();
         let wanted = random.below(10);
+        // Of ten draws, those below `converts` convert, the others below `ends` unlock, and the rest request.
         let (converts, ends) = self.taste.acts();
         match random.pick(&idle) {
             Some((lock, held)) if wanted < converts => {
@@ -268,6 +272,8 @@ impl Actor {
         }
     }
 
+    /// Builds a conversion with random flags. `from` is the held mode, and `values` says whether the lock was requested
+    /// with a value block. Only such a lock reads or stores values.
     fn convert(
         &mut self,
         random: &mut Random,
@@ -287,9 +293,11 @@ impl Actor {
             _ => {}
         }
         let mut value = None;
+        // Cases 7 and 8 may ask for an alternative mode. They leave the value block alone.
         if kind != 7 && kind != 8 {
             value = self.values(random, (writes, values), &mut flags);
-            // The lock would keep `IVVALBLK`, and a later unlock from PW or EX would lose its value.
+            // A lock keeps the flags of its last conversion. If it stayed in PW or EX with `IVVALBLK`, its unlock would
+            // invalidate the value instead of storing one. So only conversions to weaker modes keep the flag.
             flags.set(
                 RequestFlags::IVVALBLK,
                 flags.contains(RequestFlags::IVVALBLK) && to < Mode::Pw,
@@ -305,6 +313,7 @@ impl Actor {
         }
     }
 
+    /// Builds an unlock. The pair is the held mode and whether the lock has a value block, as in `convert`.
     fn unlock(
         &mut self,
         random: &mut Random,
@@ -317,7 +326,9 @@ impl Actor {
         unlock(lock, flags, value)
     }
 
-    /// Chooses whether a writer stores a unique value, invalidates the value, or does neither.
+    /// Chooses whether an operation stores a unique value, invalidates the value, or does neither, and sets `flags` to
+    /// match. `writes` says whether the operation can change the value, and `values` whether the lock has a value
+    /// block.
     fn values(
         &mut self,
         random: &mut Random,

@@ -62,12 +62,15 @@ impl Mine {
 #[derive(Clone, Debug)]
 pub(super) struct Book {
     client: ClientId,
+    /// Counts the rare situations that the run reaches.
     tally: Tally,
     pub(super) joined: bool,
     /// The lockspaces that are open, in the order in which they were asked for.
     pub(super) spaces: Vec<LockspaceId>,
     pub(super) locks: BTreeMap<LockId, Mine>,
+    /// The pending operations on locks.
     tickets: BTreeMap<Ticket, (LockId, What)>,
+    /// The other pending calls to the cluster, such as joining it or opening a lockspace.
     calls: BTreeSet<Ticket>,
     /// The pending call that leaves the last lockspace.
     leaves: Option<Ticket>,
@@ -164,6 +167,7 @@ impl Book {
     /// Records the answer to the join call.
     pub(super) fn has_joined(&mut self, facts: &mut Vec<Fact>) {
         self.joined = true;
+        // Joining is always a session's first call.
         let ticket = Ticket(1);
         self.calls.remove(&ticket);
         facts.push(Fact::Answered {
@@ -249,7 +253,7 @@ impl Book {
         let ticket = Ticket(ticket.0);
         match answer {
             Answer::Lock(completion) => self.completed(ticket, completion, facts),
-            // The fact that ends the session covers this answer.
+            // The session has ended. The checkers then expect no answers, so this one needs no fact.
             Answer::Failed(Failure::Over) => {
                 self.tickets.remove(&ticket);
                 self.calls.remove(&ticket);
@@ -319,6 +323,7 @@ impl Book {
         });
     }
 
+    /// Counts the rare situations that a result shows.
     fn count(&self, completion: &Completion) {
         match completion.status {
             Status::Cancelled => self.tally.saw(CoveragePoint::Cancelled),
@@ -375,6 +380,7 @@ impl Book {
     }
 }
 
+/// Translates an operation for the history. Returns the operation, its flags, the value to store, and its kind.
 fn as_wanted(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, What) {
     let none = RequestFlags::empty();
     match kind {

@@ -37,6 +37,7 @@ pub struct Client {
     birth: Birth,
     servers: u32,
     tally: Tally,
+    /// The current addresses of the servers, which a fault can change.
     moved: Moved,
     random: Random,
     sabotage: AtClient,
@@ -55,10 +56,11 @@ pub struct Client {
     /// Sent operations, each with the coverage point to count if its first reply is lost, and the ticket of the lock's
     /// pending request or conversion.
     sent: BTreeMap<OpId, (CoveragePoint, Option<Ticket>)>,
-    /// For each slot (hash partition of the resources), the epoch in which the session last *claimed* its locks:
-    /// reported them to a new master. Messages from older epochs are stale.
+    /// If a slot (hash partition of the resources) loses its master, the session reports (*claims*) its locks to the
+    /// next one, which has a higher epoch. This is the epoch of each slot's last claim. Older messages are stale.
     floors: BTreeMap<SlotId, Epoch>,
     alarm: Option<Tick>,
+    /// The time limit for a pause. With 0, the session ends with its lease.
     pause_us_max: u64,
     /// When the lease ended, if the session is paused.
     paused_since: Option<Tick>,
@@ -200,6 +202,7 @@ impl Client {
         }
     }
 
+    /// Returns whether to hold an output back: during a pause, and afterwards until all earlier ones are delivered.
     fn defers(&self, output: &SessionOutput) -> bool {
         let is_news = matches!(
             output,
@@ -317,6 +320,7 @@ impl Client {
         }
     }
 
+    /// Starts a new session.
     fn begin(&mut self, now: Tick, out: &mut Out) {
         self.sessions += 1;
         self.streams.clear();
@@ -347,6 +351,7 @@ impl Client {
         self.tell(now, SessionInput::Clock, out);
     }
 
+    /// Steps the session with one input and handles its outputs. Calls and streams to an outdated address fail at once.
     fn tell(&mut self, now: Tick, input: SessionInput, out: &mut Out) {
         let Some(session) = &mut self.session else {
             return;
@@ -385,10 +390,12 @@ impl Client {
         let FromServer::Event { slot, event, .. } = message else {
             return;
         };
+        // Whether the session accepts a message with this slot and epoch, rather than dropping it as stale.
         let counts = |of: Option<(SlotId, Epoch)>| {
             let floor = |slot| self.floors.get(&slot).copied().unwrap_or_default();
             of.is_none_or(|(slot, epoch)| epoch >= floor(slot))
         };
+        // Whether an earlier copy of the reply, sent on the stream `first`, may still arrive and be accepted.
         let comes =
             |(first, of): Said| counts(of) && self.streams.values().any(|open| *open == first);
         match event {
@@ -414,6 +421,7 @@ impl Client {
         }
     }
 
+    /// Carries out one output of the session: sends a message, or passes news to the book and the glocks.
     fn act(&mut self, now: Tick, output: SessionOutput, out: &mut Out) {
         let mut facts = Vec::new();
         match output {
@@ -488,6 +496,7 @@ impl Client {
         if paused_us.is_some_and(|us| us >= self.pause_us_max) {
             self.tally.saw(CoveragePoint::PauseRanOut);
         } else if self.pause_us_max > 0 && self.book.joined {
+            // The session may pause and has not reached the limit, so only a notice of its death can have ended it.
             facts.push(Fact::HeardDead { client: self.id() });
             if paused_us.is_some() {
                 self.tally.saw(CoveragePoint::DeadInPause);
@@ -499,6 +508,7 @@ impl Client {
         self.over(now);
     }
 
+    /// Drops the ended session and schedules the next one.
     fn over(&mut self, now: Tick) {
         (self.session, self.paused_since) = (None, None);
         self.deferred.clear();

@@ -124,6 +124,7 @@ impl CoveragePoint {
 pub enum Reply {
     /// The reply to an operation on a lock.
     Op(SessionId, OpId),
+    /// A new master's confirmation that it has received a session's claims.
     Claims(SessionId, SlotId, Epoch),
 }
 
@@ -134,7 +135,7 @@ struct Counts {
     said: BTreeMap<Reply, Said>,
 }
 
-/// The stream on which a reply was sent, and its slot and epoch.
+/// How a reply was sent: the stream, and the slot with its epoch (a counter that grows with each new master).
 pub(super) type Said = (StreamKey, Option<(SlotId, Epoch)>);
 
 /// Counters shared by all processes of a run. They belong to the scenario: processes must not communicate through them.
@@ -152,8 +153,11 @@ impl Tally {
         self.0.borrow_mut().said.entry(what).or_insert(said);
     }
 
-    /// Records that a client received a reply, and counts `kind` if the first copy was lost on another stream. `comes`
-    /// decides whether that copy may still arrive: after a table moves, two servers send the reply.
+    /// Records that a client received a reply on the stream `over`, and counts `kind` if the reply's first copy was
+    /// lost.
+    ///
+    /// A first copy that was sent on another stream is not always lost: if a slot moves to another server, both servers
+    /// send the reply. So the caller's `comes` decides whether that copy may still arrive.
     pub fn heard(
         &self,
         what: Reply,
@@ -175,6 +179,7 @@ impl Tally {
     }
 }
 
+/// Counts the points that no single process can see, such as two leaders at once, from the run's recorded events.
 fn from_history(tally: &Tally, history: &History) {
     let mut recovering = std::collections::BTreeSet::new();
     let mut leading = std::collections::BTreeSet::new();

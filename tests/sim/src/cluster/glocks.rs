@@ -4,7 +4,8 @@
 //! A glock's lock operations go through the client's [`Book`], which records them in the run's history for the
 //! checkers. Glock holders are recorded as separate events (*facts*).
 //!
-//! A test can put a cache on top of each session. This [`Borrower`] borrows one of the glocks that the tasks use.
+//! A test can also run its own model of a cache on each session, to expose that model to the cluster's faults. The
+//! model is called a [`Borrower`]. It queues its own holders on one glock, where they compete with the random tasks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -51,13 +52,15 @@ pub(super) struct Around<'a> {
 /// A session's glocks.
 #[derive(Debug, Default)]
 pub(super) struct Glocks {
+    /// The glocks by number. In this file, `number` is always a glock's number.
     all: BTreeMap<u64, Cached>,
     holders: BTreeMap<HolderId, Holding>,
     /// Pending operations, each with its glock.
     sent: BTreeMap<SessionTicket, u64>,
-    /// Pending cancels; `cancelling` has the operations queued behind them. A lock allows one operation and its cancel
-    /// at a time, and the cancelled operation is answered before the cancel.
+    /// Pending cancels, each with its lock and glock.
     cancels: BTreeMap<SessionTicket, (LockId, u64)>,
+    /// The operations that wait for a lock's cancel to be answered. The cancelled operation is answered first, and the
+    /// glock may then send its next one. But the session allows only one operation and its cancel at a time.
     cancelling: BTreeMap<LockId, VecDeque<OperationKind>>,
     next_holder: u64,
     borrower: Option<Box<dyn Borrower>>,
@@ -69,10 +72,10 @@ pub(super) struct Glocks {
 struct Cached {
     glock: Glock,
     lock: LockId,
-    /// The hook that runs, and when it ends.
+    /// When the running hook ends, and the input that then reports this to the glock.
     hook: Option<(Tick, Input)>,
     timer: Option<Tick>,
-    /// The last holder's token, or 0 if the lock has changed since.
+    /// The last holder's fencing token, or 0 if a lock operation has completed since. Only `use_cached` reads it.
     token: Token,
 }
 
@@ -130,6 +133,7 @@ impl Glocks {
             && borrower.next().is_some_and(|at| at <= now)
         {
             borrower.wake(now);
+            // The borrower may now have an input for its glock, and `step` asks for it.
             self.step(LENT, Input::Timer, around);
         }
     }
@@ -155,7 +159,7 @@ impl Glocks {
     pub(super) fn act(&mut self, around: &mut Around<'_>) {
         if let Some(borrower) = &mut self.borrower {
             borrower.act(around.now);
-            // Tasks hold for so long that they would leave the borrower little time.
+            // Usually start no task: tasks hold glocks for so long that the borrower would rarely get its own.
             if around.random.per_mille(700) {
                 return;
             }
@@ -272,6 +276,7 @@ impl Glocks {
         around.wants.clear();
     }
 
+    /// Steps a glock, creating it if necessary, and carries out its outputs. Then lets the borrower give it an input.
     fn step(&mut self, number: u64, input: Input, around: &mut Around<'_>) {
         let one = self.all.entry(number).or_insert_with(|| Cached {
             glock: Glock::new(GlockName::inode(number), HoldTime::GLOCKWORK),
@@ -282,7 +287,7 @@ impl Glocks {
         });
         let mut said = Vec::new();
         one.glock.step(around.now, input, &mut said);
-        // Any other loss means that the glock rejected a reply as impossible, which ends the session.
+        // A glock also considers itself lost if it gets a reply that it finds impossible. That would be a bug.
         let told = input == Input::SessionLost;
         assert!(told || !one.glock.is_lost(), "{input:?}: {:?}", one.glock);
         if let Err(violation) = glock_core::invariants::check(&one.glock) {
@@ -302,6 +307,7 @@ impl Glocks {
         }
     }
 
+    /// Carries out one output of a glock.
     fn heed(&mut self, number: u64, output: Output, around: &mut Around<'_>) {
         let Some(one) = self.all.get_mut(&number) else {
             return;
@@ -356,6 +362,7 @@ impl Glocks {
         }
     }
 
+    /// Translates a glock's message for the lock manager into an operation of the session, and submits it.
     fn say(&mut self, number: u64, message: Message, around: &mut Around<'_>) {
         let Some(one) = self.all.get_mut(&number) else {
             return;
@@ -396,6 +403,7 @@ impl Glocks {
         self.ask(number, kind, around);
     }
 
+    /// Records an operation and passes it to the session, or queues it while a cancel of its lock is pending.
     fn ask(&mut self, number: u64, kind: OperationKind, around: &mut Around<'_>) {
         let lock = kind.lock();
         if let Some(waiting) = self.cancelling.get_mut(&lock) {

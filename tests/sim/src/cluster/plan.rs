@@ -153,6 +153,7 @@ fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
     const WHOLE_US: (u64, u64) = (300_000, 1_000_000);
 
     let one = plan.server();
+    // `small` is the side of the partition with one server, and `large` the side with the majority.
     let mut small = vec![plan.client()];
     for &client in &plan.faults.clients {
         if !small.contains(&client) && plan.random.per_mille(400) {
@@ -181,8 +182,7 @@ fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
 const AFTER_BREAK_US: (u64, u64) = (20_000, 300_000);
 
 /// Streams break. Usually the links from servers to the client are cut first, so that replies are lost. Sometimes a
-/// server dies meanwhile. A client claims only at a server whose messages reach it, so it takes a slow link to lose the
-/// replies to claims.
+/// server dies meanwhile.
 fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
     // How long the links to the client are cut. If a server dies, the cut lasts long enough for its slots to recover.
     const DEAF_US: (u64, u64) = (20_000, 400_000);
@@ -218,6 +218,9 @@ fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
     end + plan.between(AFTER_BREAK_US)
 }
 
+/// Loses the replies to a client's claims. Cutting the links would not do that: the client sends claims only to a
+/// server whose messages reach it. So a server dies, the links to the client are made slow, and the streams break while
+/// the replies are still in flight.
 fn break_during_claims(plan: &mut Troubles<'_>, at: u64, client: ProcessId) -> u64 {
     // The delay of a slow link, and the time after a server's death at which replies to claims are on it.
     const SLOW_US: u64 = 200_000;
@@ -374,6 +377,7 @@ fn alone(plan: &mut Troubles<'_>, at: u64) -> u64 {
     at + plan.between(NEXT_US)
 }
 
+/// Adds no fault.
 fn calm(plan: &mut Troubles<'_>, _at: u64) -> u64 {
     plan.faults.phase_us
 }
@@ -392,6 +396,7 @@ fn failover(plan: &mut Troubles<'_>, _at: u64) -> u64 {
 struct Troubles<'a> {
     random: Random,
     faults: &'a Faults,
+    /// Each fault with its time from the start of the run, in microseconds.
     planned: Vec<(u64, Fault)>,
 }
 

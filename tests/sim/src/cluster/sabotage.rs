@@ -1,7 +1,8 @@
-//! Deliberate bugs that the cluster simulator's checkers must find. Each alters the inputs or outputs of the real
-//! server or session, which contain no sabotage code. A *slot* is a hash partition of the resources, and its *epoch*
-//! grows with each new master, to which clients report (*claim*) their locks. A *paused* client has outlived its lease,
-//! and must not use its *glocks* (cached locks).
+//! Deliberate bugs that the cluster simulator's checkers must find. The real server and session contain no sabotage
+//! code, so each bug is imitated by altering their inputs or outputs.
+//!
+//! Several bugs concern failover. A *slot* is a hash partition of the resources. If its master is lost, the clients
+//! report (*claim*) their locks to the next master, and the slot's *epoch* grows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +26,10 @@ use super::super::process::Birth;
 pub enum Sabotage {
     /// Clients do not subtract the safety margin and the message delay from their leases.
     LongLease,
-    /// Servers acknowledge lease renewals at once, without the leader's round to a quorum. They still forward them.
+    /// Servers acknowledge lease renewals at once, before the leader has confirmed with a majority that it still leads.
+    /// A server that is cut off thus keeps leases alive. The renewals are also processed as usual.
     NoRound,
-    /// A restarted server passes for the same process as before: it keeps its old incarnation.
+    /// A restarted server keeps its old incarnation (process identity), so the cluster misses the loss of its locks.
     SameProcess,
     /// Clients have no lower bound (floor) on epochs: they accept a slot's messages from an older epoch after they have
     /// claimed in a newer one.
@@ -36,7 +38,7 @@ pub enum Sabotage {
     ClaimsNothing,
     /// A request (one frame) left over from an old stream is applied on the next.
     OldFrame,
-    /// A conversion that may have lost its mode (`CONVDEADLK`) is claimed in that old mode.
+    /// A master may demote a lock whose conversion has `CONVDEADLK` and waits. Clients claim the old mode regardless.
     OldMode,
     /// Claims omit their place in the queue.
     NoPlace,
@@ -46,7 +48,7 @@ pub enum Sabotage {
     LongStep,
     /// A server lists all its locks in one step, with the same effect.
     LongLook,
-    /// A paused client writes under the glocks that it has cached.
+    /// A *paused* client, which has outlived its lease and waits for a new one, writes under its cached locks (glocks).
     WritesInPause,
     /// A paused client reads from its caches.
     ReadsInPause,
@@ -109,6 +111,7 @@ impl AtServer {
         }
     }
 
+    /// Returns whether this server is the leader and has the `NoRound` bug.
     fn leads(&self, node: &ServerMachine) -> bool {
         self.what == Some(Sabotage::NoRound) && node.replica().role().0 == Role::Leader
     }
@@ -240,11 +243,13 @@ impl AtClient {
             },
         ) = (self.what, &mut message)
         {
+            // With the highest epoch, no message looks stale to the session.
             *epoch = Epoch(u32::MAX);
         }
         if let (Some(Sabotage::ResumesDead), FromServer::Refused { why }) =
             (self.what, &mut message)
         {
+            // The refusal might say that the session is dead. After `Full`, the session only reconnects.
             *why = StreamRefusal::Full;
         }
         message
@@ -284,6 +289,7 @@ const fn without_place(claim: &mut Claim) {
 /// The state that `OldFrame` carries from one stream of a session to the next.
 #[derive(Clone, Debug, Default)]
 struct Frame {
+    /// The server's incarnation in its last `Welcome`. A new incarnation starts without a request to repeat.
     process: Option<Incarnation>,
     stream: Option<StreamId>,
     /// The last request.
@@ -294,8 +300,9 @@ struct Frame {
     extra: u64,
 }
 
-/// Makes a server repeat the last request of an old stream as the next message of the new one. Later sequence numbers
-/// are adjusted to match.
+/// Makes a server repeat the last request of a session's old stream as the first message of the new one. The copy uses
+/// up a sequence number that the client does not know about. To hide that, `hears` raises the numbers of later
+/// messages, and `says` lowers the last accepted number that the server reports in its `Welcome`.
 #[derive(Clone, Debug, Default)]
 struct Frames(BTreeMap<SessionId, Frame>);
 
@@ -366,6 +373,7 @@ const fn number(message: &mut ToServer) -> Option<&mut u64> {
 struct Tokens {
     /// The token count at each resource's last creation.
     before: BTreeMap<(LockspaceId, ResourceName), u64>,
+    /// The locks that have been granted before.
     known: BTreeSet<(SessionId, LockId)>,
 }
 
@@ -388,6 +396,8 @@ impl Tokens {
         message
     }
 
+    /// Lowers a grant's token as if the count had begun at 1 when the resource was created. The first grant of a
+    /// resource's only lock is taken as that creation.
     fn lower(
         &mut self,
         node: &ServerMachine,

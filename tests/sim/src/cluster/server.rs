@@ -44,7 +44,8 @@ const GREETING_US: u64 = 200_000;
 /// The cost of one unit of [`ServerMachine::work_done`], in nanoseconds.
 const UNIT_NS: u64 = 500;
 
-/// The processor's slowdown in runs where one session has very many locks, so that each lock stands for this many.
+/// In runs where one session has very many locks, all work takes this many times longer. That imitates a session with
+/// this many times more locks, without the cost of simulating them.
 const LARGE_SCALE: u64 = 16;
 
 /// The pause between two pieces of a listing of all locks, which such runs repeat as extra load.
@@ -60,6 +61,7 @@ pub struct Server {
     greets_at: Tick,
     pub(super) sabotage: AtServer,
     streams: BTreeMap<StreamKey, StreamId>,
+    /// The reverse of `streams`: the simulator's key for each of the machine's stream IDs, and the stream's session.
     keys: BTreeMap<StreamId, (StreamKey, SessionId)>,
     next_stream: u64,
     /// Pending calls, each with the caller's process, session and call ID.
@@ -68,11 +70,14 @@ pub struct Server {
     /// This and the next four fields hold the state as `look` last saw it.
     applied: LogIndex,
     digested: LogIndex,
+    /// For each slot (hash partition of the resources), its epoch and whether its master serves requests.
     slots: Vec<(Epoch, bool)>,
     sessions: Vec<SessionId>,
     /// The sessions that are not dead.
     live: Vec<SessionId>,
+    /// The Raft term in which this server leads, if `look` last saw it as the leader.
     leads: Option<u64>,
+    /// Whether one session of this run has very many locks.
     large: bool,
     /// The units of work of the last step.
     work: u64,
@@ -155,6 +160,9 @@ impl Server {
         &self.node
     }
 
+    /// Handles one input and sets the next alarm. The machine splits long work into pieces, and `is_behind` while some
+    /// remain. The one alarm therefore serves two purposes: it fires at once for the next piece, or else at the next
+    /// tick.
     pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
         let before = self.node.work_done();
         self.work = 0;
@@ -185,6 +193,7 @@ impl Server {
         }
     }
 
+    /// Returns the simulated processor time of the last step, in microseconds.
     pub(super) const fn step_us(&self) -> u64 {
         self.work * UNIT_NS * if self.large { LARGE_SCALE } else { 1 } / 1000
     }
@@ -195,8 +204,8 @@ impl Server {
         self.act(now, said, out);
     }
 
-    /// Runs one piece of a listing. Charges the work that it reports, or the work that the tables counted if that is
-    /// more.
+    /// Runs one piece of a listing of all locks, and adds its cost to `work`. The lock tables count the accesses too,
+    /// and the larger count is charged, so that a listing cannot hide work by reporting too little.
     fn list(&mut self) {
         let node = &self.node;
         let touched = || node.masters().map(|it| it.table().touched()).sum::<u64>();
@@ -332,6 +341,7 @@ impl Server {
         ServerInput::StreamOpened { stream, hello }
     }
 
+    /// Carries out the machine's outputs.
     fn act(&mut self, now: Tick, said: Vec<NodeOutput>, out: &mut Out) {
         // Record an entry's facts before sending the messages that it causes.
         self.look(out);
@@ -378,6 +388,7 @@ impl Server {
         }
     }
 
+    /// Sends a message to a session. Notes each reply in the coverage counters, which detect replies that get lost.
     fn say(&mut self, stream: StreamId, message: FromServer, out: &mut Out) {
         let Some(&(key, session)) = self.keys.get(&stream) else {
             return;
@@ -462,6 +473,8 @@ impl Server {
                 continue;
             }
             let slot_number = slot.number();
+            // `Origin::Lost` means that the last master was lost, so this one rebuilds the table from the clients'
+            // reports. Otherwise the last master hands its table over, in a planned move.
             if before.0 != at.epoch && at.origin == Origin::Lost {
                 out.push(Output::Fact(Fact::Recovered {
                     slot: slot_number,
