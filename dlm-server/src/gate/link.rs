@@ -19,6 +19,7 @@ pub(super) struct Link {
     faults: watch::Receiver<Faults>,
     /// Whether bytes were dropped, so that the connection cannot continue.
     lost: AtomicBool,
+    /// The permits for `leave`, shared by all of the server's connections.
     left: Arc<Semaphore>,
 }
 
@@ -67,11 +68,13 @@ impl Link {
         self.outgoing().connects() && self.arriving().connects()
     }
 
+    /// Records that a fault has dropped bytes of this connection.
     pub(super) fn lose(&self) {
         self.lost.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the connection lost bytes and the fault has ended, so that the loss is detectable.
+    /// Returns whether reads and writes must fail. A connection that has lost bytes cannot continue, but while the
+    /// fault lasts its ends must notice only silence, as on a real network. So it breaks when the fault ends.
     pub(super) fn is_broken(&self) -> bool {
         let lost = self.lost.load(Ordering::Relaxed);
         lost && self.outgoing() != Passage::Lost && self.arriving() != Passage::Lost
@@ -96,7 +99,8 @@ impl Link {
         }
     }
 
-    /// Tries to get a permit to keep a dropped socket open, for as long as a fault must hide the close from the peer.
+    /// Tries to get a permit to keep the socket open after the server has dropped it. Closing it during a fault would
+    /// tell the peer something that a real cut would hide. The permits limit the number of such sockets.
     pub(super) fn leave(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.left).try_acquire_owned().ok()
     }

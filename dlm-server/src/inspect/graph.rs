@@ -1,5 +1,10 @@
-//! Builds the wait-for graph of the whole cluster from each server's locks and each session's report of its tasks. A
-//! cycle counts as a deadlock only if two snapshots (`Sight`) show it.
+//! Builds the wait-for graph of the whole cluster, whose vertices are tasks. The servers know which session holds or
+//! awaits each lock. A filesystem node shares one cached lock (a *glock*) among its tasks, so each session is also
+//! asked which tasks use its locks.
+//!
+//! Servers and sessions answer at different moments, so a cycle counts as a deadlock only if two snapshots (`Sight`)
+//! show it. A graph has a size limit, and `LeftOut` says what it omits: nothing, idle locks, or even waits. `Look`
+//! gives access to this server's state.
 
 use std::collections::BTreeSet;
 
@@ -132,6 +137,7 @@ pub(super) async fn local<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Sta
 /// One snapshot of the cluster's locks.
 #[derive(Debug)]
 pub(super) struct Sight {
+    /// The resources and locks of all servers, merged.
     pub(super) joined: Joined,
     pub(super) graph: Graph,
     pub(super) left_out: LeftOut,
@@ -144,6 +150,7 @@ pub(super) struct Sight {
     /// The lockspaces with deadlock breaking enabled.
     pub(super) breaking: BTreeSet<LockspaceId>,
     pub(super) names: Names,
+    /// Which shards of the lock table are included, and which servers did not answer.
     pub(super) coverage: Coverage,
     /// The time of the snapshot, by this server's clock.
     pub(super) now: Tick,
@@ -157,10 +164,11 @@ impl Sight {
         (graph.without_waits_of(&self.dead), is_whole)
     }
 
-    /// Adds the node-local waits on resources that the servers omitted, and builds the graph.
+    /// Builds the graph, after adding the waits that no server sees.
     fn complete(&mut self) {
-        // If resources with waiters were omitted too, a missing resource does not prove that the node's lock is
-        // granted.
+        // A task may wait behind another task of its own node, for a glock that the node has. The server sees no waiter
+        // there, and may have omitted the resource as idle, so it is rebuilt from the node's report. That is valid only
+        // if nothing but idle resources was omitted: otherwise the node's lock might itself be waiting.
         if self.left_out == LeftOut::Idle {
             let resources = &mut self.joined.resources;
             let known = resources.len();
@@ -235,8 +243,8 @@ pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Loo
     })
 }
 
-/// Returns `None` for an empty report, which a client without a glock registry sends. The graph then assumes one task
-/// per lock owner, instead of a node without holders.
+/// Converts a session's report. Returns `None` for an empty one, which comes from a client that does not track its
+/// tasks. The graph then assumes one task per lock owner, instead of concluding that no task uses the locks.
 fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeReport> {
     let reports = !report.tasks.is_empty() || !report.glocks.is_empty();
     reports.then(|| NodeReport {

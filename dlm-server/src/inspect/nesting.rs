@@ -1,7 +1,9 @@
-//! Adds the waits of nested `dlm lock` commands to a wait-for graph. In `dlm lock a -- dlm lock b -- …`, each `dlm
-//! lock` has its own session, and the *outer* one holds `a` while the *inner* one waits for `b`.
+//! Adds the waits of nested `dlm lock` commands to a wait-for graph. In `dlm lock a -- dlm lock b -- …`, each command
+//! has its own session, and the *outer* one holds `a` while the *inner* one waits for `b`. The outer one in effect
+//! waits for the inner one, but no lock shows that, so a deadlock through both would not show as a cycle.
 //!
-//! A command need not wait for its children, so these edges are only for display, and never cause a deadlock victim.
+//! The outer command may also have started the inner one in the background, without waiting for it. So these edges are
+//! only for display, and no request is ever failed because of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,12 +39,14 @@ pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
     if !added.is_empty() {
         graph.edges.append(&mut added);
         graph.edges.sort_by_key(|edge| edge.waiter);
+        // Comparing the graph with itself keeps all edges, and finds the cycles anew.
         *graph = deadlock::confirm(graph, graph);
     }
 }
 
-/// Returns the reporting session and its outer session, whose id and name are in the name of its only task. Comparing
-/// names rules out a session of another cluster.
+/// Returns the reporting session and its outer session, if it has one. An inner session reports a single task, whose
+/// name contains the outer session's id and name. The outer command may use another cluster, where ids mean something
+/// else, so the name must match too.
 fn outer_of(report: &NodeReport, names: &Names) -> Option<(SessionId, SessionId)> {
     let [(Owner(0), said)] = &report.tasks[..] else {
         return None;

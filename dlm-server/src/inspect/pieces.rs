@@ -1,5 +1,5 @@
-//! Reads this server's locks for inspection requests in short steps. Each step runs in the server's event loop, which
-//! grants no lock meanwhile. A slot is a shard of the lock table.
+//! Reads this server's locks for inspection requests. `Look::look` runs a closure in the server's event loop, which
+//! grants no lock meanwhile, so the reading is split into short steps. A slot is a shard of the lock table.
 
 use dlm_core::deadlock::ResourceView;
 use dlm_core::{LockspaceId, Mode, Tick};
@@ -91,7 +91,8 @@ pub(super) async fn lockspaces<L: Look>(
     Ok(open.into_iter().map(|(_, id)| id).collect())
 }
 
-/// Reads this server's part of a graph: all resources if they have few locks, and otherwise those with a queue.
+/// Reads this server's part of a wait-for graph, and returns it with what was left out. It includes all resources if
+/// they have few locks. If they have many, or `waited_for` is set, it includes only those for which a request waits.
 pub(super) async fn see<L: Look>(
     look: &L,
     lockspaces: &[LockspaceId],
@@ -117,7 +118,8 @@ pub(super) async fn see<L: Look>(
     ))
 }
 
-/// Reads up to about `max` locks, and returns whether they include all that matter for the graph.
+/// Reads up to about `max` locks, and returns whether they include all that matter for the graph. `all_or_nothing`
+/// means that the caller discards a partial result, so the reading stops once more than `max` resources are found.
 async fn read<L: Look>(
     look: &L,
     mut listing: Listing<ResourceView>,
@@ -125,10 +127,12 @@ async fn read<L: Look>(
     all_or_nothing: bool,
 ) -> Result<(SlotLocks, bool), LookError> {
     let (mut seen, mut locks, mut is_whole) = (SlotLocks::default(), 0, true);
+    // The current resource's granted locks, counted per mode. They are capped, to leave room for other resources.
     let mut holders = [0; Mode::ALL.len()];
     while !listing.is_done() && locks <= max {
         (listing, _) = step(look, listing, |listing, machine, _| listing.step(machine)).await?;
         for (epoch, mut part) in listing.take() {
+            // A resource with many locks comes in several parts. `begun` is the resource that this part continues.
             let begun = seen.resources.last_mut().map(|(_, last)| last);
             let begun =
                 begun.filter(|last| (last.lockspace, &last.name) == (part.lockspace, &part.name));

@@ -1,5 +1,7 @@
 //! Breaks deadlocks in the lockspaces that enable it. The Raft leader takes two snapshots (`Sight`) of the cluster's
-//! wait-for graph. For each cycle in both, it ends one wait: the *victim's* request fails.
+//! wait-for graph, because the servers answer at different moments and one snapshot can show a cycle that never
+//! existed. For each cycle in both, it ends one wait: the *victim's* request fails. `Look` gives access to this
+//! server's state.
 
 use std::time::{Duration, Instant};
 
@@ -56,8 +58,9 @@ pub async fn break_once<L: Look>(look: &L) -> Result<Option<usize>, LookError> {
         return Ok(None);
     }
     let (mut ended, all) = break_in(look, "").await?;
+    // The graph was too large to search completely. Search each lockspace on its own, so that too many waiters in one
+    // do not hide the deadlocks in another.
     if all.left_out == LeftOut::Unsearched {
-        // Too many waiters in one lockspace must not hide the deadlocks in another.
         for &lockspace in &all.breaking {
             let lockspace = all.names.lockspace(lockspace);
             let (more, one) = break_in(look, &lockspace).await?;
@@ -103,6 +106,7 @@ pub(super) async fn somebody_waits_somewhere<L: Look>(
     if pieces::somebody_waits(look, us, any).await? {
         return Ok(true);
     }
+    // With `if_waited_us`, a server returns no resources unless one of its locks has waited that long.
     let mut others = others(look, false).await?;
     let asked = others.ask(|channel| {
         let request = Scope::waits("")
@@ -118,9 +122,11 @@ pub(super) async fn somebody_waits_somewhere<L: Look>(
     Ok(replies.iter().any(|(reply, _)| !reply.resources.is_empty()))
 }
 
-/// Chooses the waits to end. If cycles share tasks, a graph shows only one, which may not be breakable. So this first
-/// searches only the lockspaces with deadlock breaking. If that finds nothing, it searches all, for cycles that also
-/// pass through other lockspaces.
+/// Chooses the waits to end.
+///
+/// If several cycles share tasks, a graph lists only one of them. That one may lie in lockspaces without deadlock
+/// breaking, and so hide a cycle that could be broken. So the first search looks only at the lockspaces with breaking.
+/// If it finds nothing, a second looks at all, for cycles that lie only partly in those lockspaces.
 fn victims(first: &Sight, second: &Sight) -> Vec<Victim> {
     let within = |sight: &Sight| {
         let resources = sight.within(&second.breaking);

@@ -1,13 +1,16 @@
 //! The queues of lock work that a server has put off, and the budget of one step of its state machine. A *slot* is a
 //! shard of the resources, and a *master* is the lock table of one slot on this server, with its own run queue.
 //!
-//! **Nothing is served or granted while the server's own lease does not hold, and no step is long enough to cost
-//! a lease.** All work for masters passes here, first in, first out for each slot. It waits while the lease does
-//! not hold, after the step has used its budget, and while its master has work on many locks left that could
-//! change the answer. So no client sees a half-ended session: a request for a lock of that session waits for the lock's
-//! slot, which then goes before the others.
+//! A server may grant locks only while it has a lease from the Raft leader. It renews that lease between steps, so a
+//! long step, such as releasing a million locks, would let the lease expire. Each step therefore has a budget. **Work
+//! waits in its master's run queue, first in, first out, while the lease does not hold or the budget is used up.**
 //!
-//! Session events concern every master. They are stored once, and each master counts how many it has taken.
+//! A master does a large job in pieces over several steps, and is *busy* meanwhile. Work also waits if the rest of that
+//! job could change its answer, so no client sees a session of whose locks only some are released. Masters with waiting
+//! work get their turn first.
+//!
+//! Session events, such as a death, concern every master. They are stored once, and each master counts how many it has
+//! taken.
 
 use std::collections::VecDeque;
 
@@ -35,7 +38,8 @@ pub(super) struct Backlog {
     dropped: Vec<SlotMaster>,
     /// Whether any work may be pending. If false, none is.
     pub(super) any: bool,
-    /// The last master to have a turn: among those with queued work, and among all.
+    /// Where each of the two round robins of `catch_up` stopped: the last master that ran among those with queued work
+    /// (index 0), and among all (index 1).
     turns: [Option<Key>; 2],
     /// See [`ServerMachine::work_done`].
     done: u64,
@@ -64,6 +68,7 @@ impl Backlog {
         self.any |= master.is_busy();
     }
 
+    /// Counts all session events so far, including those that are no longer stored.
     fn events(&self) -> usize {
         self.forgotten + self.events.len()
     }
@@ -82,6 +87,7 @@ impl Backlog {
         self.any = true;
     }
 
+    /// Queues a dropped master, so that freeing its memory counts against the budget of a step.
     pub(super) fn free(&mut self, master: SlotMaster) {
         self.dropped.push(master);
         self.any = true;
@@ -97,6 +103,7 @@ impl Backlog {
     }
 }
 
+/// Returns whether the master can do this work now, because no unfinished job could change the result.
 fn admits(master: &SlotMaster, work: &Work) -> bool {
     match work {
         Work::Operation(operation) => master.admits(operation),
@@ -138,6 +145,7 @@ impl ServerMachine {
     pub(super) fn submit(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
         let backlog = &mut self.backlog;
         let may = self.lease.holds(self.now) && backlog.done < backlog.until;
+        // Queue the work unless the lease and the budget allow it (`may`) and it would overtake nothing.
         if (backlog.any || !may)
             && let Some(mastered) = self.masters.all.get_mut(&key)
             && !(may && backlog.is_clear(&mastered.run_queue) && admits(&mastered.master, &work))
@@ -169,7 +177,8 @@ impl ServerMachine {
         {
             self.backlog.done += 1 + master.table().locks() as u64 / FREED_PER_UNIT;
         }
-        // A quarter of the budget is reserved, so that busy slots cannot starve the others.
+        // Masters with queued work go first, because a client may be waiting. A quarter of the budget is then shared by
+        // all masters, so that the others also finish their jobs and session events.
         self.take_turns(true, until - STEP_WORK / 4, out);
         self.take_turns(false, until.max(self.backlog.done + STEP_WORK / 4), out);
         let (all, backlog) = (&self.masters.all, &mut self.backlog);
@@ -196,7 +205,9 @@ impl ServerMachine {
         }
     }
 
-    /// Does a master's next piece of work. Returns false if there is none.
+    /// Does a master's next piece of work: a session event that came before the first queued item, or else that item,
+    /// or else a piece of an unfinished job. Returns false if there is none, or if `awaited` is set and nothing is
+    /// queued.
     fn advance(&mut self, key: Key, awaited: bool, out: &mut Vec<Output>) -> bool {
         let Some(Mastered {
             master, run_queue, ..

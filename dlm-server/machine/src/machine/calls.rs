@@ -88,11 +88,13 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the refusal for a call that does not come from the session that it names.
+    /// Returns the refusal for a call that does not come from the session that it names. A session proves its identity
+    /// with the secret nonce with which it joined.
     ///
-    /// A wrong nonce is wrong on every server. An unknown session is refused only by a leader that has applied
-    /// all entries of earlier leaders, because no client learns a session id before its entry is applied. Until
-    /// then the client retries. A keepalive is checked again after the quorum round that confirms the leader.
+    /// Any server can refuse a wrong nonce. But a session may be unknown only because this server is behind the log. A
+    /// client learns its session id only after some leader has applied the join, so a leader that has applied all
+    /// entries of earlier leaders knows every session, and may refuse an unknown one. Until then it tells the client to
+    /// retry. A keepalive passes here, and is checked after a quorum has confirmed that this server still leads.
     fn refuses(&self, asked: &Call) -> Option<CallAnswer> {
         let (session, nonce) = asked.says_to_be()?;
         match self.state.sessions().get(&session) {
@@ -197,7 +199,8 @@ impl ServerMachine {
     fn promised_lease_us(&self, session: SessionId) -> u64 {
         let timing = &self.config.timing;
         match self.state.lease_of(session, timing) {
-            // A leader of an older version would expire the session before the assumed lease ends.
+            // The log does not record this session's lease, so its length is a guess. A leader of an older version
+            // would apply its own setting, which may be shorter, so promise no more than the setting.
             lease if lease.is_assumed => lease.us.min(timing.session_lease_us),
             lease => lease.us,
         }
@@ -224,8 +227,9 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the log index that a session's copy of the slot map must have reached to be current. If this were the
-    /// index of the last entry, every join would make all sessions fetch the map.
+    /// Returns the log index that a session's copy of the slot map must have reached to be current: that of the map's
+    /// last change, or of the session's join if that is later. The index of the last entry would be correct too, but
+    /// then every entry, such as another session's join, would make all sessions fetch the map.
     fn map_index(&self, session: SessionId) -> LogIndex {
         match (&self.coordinator, self.state.sessions().get(&session)) {
             (Some(coordinator), Some(known)) => coordinator.map_index.max(known.joined),
@@ -233,8 +237,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the journals that a session must replay. They are cached per log entry: there are rarely any, and
-    /// every session asks every second.
+    /// Returns the journals of dead sessions that this session must replay. Every session asks with each keepalive,
+    /// once a second, so the list for all sessions is computed only once per log entry.
     fn replay_orders(&mut self, session: SessionId) -> Vec<ReplayOrder> {
         let applied = self.state.applied();
         if self.replay_orders.0 != applied {

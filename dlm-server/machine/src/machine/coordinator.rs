@@ -1,17 +1,21 @@
-//! The duties of the lock servers' Raft leader beside replication: it times all leases, and starts the fences of dead
-//! sessions, the replays of their journals, and the moves of slots (shards of the resources) between servers. A *quorum
-//! round* is Raft's read-index check that this server still leads.
+//! The duties of the lock servers' Raft leader beside replication: it times the leases of all servers and sessions, and
+//! starts the fences of dead sessions, the replays of their journals, and the moves of slots (shards of the resources)
+//! between servers.
 //!
-//! The leader acknowledges a renewal, even its own, only after a quorum round that began after the renewal
-//! arrived. So a deposed leader, or one that resumes after a pause, renews nothing. A round covers all renewals
-//! since the previous one began. Rounds travel with Raft's heartbeats, because every frame wakes a server. Only a
-//! server's first or repeated renewal starts a round at the next tick.
+//! A leader may have been deposed without knowing it, and must then renew no lease. So it acknowledges a renewal, even
+//! its own, only after a *quorum round* (Raft's read-index check that it still leads) that began after the renewal
+//! arrived. One round covers all renewals since the previous one began. Every message wakes the other servers, so a
+//! round normally waits for Raft's next heartbeat. It starts at the next tick if a server renews for the first time, or
+//! asks again before a round has begun.
 //!
-//! Deadlines are local to this leader: the holder's own lease, from the election or the last renewal. The
-//! previous leader gets only the rest of its old lease, unless it asks for a renewal in time. Deadlines count
-//! only time in which this process ran and could have read a renewal. So **a stopped or starved leader declares
-//! no server or session lost over renewals that it did not read**, least of all itself. A longer lease is
-//! harmless, and every tick counts some time, so all leases end however slow the leader is.
+//! Deadlines are not replicated. A new leader gives every holder a full lease from the election, and again with each
+//! renewal. The exception is the previous leader, which has probably failed: it gets only the rest of its old lease,
+//! unless it asks for a renewal in time.
+//!
+//! A leader that was stopped or starved could not read renewals meanwhile, and **must not declare a server (least of
+//! all itself) or a session lost for that reason**. So deadlines refer to *counted time*, in which a long gap between
+//! two ticks counts only as a few ticks. That makes leases longer, which is harmless. Every tick still counts some
+//! time, so all leases end however slow the leader is.
 //!
 //! Each decision becomes a log command, and is repeated if it has no effect. Commands name the state that they
 //! were based on, so a duplicate changes nothing.
@@ -83,9 +87,9 @@ pub(super) struct Coordinator<R> {
     timing: Timing,
     /// The last reading of the clock.
     looked: Option<Tick>,
-    /// How long the leader may sleep on purpose after that reading.
+    /// The longest sleep that the leader may plan after `looked`. A longer gap means that it was held up.
     sleep_us_max: u64,
-    /// The time that counts against leases, from 0 up to that reading.
+    /// The counted time at `looked`. It starts at 0 with the election.
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
@@ -112,6 +116,7 @@ pub(super) struct Coordinator<R> {
     hurries: bool,
     /// When the last round began.
     began: Tick,
+    /// The rounds under way, each with the renewals that it will confirm.
     rounds: BTreeMap<Context, Vec<Renewal<R>>>,
     /// The earliest time to repeat each proposal.
     proposed: BTreeMap<Purpose, Tick>,
@@ -119,6 +124,7 @@ pub(super) struct Coordinator<R> {
     fencing: BTreeSet<SessionId>,
     /// Sessions whose fence succeeded but is not in the log yet, so that the command runs only once.
     fenced: BTreeSet<SessionId>,
+    /// For each dead session, when its fence command may run (again) or, if none is used, when its lease is over.
     fence_after: BTreeMap<SessionId, Tick>,
     /// The deadline of each replay, by dead session, lockspace and replaying session.
     replays: BTreeMap<(SessionId, LockspaceId, SessionId), Tick>,
@@ -126,7 +132,7 @@ pub(super) struct Coordinator<R> {
     arrivals: BTreeMap<(SlotId, Epoch), Tick>,
     /// The log index at which the state was last scanned.
     scanned: Option<LogIndex>,
-    /// Whether the state needs no further scan until the next entry.
+    /// Whether the last scan found no fence, replay or move, so that none is needed until the next entry.
     rests: bool,
 }
 
@@ -185,8 +191,8 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Gives the previous leader only the rest of its lease, if no round has begun for `quiet_us`. It still gets a
-    /// heartbeat's time to show that it lives.
+    /// Gives the previous leader only the rest of its lease. It has begun no round for `quiet_us`, and so cannot have
+    /// renewed its own lease in that time. It gets at least a heartbeat's time to show that it lives.
     pub(super) fn suspect(
         &mut self,
         incarnation: Incarnation,
@@ -213,10 +219,12 @@ impl<R: Copy> Coordinator<R> {
         };
         let now = self.time(now);
         let before = self.asked.insert(incarnation, now);
-        // A lease shorter than the default is too short to wait for the next heartbeat.
+        // Start a round early for a server's first renewal, or if its previous one still waits for a round. Do so too
+        // if some server's lease is shorter than the default: it could expire before the next heartbeat.
         self.hurries |= before.is_none_or(|before| before > self.began)
             || self.renewal_us < Timing::DEFAULT.server_renewal_us;
-        // A new leader's first round waits for the disks, which may outlast the rest of the previous leader's lease.
+        // The previous leader has shown that it lives, so it gets a full lease now. Waiting for the round could take
+        // too long, because a new leader's first round waits for the disks.
         if let Some((_, lease_us)) = self.suspect.take_if(|(one, _)| *one == incarnation)
             && !self.ran_out(self.counted, &renewal)
         {
@@ -229,7 +237,8 @@ impl<R: Copy> Coordinator<R> {
         self.hurries = true;
     }
 
-    /// Returns the time at which the first lease ends, or `None` if a duty is pending.
+    /// Returns until when the leader may sleep: at most until the first lease ends. Returns `None` if a duty is
+    /// pending.
     pub(super) fn rests_until(&self, state: &ClusterState) -> Option<Tick> {
         let rests = self.rests
             && self.scanned == Some(state.applied())
@@ -396,7 +405,7 @@ impl<R: Copy> Coordinator<R> {
         !self.arrived.is_empty() && (has_waited || self.hurries)
     }
 
-    /// Returns the counted time, to which all deadlines here refer.
+    /// Converts a reading of the clock to counted time.
     fn time(&self, now: Tick) -> Tick {
         let passed_us = self.looked.map_or(0, |looked| now.since(looked));
         let counted_us_max = self.sleep_us_max + self.timing.tick_us;

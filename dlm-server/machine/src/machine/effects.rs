@@ -68,7 +68,8 @@ impl ServerMachine {
             Effect::LockspaceLeft {
                 session, lockspace, ..
             } => {
-                // Values that the session still held in PW or EX always count as half written.
+                // The effect's `dirty` flag is not needed: if the session still holds a lock in PW or EX, the lock's
+                // value block counts as half written, whether the session is dead or not.
                 self.backlog
                     .broadcast(SlotInput::LockspaceLeft { session, lockspace });
             }
@@ -79,9 +80,9 @@ impl ServerMachine {
             Effect::FenceFailed { session, failures } => {
                 self.log_if_running(Notice::FenceFailed { session, failures }, out);
             }
-            // The order to replay a dead session's journal comes in a keepalive reply, because only a freshly confirmed
-            // leader knows that it is still valid. A replay after the locks were granted to other sessions would
-            // destroy their writes.
+            // A survivor must replay a dead session's journal. This server may be behind the log, so the replay may be
+            // over and the locks granted again; another replay would then destroy newer writes. So only ask the
+            // survivor for a keepalive. It gets the order in the reply, from a leader that a quorum has just confirmed.
             Effect::ReplayWanted(Replay { by: Some(by), .. }) => {
                 self.streams
                     .send_unacknowledged(by, FromServer::KeepAliveWanted, out);
@@ -107,6 +108,7 @@ impl ServerMachine {
         self.drop_work_of(session);
     }
 
+    /// Handles the reassignment of a slot from the master `before` to `master`, either of which may be this server.
     fn slot_moved(
         &mut self,
         (slot, epoch): Key,
@@ -116,6 +118,7 @@ impl ServerMachine {
         out: &mut Vec<Output>,
     ) {
         let us = self.us();
+        // If this server hands the table over, `goes` has the table's epoch and the server that gets it.
         let goes = match (origin, master) {
             (Origin::Planned { from }, Some(to)) if us == Some(from) && before == us => {
                 Some((Epoch(epoch.0 - 1), to.server))

@@ -101,6 +101,7 @@ impl ServerMachine {
         let Some(coordinator) = &mut self.coordinator else {
             return;
         };
+        // Start a quorum round together with a heartbeat, which wakes the other servers anyway.
         if self.replica.has_just_beaten() || self.replica.is_alone() {
             coordinator.hurry();
         }
@@ -141,8 +142,9 @@ impl ServerMachine {
         self.events.push_back(Event::Propose { context, bytes });
     }
 
-    /// Returns the lease for a session that joins now. **It exceeds the default only if every member reads leases from
-    /// the log**: a leader of an older version would give the locks away while the client still trusts them.
+    /// Returns the lease for a session that joins now. The join's log entry records that lease, but servers of an older
+    /// version ignore the record and apply their default. If such a server became the leader, it would give the locks
+    /// away while the client still trusts them. So **a lease exceeds the default only if no member is that old**.
     fn new_lease_us(&self) -> u64 {
         let default_us = self.config.timing.session_lease_us;
         if self.wanted_lease_us > default_us && self.all_read_leases() {
@@ -151,19 +153,22 @@ impl ServerMachine {
         default_us
     }
 
+    /// Returns whether every member has announced a version that reads the sessions' leases from the log.
     fn all_read_leases(&self) -> bool {
         let mut members = self.replica.members().iter();
         members.all(|(server, _)| self.state.lease_readers().any(|one| one == server))
     }
 
-    /// Returns whether a `Join` that wants a longer lease should be retried, because the cluster is new and the other
-    /// servers are about to announce themselves.
+    /// Returns whether the client should retry a `Join` that wants a longer lease. Just after a start, the other
+    /// servers may not have announced their versions yet, and the session would get only the default lease for no good
+    /// reason.
     pub(super) fn lease_is_undecided(&self) -> bool {
         self.wanted_lease_us > self.config.timing.session_lease_us
             && self.now.since(self.started) < ANNOUNCEMENTS_US
             && !self.all_read_leases()
     }
 
+    /// Returns a new id for a request to the Raft replica, which reports the outcome under that id.
     pub(super) fn context(&mut self) -> Context {
         self.contexts += 1;
         Context(self.contexts)
@@ -179,7 +184,8 @@ impl ServerMachine {
             let Some(member) = member.filter(|_| started.server == from) else {
                 return;
             };
-            // A server that still needs a snapshot would find itself in it, and start a new incarnation.
+            // Wait until the server has nearly caught up. Otherwise its announcement could reach it inside a snapshot,
+            // and a process that finds itself in a snapshot has missed events, so it must announce itself again.
             if self.replica.lag(from).is_none_or(|lag| lag > LAG_MAX) {
                 return;
             }

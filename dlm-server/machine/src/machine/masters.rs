@@ -2,12 +2,13 @@
 //! the resources, and a *master* holds its lock table for one *epoch*, which rises whenever the slot is reassigned. A
 //! new master gets the table from the previous one (an *image*), or rebuilds it from the locks that sessions *claim*.
 //!
-//! While the server's lease does not hold, work waits (`backlog.rs`). Only `NOQUEUE` operations fail at once,
-//! which changes nothing. Outputs of a step that ran under the lease stay valid.
+//! The server may grant locks only while it has a lease from the Raft leader. Without the lease, work waits
+//! (`backlog.rs`). `NOQUEUE` operations must not wait, so they fail at once, which is safe because it changes no lock.
+//! The outputs of a step that ran under the lease may still be sent after the lease has expired.
 //!
-//! **A slot's table of an earlier epoch is dropped**: masters are known by slot and epoch, and work that
-//! names an epoch without a master is answered *not master*. Work that names a later epoch than this
-//! server has applied waits for the log.
+//! **A slot's table of an earlier epoch is dropped**, so masters are identified by slot and epoch (a `Key`). Work for
+//! an epoch that has no master here is answered with `NotMaster`. If the work names a later epoch than this server
+//! knows, the client is ahead, and the work waits until this server has applied more of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub(super) struct Masters {
     /// Masters that may not serve yet, and so need ticks for their timeouts.
     begun: BTreeSet<Key>,
     pub(super) waiting: Waiting,
-    /// For each bulk operation, the masters that have not answered and the number of locks removed so far.
+    /// The bulk operations in progress, which remove locks in all slots, such as those of an owner that has ended. Each
+    /// has the masters that have not answered, and the number of locks removed so far.
     bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,
     /// Operators' purges that some master has not finished.
     pub(super) purges: BTreeMap<OrderId, Purge>,
@@ -53,8 +55,11 @@ pub(super) struct Masters {
 #[derive(Debug)]
 pub(super) struct Mastered {
     pub(super) master: SlotMaster,
+    /// The replies to operations that a client may resend after the slot has moved.
     pub(super) replies: ReplyCache,
+    /// Set if the master gets, or got, its table from the previous master.
     pub(super) arrival: Option<Arrival>,
+    /// Set once the master has stopped, to send its table to the next master.
     pub(super) departure: Option<Departure>,
     pub(super) run_queue: RunQueue,
     /// The operator's purge in progress, and the session that it concerns.
@@ -102,7 +107,8 @@ impl Masters {
         !self.begun.is_empty()
     }
 
-    /// Returns the masters in an initial phase. No master returns to such a phase.
+    /// Returns the masters that are in `phase`, which is `Recovering` or `Arriving`. It also removes from `begun` the
+    /// masters that have left these two phases, because no master returns to them.
     pub(super) fn beginning(&mut self, phase: PhaseName) -> Vec<Key> {
         let (all, begun) = (&self.all, &mut self.begun);
         let phase_of = |key: &Key| Some(all.get(key)?.master.phase());
@@ -133,8 +139,9 @@ impl ServerMachine {
         }
     }
 
-    /// Fails a try (a `NOQUEUE` operation), which may not wait for the lease. It waits anyway if it may have been
-    /// applied before, or if its lock's mode is unknown.
+    /// Returns the failure for a try (a `NOQUEUE` operation) that arrives while the server has no lease. Returns `None`
+    /// if the try has to wait after all: a previous master may have granted it already, so that a failure would be
+    /// untrue, or the reply needs the lock's current mode and the table does not have it.
     fn try_fails(&self, key: Key, operation: &Operation) -> Option<Done> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -185,7 +192,8 @@ impl ServerMachine {
             PhaseName::Recovering => operation.as_try().is_none(),
             PhaseName::Serving | PhaseName::Leaving | PhaseName::Broken => false,
         };
-        // These two bulk operations go to all masters, and their answer is the same for an unknown session.
+        // A master learns of a session on its first use (`introduce`). These two bulk operations go to all masters, and
+        // have the same answer for an unknown session, so they need not make every master keep a record of it.
         let broadcast = matches!(
             operation.action,
             Action::Bulk(BulkOperation::OwnerEnded { .. } | BulkOperation::PurgeOrphans { .. })
@@ -412,6 +420,7 @@ impl ServerMachine {
         }
     }
 
+    /// Counts one master's answer to a bulk operation. After the last answer, sends the total to the session.
     fn purged(
         &mut self,
         key: Key,
@@ -441,8 +450,9 @@ impl ServerMachine {
         timing.reassert_us_max.max(lease_us + lease_us / 4)
     }
 
-    /// Lets the recovering masters check their deadlines. **After an outage the sessions get all their time again**,
-    /// because they could not reach this server either.
+    /// Lets the recovering masters evict the sessions that have not claimed their locks in time. While this server had
+    /// no lease, the sessions may have been unable to reach it, so **after such an outage they get all their time
+    /// again**.
     pub(super) fn evict_late_claimers(&mut self, out: &mut Vec<Output>) {
         let recovering = self.masters.beginning(PhaseName::Recovering);
         if recovering.is_empty()

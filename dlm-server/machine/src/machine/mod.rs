@@ -108,11 +108,14 @@ pub struct ServerMachine {
     /// The lease that the `Join` of the current step asks for.
     wanted_lease_us: u64,
     nonces: Nonces,
+    /// The number that the log gave this process when it announced itself; `None` until then.
     incarnation: Option<Incarnation>,
+    /// This server's lease from the leader. Without it, the server grants nothing.
     lease: Lease,
     leader: Option<ServerId>,
     /// The last known leader. Unlike `leader`, it is kept during an election.
     last_leader: Option<ServerId>,
+    /// The leader's deadlines and duties. It is set only while this server leads.
     coordinator: Option<Coordinator<ReplyTo>>,
     /// When the leader next compares Raft's members with the state's servers.
     change_members_at: Tick,
@@ -120,12 +123,16 @@ pub struct ServerMachine {
     asked: BTreeMap<Context, Asked>,
     /// Whether this server is a member; `None` until it knows the members.
     member: Option<bool>,
+    /// The last id (`Context`) given to a request to the replica. The replica reports the outcome under that id.
     contexts: u64,
+    /// The callers that wait for a proposed log entry to be applied.
     proposed: BTreeMap<Context, ReplyTo>,
+    /// The last id given to a keepalive that was relayed to the leader. `relayed` has the unanswered ones.
     relays: u64,
     relayed: BTreeMap<CallId, Relayed>,
-    /// The assigned replays, cached for one log index.
+    /// A cache: a log index, and as of that index the sessions that must each replay a dead session's journal.
     replay_orders: (LogIndex, Vec<(SessionId, ReplayOrder)>),
+    /// This server's own requests for log entries, which it repeats until the log has them.
     proposals: PendingProposals,
     masters: Masters,
     backlog: Backlog,
@@ -203,8 +210,9 @@ impl ServerMachine {
         self.lease.from = time;
     }
 
-    /// Notes that a server of an older version in the cluster uses the same leases as this one, so the sessions of such
-    /// servers have that lease. Call it before the first step.
+    /// Notes that a server of an older version in the cluster has the same lease settings as this one. Older servers do
+    /// not log the lease that they give a session, so the cluster can then assume these settings for such sessions.
+    /// Call it before the first step.
     pub const fn inherits_leases(&mut self) {
         self.lease_settings.are_inherited = true;
     }
@@ -235,7 +243,8 @@ impl ServerMachine {
         inputs: impl IntoIterator<Item = Input>,
         out: &mut Vec<Output>,
     ) {
-        // A step catches up only on its own work. An older backlog must not slow down every lock.
+        // If these inputs leave work queued, this step continues it as far as its budget allows. A backlog from earlier
+        // steps is left to `resume` and the ticks: otherwise every lock operation would take a whole budget's time.
         let was_behind = self.is_behind();
         self.begin_step(now, out);
         for input in inputs {
@@ -434,6 +443,7 @@ impl ServerMachine {
             let mut actions = Vec::new();
             self.replica.step_all(self.now, events, &mut actions);
             self.act(actions, out);
+            // A follower that has just heard from the leader sends a renewal that is nearly due along with its reply.
             if self.coordinator.is_none() && self.replica.last_round() == self.now {
                 self.lease.heartbeat(self.now);
             }

@@ -1,8 +1,9 @@
 //! Computes when the lock server's state machine needs its next tick, so that an idle server can sleep.
 //!
-//! While anything is under way, a tick is due every period. At rest only the deadlines remain: the server's own
-//! renewal, Raft's timers, and the leases that the leader counts. No sleep lasts longer than a few heartbeats, so work
-//! that this file overlooked would only be late. A tick that comes early does no harm.
+//! While any work is under way, ticks are due at a fixed interval (`Timing::tick_us`). An idle server needs a tick only
+//! at its next deadline: the renewal of its own lease, a timer of Raft or, if it leads, the end of a lease that it has
+//! granted. No sleep lasts longer than a few heartbeats, so if this file overlooks some kind of pending work, that work
+//! is only delayed. A tick that comes early does no harm.
 
 use dlm_core::Tick;
 
@@ -27,8 +28,8 @@ impl ServerMachine {
             && !self.masters.any_begins()
             && !self.streams.spreads_map();
         let own = self.replica.rests_until().filter(|_| rests)?;
-        // A server without peers loses no renewal, so it can sleep through the two renewals that its lease allows to be
-        // lost.
+        // A lease is long enough to survive two lost renewals. A server without peers sends its renewals to itself and
+        // loses none, so it can skip two and sleep longer.
         let spare = if self.replica.is_alone() { 2 } else { 0 };
         let spare_us = spare * self.config.timing.server_renewal_us;
         let own = own.min(self.lease.renew_at.plus(spare_us));

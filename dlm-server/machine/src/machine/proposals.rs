@@ -2,9 +2,9 @@
 //! (a shard of the resources), that a slot needs recovery or a new epoch, or that a session must be evicted. They are
 //! derived from the server's state and repeated until the log has them, so they survive lost messages and leaders.
 //!
-//! The first new proposal goes at once, and further ones are batched per tick. Each batch costs a log entry, and
-//! all slots of a lost server recover within milliseconds. An entry per slot would keep the disks busy for
-//! longer than a lease.
+//! After a server is lost, all its slots recover within milliseconds of each other. A log entry for each slot would
+//! keep the disks busy for longer than a lease lasts. So only the first new proposal is sent at once. Later ones are
+//! sent at most once a tick, and one proposal names all slots that have begun to serve.
 
 use dlm_core::Tick;
 use dlm_core::cluster::{ServerStarted, Versions};
@@ -22,7 +22,9 @@ pub(super) struct PendingProposals {
     again: Tick,
     /// The earliest time for the next batch.
     not_before: Tick,
+    /// Whether the proposals may have changed since they were last sent.
     hurried: bool,
+    /// The proposals that were last sent.
     last: Vec<Proposal>,
 }
 
@@ -52,7 +54,8 @@ impl ServerMachine {
         let Some(leader) = self.leader.filter(|_| again || hurried) else {
             return;
         };
-        // The log may have the proposals already, and a lagging server that announced itself would be given slots.
+        // A server whose disk lags cannot apply the log, so it cannot tell whether the log has its proposals already.
+        // Nor should it announce itself, because it would be given slots that it cannot serve.
         if self.replica.disk_lags() {
             return;
         }
@@ -71,6 +74,7 @@ impl ServerMachine {
         }
     }
 
+    /// Returns the proposals whose effect is still missing from the replicated state.
     fn needed_proposals(&mut self) -> Vec<Proposal> {
         // **A server announces itself, and serves only under the incarnation that the log gave it.**
         let Some(by) = self.incarnation else {

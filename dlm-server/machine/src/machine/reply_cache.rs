@@ -21,6 +21,7 @@ pub(super) struct ReplyCache {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SessionReplies {
+    /// The final replies to operations that the session may resend.
     answered: BTreeMap<OpId, Event>,
     waiting: BTreeMap<OpId, Waits>,
 }
@@ -29,6 +30,7 @@ struct SessionReplies {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Waits {
     lock: LockId,
+    /// The operation's position in the resource's queue.
     serial: u64,
     /// Whether the operation came from the previous master. If so, the session may still resend it, even after it was
     /// answered here.
@@ -46,6 +48,7 @@ impl ReplyCache {
         })
     }
 
+    /// Records that an operation waits in the table.
     pub(super) fn queued(&mut self, session: SessionId, op: OpId, lock: LockId, serial: u64) {
         let known = self.sessions.entry(session).or_default();
         let inherited = false;
@@ -59,6 +62,8 @@ impl ReplyCache {
         );
     }
 
+    /// Records that an operation has ended, and caches the reply if the operation came from the previous master. Other
+    /// replies need no cache yet: the stream keeps them until they are acknowledged, and `hand_over` gets the rest.
     pub(super) fn done(&mut self, session: SessionId, op: OpId, answer: &Event) {
         let Some(known) = self.sessions.get_mut(&session) else {
             return;
@@ -133,7 +138,8 @@ impl ReplyCache {
 }
 
 impl SessionReplies {
-    /// Caches a reply. A full cache drops its oldest reply: a session that has sent so many later operations has it.
+    /// Caches a reply. A full cache drops its oldest reply. That is safe, because the server accepts only a limited
+    /// number of operations beyond an unacknowledged reply, so the session must have received that one.
     fn answer(&mut self, op: OpId, answer: Event) {
         self.answered.insert(op, answer);
         if self.answered.len() > ANSWERED_MAX {

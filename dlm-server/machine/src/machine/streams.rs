@@ -32,7 +32,8 @@ pub(super) struct Streams {
     spread_from: Option<SessionId>,
 }
 
-/// The last change of each slot.
+/// The changes of the slot map: the log index of the latest one, and for each slot the index and result of its last
+/// change. A stream lacks the changes whose index is above its `Link::map_index`.
 #[derive(Debug, Default)]
 struct MapNews {
     index: LogIndex,
@@ -46,8 +47,10 @@ struct Link {
     stream: Option<StreamId>,
     /// The number of the last message that was accepted from the session.
     last_number: u64,
+    /// The sequence number of the last event for the session.
     sequence: u64,
-    /// The unacknowledged events, with their sequence numbers.
+    /// The unacknowledged events, oldest first, each with its sequence number and its slot. The first `EVENTS_KEPT_MAX`
+    /// are the *window*: only they may be sent.
     kept: VecDeque<(u64, At, Event)>,
     /// How many of the session's operations wait for a slot to take them.
     held_back: usize,
@@ -74,7 +77,8 @@ pub(super) enum SequenceCheck {
 }
 
 impl Streams {
-    /// Opens a stream unless a newer one exists. `welcome` builds the first message from the last number taken.
+    /// Opens a stream unless a newer one exists, and resends the unacknowledged events. `ours` identifies this server
+    /// process. `welcome` builds the first message from the number of the last message accepted from the session.
     pub(super) fn open(
         &mut self,
         stream: StreamId,
@@ -146,8 +150,8 @@ impl Streams {
         if number != link.last_number + 1 {
             return SequenceCheck::Refused(StreamRefusal::Numbers);
         }
-        // This bounds the session's memory; the next stream's hello acknowledges events and so makes room.
-        // Waiting work counts too, because each item will become an event.
+        // Limit the memory that a session can use. Waiting work counts too, because each item will become an event. The
+        // refusal ends the stream, and the client opens another, whose hello acknowledges events and so makes room.
         if link.kept.len() + link.held_back >= EVENTS_KEPT_MAX {
             return SequenceCheck::Refused(StreamRefusal::Full);
         }
@@ -157,7 +161,7 @@ impl Streams {
         SequenceCheck::Next
     }
 
-    /// Counts the session's waiting work up or down by one.
+    /// Counts the session's waiting work up by one if `more` is set, and otherwise down by one.
     pub(super) fn held_back(&mut self, session: SessionId, more: bool) {
         if let Some(link) = self.sessions.get_mut(&session) {
             link.held_back = if more {

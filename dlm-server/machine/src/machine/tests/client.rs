@@ -33,9 +33,11 @@ pub(super) struct Lock {
     pub(super) name: ResourceName,
     pub(super) held: Option<Mode>,
     pub(super) token: Token,
-    /// The unanswered operation. `serial` is its queue position, and `sent` the epoch in which it was sent.
+    /// The unanswered operation.
     pub(super) pending: Option<(OpId, OperationKind)>,
+    /// The position of `pending` in the resource's queue, once the master has reported it.
     pub(super) serial: Option<u64>,
+    /// The slot's epoch when `pending` was last sent. The epoch rises with each new master, which needs it again.
     sent: Option<Epoch>,
 }
 
@@ -45,8 +47,11 @@ struct Link {
     stream: Option<StreamId>,
     welcomed: bool,
     incarnation: Option<Incarnation>,
+    /// The number of the last message to the server.
     number: u64,
+    /// The sequence number of the last event from the server.
     after: u64,
+    /// The numbered messages. A new stream repeats those that the server has not accepted.
     sent: Vec<(u64, ToServer)>,
     retry: Tick,
 }
@@ -60,7 +65,9 @@ pub(super) struct Client {
     /// If set, the client sends no calls or keepalives.
     pub(super) silent: bool,
     pub(super) spaces: BTreeMap<Name, LockspaceId>,
+    /// Each slot's master, with the log index of the map that named it.
     map: BTreeMap<SlotId, (LogIndex, SlotPlace)>,
+    /// The last epoch of each slot for which the client has sent its claims.
     claimed: BTreeMap<SlotId, Epoch>,
     links: BTreeMap<usize, Link>,
     generation: u64,
@@ -68,16 +75,21 @@ pub(super) struct Client {
     pub(super) locks: BTreeMap<LockId, Lock>,
     /// The unanswered calls, each with the time at which it is repeated.
     wanted: Vec<(CallId, Call, Tick)>,
+    /// The server that gets the next call.
     target: usize,
     calls: u64,
     keepalive: Tick,
     pub(super) answered: Vec<(OpId, Done)>,
+    /// The replies to bulk operations, each with the number of locks removed.
     pub(super) purged: Vec<(OpId, u32)>,
     /// Orphans that an operator purged.
     pub(super) lost_orphans: Vec<LockId>,
+    /// The blocking callbacks received: the lock, and the mode that another client wants.
     pub(super) blocked: Vec<(LockId, Mode)>,
     pub(super) refusals: Vec<CommandRefusal>,
+    /// How many calls were answered with `Done`.
     pub(super) done: u32,
+    /// The reasons with which servers ended streams.
     pub(super) ends: Vec<StreamRefusal>,
     /// The replays that the last keepalive assigned.
     pub(super) replays: Vec<ReplayOrder>,
@@ -317,6 +329,7 @@ impl Client {
         self.sync(world);
     }
 
+    /// Takes over the slots for which `map` is newer than the client's copy.
     fn learn(&mut self, map: SlotMap) {
         for place in map.slots {
             let known = self.map.get(&place.slot).map(|(index, _)| *index);
@@ -410,6 +423,7 @@ impl Client {
         }
     }
 
+    /// Handles the final reply to an operation.
     fn is_done(&mut self, done: Done) {
         let op = done.op;
         if done.lock == UNREADABLE {

@@ -37,6 +37,7 @@ struct Server {
 /// One run of a server's process, from its start until it is killed. A field `life` elsewhere is such a run's number.
 struct Life {
     machine: ServerMachine,
+    /// The writes that the disk has not completed yet.
     writes: VecDeque<Write>,
     ticks_at: Tick,
 }
@@ -110,14 +111,17 @@ pub(super) struct World {
     pub(super) wanted_lease_us: u64,
     /// Whether a fence command is configured.
     pub(super) fences: bool,
+    /// The session of each run of the fence command, whether or not it succeeded.
     pub(super) fenced: Vec<SessionId>,
     /// The session age that was passed to the last fence command.
     pub(super) fenced_age: SessionAge,
     pub(super) fences_fail: bool,
+    /// The log messages so far, each with the server that wrote it.
     pub(super) notices: Vec<(usize, Notice)>,
     /// The operations whose replies were marked as lazy: no client waits for them.
     pub(super) lazy: Vec<dlm_core::OpId>,
     pub(super) answers: Vec<(CallId, CallAnswer)>,
+    /// The results of operators' orders, such as a purge of orphan locks.
     pub(super) ordered: Vec<(OrderId, Ordered)>,
 }
 
@@ -275,6 +279,7 @@ impl World {
         }
     }
 
+    /// Drops all messages between this server and the other servers, until `heal`. Clients still reach it.
     pub(super) fn cut(&mut self, server: usize) {
         for other in 0..self.servers.len() {
             self.cuts.extend([(server, other), (other, server)]);
@@ -293,6 +298,7 @@ impl World {
             .machine
     }
 
+    /// Returns the servers that are running.
     pub(super) fn runs(&self) -> impl Iterator<Item = usize> {
         (0..self.servers.len()).filter(|&server| self.servers[server].life.is_some())
     }
@@ -370,6 +376,7 @@ impl World {
         self.now = until;
     }
 
+    /// Returns whether the server is still in its run number `life`.
     fn is(&self, server: usize, life: u64) -> bool {
         self.servers[server].life.is_some() && self.servers[server].lives == life
     }
@@ -422,6 +429,7 @@ impl World {
         }
     }
 
+    /// Gives a server one input, schedules its next tick, and carries out its outputs.
     pub(super) fn input(&mut self, server: usize, input: Input) {
         let now = self.now;
         let mut out = Vec::new();
@@ -450,6 +458,7 @@ impl World {
         self.act(server, out);
     }
 
+    /// Carries out a server's outputs on the simulated disk and network.
     fn act(&mut self, server: usize, out: Vec<Output>) {
         for output in out {
             self.act_one(server, output);
@@ -515,6 +524,7 @@ impl World {
         }
     }
 
+    /// Returns when the server's disk completes its last pending write.
     fn disk_busy(&self, server: usize) -> Tick {
         let mut disks = self.due.iter().rev().filter_map(|(key, due)| match due {
             Due::Disk { server: one, .. } if *one == server => Some(key.0),
@@ -523,6 +533,7 @@ impl World {
         disks.next().unwrap_or_default()
     }
 
+    /// Sends a message from the server to the client of a stream. `None` breaks the stream.
     fn down(&mut self, stream: StreamId, message: Option<FromServer>) {
         let micros = 100 + self.chance(1_000);
         let wire = self.wires.get_mut(&stream).expect("a stream");
@@ -581,6 +592,7 @@ impl World {
         Some(stream)
     }
 
+    /// Sends a message from the client to the server of a stream.
     pub(super) fn say(&mut self, stream: StreamId, message: ToServer) {
         let micros = 50 + self.chance(500);
         let wire = self.wires.get_mut(&stream).expect("a stream");
