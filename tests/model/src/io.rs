@@ -144,7 +144,9 @@ impl<'a> Turn<'a> {
             && site.glock.state().covers(access.state())
     }
 
-    /// Applies the `PinsUnheld` or `Converts` sabotage if it is enabled, and returns whether it did.
+    /// Injects the bug `PinsUnheld` or `Converts` if it is enabled and applies to this page, and returns whether it
+    /// did. The first pins a cached page without its lock. The second asks for a stronger mode while holding a weaker
+    /// one.
     fn is_pinned_wrongly(&mut self, task: usize, page: (Lock, Access), resident: bool) -> bool {
         let (lock, access) = page;
         match self.setup.sabotage {
@@ -207,9 +209,11 @@ impl<'a> Turn<'a> {
             }
             Action::Prefault { bytes } => self.prefault(task, bytes / PAGE_BYTES),
             Action::Leave(why) => {
+                // `ordered` promises progress, so it must never give up for lack of it.
                 let bad = self.setup.policy == Policy::Ordered
                     && matches!(why, Why::OutOfRounds | Why::Buffered);
                 let task = self.task(task);
+                // Skip the rest of the walk through the buffer. `route` then picks another path.
                 let walk = task.steps.iter().rposition(|&step| step == Step::Walk);
                 task.steps
                     .truncate(walk.expect("a pass has a walk among its steps"));
@@ -232,6 +236,7 @@ impl<'a> Turn<'a> {
         let work = self.direct(task);
         self.clear(task, work.target);
         if work.direction == Direction::Write && self.setup.hole(work.target).is_some() {
+            // Filling a hole needs the lock in EX. Discard the lock set's remaining actions, and report that instead.
             let steps = &mut self.task(task).steps;
             while steps.last().is_some_and(|&step| step != Step::Walk) {
                 steps.pop();
@@ -240,6 +245,7 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Pins the buffer's current page and advances to the next. If a block must be allocated first, schedules that.
     fn pin(&mut self, task: usize) {
         let buffer = self.direct(task).buffer;
         let (lock, access) = buffer[usize::from(self.io(task).at)];
@@ -256,8 +262,10 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Transfers the pinned pages. The task holds all the locks for this, and the node keeps them all until the same
-    /// time.
+    /// Transfers the pinned pages and unpins them.
+    ///
+    /// An I/O needs all its locks at once, so a later one would gain nothing if the node kept only some of them. The
+    /// node therefore keeps them all until one deadline: the earliest at which it has to give up any of them.
     fn submit(&mut self, task: usize) {
         let holds = self.state.tasks[task].holds.iter().enumerate();
         let held = holds.filter(|(_, hold)| matches!(hold, Hold::Held(_)));
@@ -342,10 +350,12 @@ impl Turn<'_> {
                 let own =
                     |(page, _): &(usize, &(Lock, Access))| work.buffer[*page].0 == work.target;
                 let pages = work.buffer.iter().enumerate().filter(own);
+                // The pages that are mapped from the target itself use the bounce buffer in the next pass.
                 io.bounced |= pages.fold(0, |bits, (page, _)| bits | 1 << page);
                 self.task(task).then(&[Step::Pass]);
             }
             Some(Why::OutOfRounds) => {
+                // The policy has used up its retries, so all pages use the bounce buffer.
                 io.bounced = u8::MAX;
                 self.task(task).then(&[Step::Pass]);
             }
@@ -363,6 +373,8 @@ impl Turn<'_> {
 
 /// Schedules buffered I/O for the pages from `first` on. User memory is touched with no other lock held. At the end,
 /// the file's page is written back and dropped, as after direct I/O.
+///
+/// `before` puts steps ahead of those already scheduled, so the code below lists them from last to first.
 fn buffered(work: &Direct<'_>, first: u8, before: &mut dyn FnMut(&[Step])) {
     let (lock, release) = (work.target, Release::Normal);
     before(&[

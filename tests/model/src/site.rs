@@ -1,8 +1,13 @@
-//! A *site* in the model checker for direct I/O is one node's side of one lock: the real glock (cached cluster lock),
-//! the page that it protects, and the messages in transit. Before a glock gives up a mode, its *hooks* write back and
-//! invalidate the page. Its timer ends the minimum hold time, or its *patience* in waiting for a first grant.
+//! One node's side of one cluster lock, called a *site*, in the model checker for direct I/O. A site has the real glock
+//! (the state machine that caches the lock on a node), the page that it protects, and the messages in transit. A file
+//! has only one page, because more would repeat the same behaviour under the same lock.
 //!
-//! Each file has one page. More pages would only repeat the same behaviour under the same lock.
+//! If another node wants the lock, the glock gets a *demand* to give up its mode. It may put that off for a minimum
+//! hold time, so that its own node gets to use the page. Then it runs its *hooks*, which write back and invalidate the
+//! page.
+//!
+//! States that differ only in the time must compare equal, or the search would never end. So the model passes the same
+//! time, `NOW`, to every step of the glock. Time passes only in `Site::timer`, which then turns the clock back.
 
 use std::collections::VecDeque;
 
@@ -16,10 +21,9 @@ use glock_core::{
 
 use crate::master::News;
 
-/// The minimum hold time, in ticks. A glock's clock is frozen between two of its timers, so one tick represents any
-/// duration.
+/// The minimum hold time, in ticks. Only the order of events matters to the model, so one tick stands for any duration.
 const HOLD: u64 = 1;
-/// The frozen clock's value. It leaves room for an earlier state change whose hold time has expired.
+/// The time of every step. It is above zero so that the glock can record a state change as a full hold time ago.
 const NOW: Tick = Tick(HOLD);
 
 /// The glock's answer to a task: a grant, or the reason for the failure.
@@ -34,7 +38,7 @@ pub(crate) struct Site {
     pub(crate) dirty: bool,
     /// How many times direct I/O has pinned the page.
     pub(crate) pins: u8,
-    /// Whether the glock's timer is running.
+    /// Whether the glock has set a timer for the end of a hold time.
     armed: bool,
     /// Messages to the lock manager.
     pub(crate) up: VecDeque<Message>,
@@ -69,18 +73,23 @@ impl Site {
         self.step_at(NOW, input, answers);
     }
 
-    /// Returns until when the lock is usable by an operation that also needs other locks.
+    /// Returns the time until which this node could keep the lock if another node wants it. A direct I/O that holds
+    /// several locks keeps them all until the earliest of these times, since it has no use for only some of them.
     pub(crate) fn useful_until(&self) -> Tick {
         self.glock.useful_until(NOW)
     }
 
-    /// Keeps the glock for one more tick, which delays another node by at most two. The caller must have a holder.
+    /// Keeps the glock for one tick from now, in case another local operation follows. Each such operation may call
+    /// this again, so a limit of two ticks bounds another node's total wait. The caller must hold the lock.
     pub(crate) fn linger(&mut self, answers: &mut Vec<HolderResult>) {
         self.glock.linger(NOW, HOLD, 2 * HOLD);
         self.step(Input::Timer, answers);
     }
 
-    /// Fires the glock's timer.
+    /// Fires the glock's timer: steps the glock at the deadline, and then shifts its stored times back to `NOW`.
+    ///
+    /// If the glock is waiting for its first grant, the deadline is the timeout of that wait (its *patience*).
+    /// Otherwise it is the end of the hold time.
     pub(crate) fn timer(&mut self, answers: &mut Vec<HolderResult>) {
         let patience = self.glock.patience_ends();
         self.armed &= patience.is_some();
@@ -100,13 +109,14 @@ impl Site {
                 Output::Failed { holder, why } => answers.push((holder, Err(why))),
                 // The glock's phase already records which hook is running.
                 Output::Sync | Output::Invalidate { .. } => {}
-                // As on a real node, only pages are read in, and only on demand.
+                // The glock asks its user to read in the protected object. There is nothing to read yet: the model has
+                // no inode to load, and as on a real node, the page is read only when a task touches it.
                 Output::Instantiate => {
                     let done = Input::Instantiated { ok: true };
                     self.glock.step(now, done, &mut outputs);
                 }
                 Output::Dlm(message) => self.up.push_back(anonymous(message)),
-                // `World::time_passes` decides separately whether the patience timer expires.
+                // Only a hold time sets `armed`. `World::time_passes` decides when a wait for a first grant times out.
                 Output::ArmTimer { at } => self.armed |= self.glock.patience_ends() != Some(at),
             }
         }
@@ -130,7 +140,8 @@ impl Site {
         self.step(input, answers);
     }
 
-    /// Returns whether the timer is running and a demotion is waiting for it.
+    /// Returns whether another node's demand waits for the timer. A demand that is already due waits for the timer only
+    /// if no task holds the lock; otherwise it waits for that task.
     pub(crate) fn waits_for_time(&self) -> bool {
         let held = || self.glock.holders().any(|holder| holder.granted);
         let delayed = |demand: Demand| !demand.is_due(NOW) || !held();
@@ -153,7 +164,7 @@ impl Site {
         }
     }
 
-    /// Completes the running hook.
+    /// Completes the running hook. `keeps_pages` injects a bug: the invalidation leaves the page cached.
     pub(crate) fn hook_done(&mut self, keeps_pages: bool, answers: &mut Vec<HolderResult>) {
         self.dirty = false;
         if self.invalidating().is_some() && !keeps_pages {
@@ -176,8 +187,8 @@ impl Site {
         }
     }
 
-    /// Returns the state that the cached page requires. This comes from the page, because the glock's own state is only
-    /// what the lock manager last confirmed.
+    /// Returns the lock state that the page needs: SH if it is cached, and EX if it is dirty. The checker compares this
+    /// with the mode that the lock manager has granted.
     pub(crate) fn caches(&self) -> State {
         match (self.resident, self.dirty) {
             (false, _) => State::Un,

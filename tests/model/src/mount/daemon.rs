@@ -1,14 +1,17 @@
-//! One node's FUSE mount in the model checker for page cache coherence: the kernel, its programs, and a *driver* (the
-//! daemon's code) around the real state machine [`KernelCache`]. The driver follows `pages.rs` and `direct.rs` of
-//! `fs-node/src/filesystem/mount/`.
+//! One node's FUSE mount in the model checker for page cache coherence: the kernel, its programs, and the *driver*,
+//! which is the daemon's code around the real state machine [`KernelCache`]. The driver follows `pages.rs` and
+//! `direct.rs` of `fs-node/src/filesystem/mount/`. The file's contents are *cells* of half a page each.
 //!
-//! The file's cluster lock is its *glock*. While the kernel may cache pages, the daemon keeps the glock in some state:
-//! that is the *loan*. If another node wants the lock, a *recall* invalidates the pages in rounds, the *passes*, and
-//! ends the loan. A write is *suspect* if a cached page may lack its bytes. A *repair* then invalidates that page, and
-//! until it ends, a *patch* corrects the page's write-backs. A *bypass* is direct I/O that needs no loan.
+//! Programs use cached pages without asking the daemon. So while the kernel may have pages, the daemon keeps the file's
+//! cluster lock (*glock*): it *lends* the lock to the kernel. If another node wants the lock, the glock *recalls* this
+//! loan, and the daemon invalidates the pages in one or more *passes* before it lets go.
 //!
-//! A node *pauses* while its lease has run out but its session may still resume. A *sweep* then invalidates its pages.
-//! The node is *lost* once its session has ended. A *cell* is half a page, the unit of the file's contents.
+//! The kernel may drop and reread a page while a write to it is on its way, so that the page lacks the write's bytes.
+//! Such a write is *suspect*, and the daemon invalidates the page after it (a *repair*). Until then, a write-back of
+//! the page would undo the write, so the daemon *patches* the write-back's data.
+//!
+//! A node *pauses* while its lease has run out but its session may still resume. It may lose the lock unnoticed, so it
+//! invalidates its pages (a *sweep*) and holds new requests back. The node is *lost* once its session has ended.
 
 use std::ops::Range;
 
@@ -41,7 +44,7 @@ pub enum Sabotage {
     EarlyClose,
     /// Hides from the state machine that a write appends.
     HiddenAppend,
-    /// Reports a resize as a request that no invalidation waits for.
+    /// Reports a resize as a plain write, so the state machine does not know that it can block an invalidation.
     HiddenResize,
     /// Hides direct I/O from the state machine.
     HiddenBypass,
@@ -59,7 +62,7 @@ pub enum Sabotage {
     HiddenKill,
     /// Lets a truncation wait through a pause, even if it blocks a sweep.
     KeptTruncation,
-    /// Holds requests back only until the pause ends, and not until the write-backs are applied.
+    /// Lets direct I/O and opens proceed as soon as a pause ends, before the write-backs from the pause are applied.
     ShortHold,
 }
 
@@ -106,8 +109,8 @@ impl Call {
     }
 }
 
-/// Work that needs a holder of the glock. A job without a request fetches the size for its program. A job with neither
-/// a request nor a program acquires the glock for the loan.
+/// Work that the daemon does under the glock, usually for the request in `sent`. A job that has only a `program`
+/// fetches the file's size for that program. A job without either acquires the glock for the loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Job {
     id: u64,
@@ -116,11 +119,11 @@ struct Job {
     is_suspect: bool,
     /// Whether the glock has granted or failed its holder.
     is_ready: bool,
-    /// The holder that direct I/O has yet to request. No loan covers it, so other requests may overtake it.
+    /// For direct I/O: how the job will request the glock. That is a separate step, so other requests may overtake it.
     unasked: Option<(State, HolderFlags)>,
     /// Whether the request arrived during the current pause.
     is_held_back: bool,
-    /// Whether the kernel got its answer early, in a pause.
+    /// Whether the kernel already has its answer: in a pause, write-backs are acknowledged and other requests may fail.
     is_answered: bool,
 }
 
@@ -208,7 +211,8 @@ impl Mount {
         self.is_recall_due = true;
     }
 
-    /// Cuts the node off from the file. The state machine learns of the loss in a later step.
+    /// Cuts the node off from the file. Its unsaved data may never arrive, so the checker accepts the stored values
+    /// again (`forgive`). The state machine learns of the loss in a later step.
     pub fn lose(&mut self, file: &mut File) {
         if std::mem::replace(&mut self.is_lost, true) {
             return;
@@ -295,7 +299,8 @@ impl Mount {
             Step::Invalidate(at) if self.kernel.invalidations[usize::from(at)].pages != 0 => {
                 return self.kernel.invalidate(at.into());
             }
-            // The invalidation has overtaken write-backs, and waits until the daemon has applied them.
+            // Linux 6.1 drops pages without waiting for their write-backs, so the driver waits until it has applied
+            // them. In a pause it cannot apply any, so it tells the state machine that only this wait remains.
             Step::Invalidate(at)
                 if self.is_paused && self.kernel.linux == Linux::V6_1 && self.cache.is_saving() =>
             {
@@ -346,8 +351,8 @@ impl Mount {
         })
     }
 
-    /// Checks a paused node whose driver has nothing left to do. Returns the truncation that its driver must first
-    /// fail, if any.
+    /// Checks that a paused node whose driver has nothing left to do has no page cached. The exception is a sweep that
+    /// waits for a write-back which a truncation holds back. Returns that truncation's job, which the driver must fail.
     pub(super) fn check_settled(&self, file: &mut File) -> Option<u8> {
         // A write that has filled a page may wait for the next page before the kernel sends it. The filled page holds
         // only that write's bytes, so it is not stale.
@@ -405,7 +410,8 @@ impl Mount {
         self.tell(now, Input::Timer, file);
     }
 
-    /// Returns whether the driver would hold a program's next request back before it reaches the state machine.
+    /// Returns whether the driver delays a program's next call. An open, close, `stat` or asynchronous direct I/O waits
+    /// until the pause has ended and the jobs that were answered early are done, so that it sees their effects.
     fn holds(&self, program: &Program) -> bool {
         let is_applied =
             self.has(Sabotage::ShortHold) || self.jobs.iter().all(|job| !job.is_answered);
@@ -416,6 +422,7 @@ impl Mount {
         is_outside && !program.is_in_call() && (self.is_paused || !is_applied)
     }
 
+    /// Acknowledges write-backs without applying them, so that a sweep does not wait for the paused volume.
     fn answer_write_backs(&mut self) {
         for job in &mut self.jobs {
             if let Some(sent) = &job.sent
@@ -447,6 +454,7 @@ impl Mount {
         let mut running = self.kernel.invalidations.iter();
         let is_zeroing = self.kernel.linux == Linux::V6_17
             && self.kernel.pages.iter().any(|page| page.is_saving);
+        // A load may see stale bytes during a repair, or zeros that Linux 6.17 has put into a page that it writes back.
         let is_excused = self.is_lenient
             && matches!(self.programs[at].op()?, Op::Load(_) | Op::LoadAhead(_))
             && (is_zeroing || running.any(|one| one.purpose != Purpose::Pass));
@@ -516,6 +524,7 @@ impl Mount {
         Input::Arrived(Request { id, kind, bytes })
     }
 
+    /// Steps the state machine, and carries out its outputs.
     fn tell(&mut self, now: Tick, input: Input, file: &mut File) {
         let (mut outputs, mut ended) = (Vec::new(), Vec::new());
         if self.is_paused {
@@ -601,7 +610,7 @@ impl Mount {
         self.calls.push(Call::Hold(HolderId(id), state, flags));
     }
 
-    /// Begins direct I/O. A read needs the state machine only if the kernel has not written its page back.
+    /// Begins direct I/O that needs no loan. A read skips the state machine if the kernel has written its page back.
     fn bypass(&mut self, sent: Sent, program: usize) -> Input {
         let bytes = offset(sent.cells.start)..offset(sent.cells.end);
         let is_flushed = sent.kind == Kind::Read && self.kernel.linux != Linux::V6_1;

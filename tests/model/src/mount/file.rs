@@ -1,7 +1,9 @@
 //! The stored file in the model checker for page cache coherence under the FUSE mounts of several nodes, and the checks
-//! on the values that programs see in it. A page has two *cells*, each with one value. While a kernel may cache pages,
-//! its FUSE daemon keeps the file's cluster lock (*glock*) in some state: the *loan*. A *recall* ends the loan for
-//! another node. A node is *paused* while it has no lease, and *lost* once its session ends.
+//! on the values that programs see in it. A page has two *cells*, each with one value. A program must see a cell's
+//! latest value. If operations overlap in time, several values are possible, so the checker keeps a set for each cell.
+//!
+//! While a kernel may cache pages, its FUSE daemon keeps the file's cluster lock (*glock*): that is the *loan*. A
+//! *recall* ends the loan for another node. A node is *paused* while it has no lease, and *lost* once its session ends.
 
 use std::ops::Range;
 
@@ -50,13 +52,17 @@ pub enum Broken {
     Glock(&'static str),
 }
 
-/// The values that a cell may have, as sets of bits. Stores and writes during a write may take effect in any order.
+/// The values that a program may see in a cell. In each set, bit `n` stands for the value `n`.
+///
+/// A store through a mapping takes effect at once, but a `write` call does so at some time before it returns. So while
+/// writes are running, their values and those of any stores meanwhile may take effect in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Allowed {
     /// The values that are allowed regardless of running writes.
     settled: u64,
     /// The values of the running writes, and of the stores that overlap them.
     racing: u64,
+    /// How many writes of the cell are running.
     writes: u8,
     /// The cell's values since the first of the running direct reads began. `reads` counts those reads.
     recent: u64,
@@ -104,7 +110,8 @@ impl File {
         }
     }
 
-    /// Checks a loaded value. The first load after a race decides the race's outcome for all later loads.
+    /// Checks a loaded value. Once racing writes have ended, any of their values may have won. The first load shows
+    /// which one did, and later loads must agree with it.
     pub(super) fn loaded(&mut self, cell: usize, value: u8) {
         let allowed = self.allowed[cell];
         let is_allowed = (allowed.settled | allowed.racing) & (1 << value) != 0;
@@ -114,6 +121,7 @@ impl File {
         }
     }
 
+    /// Records a new value. It replaces the allowed ones, or joins them if a write is running.
     pub(super) const fn stored(&mut self, cell: usize, value: u8) {
         let allowed = &mut self.allowed[cell];
         if allowed.reads > 0 {
@@ -125,6 +133,7 @@ impl File {
         }
     }
 
+    /// Begins a direct read, which may return any value that the cell is allowed to have before the read ends.
     pub(super) const fn begin_read(&mut self, cell: usize) {
         let allowed = &mut self.allowed[cell];
         allowed.recent |= allowed.settled | allowed.racing;
@@ -153,7 +162,7 @@ impl File {
         }
     }
 
-    /// Allows the stored value again, because a lost node never writes its dirty pages back.
+    /// Allows the value on the volume again. A lost node never writes its dirty pages back, so its newer stores vanish.
     pub(super) const fn forgive(&mut self, cell: usize) {
         let allowed = &mut self.allowed[cell];
         allowed.settled |= 1 << self.cells[cell];

@@ -49,7 +49,7 @@ pub(super) struct Page {
     pub(super) carries_write: bool,
     /// The running write waits for this page's write-back, which was under way when it copied.
     pub(super) delays_write: bool,
-    /// The running write has made the page valid without asking the daemon.
+    /// The running write has overwritten the whole page, which made it valid without a read request to the daemon.
     pub(super) is_unasked: bool,
 }
 
@@ -122,7 +122,8 @@ impl Kernel {
         }
     }
 
-    /// Copies a write's cells of one page. Returns whether the page stays locked until the answer.
+    /// Copies the part of a write that lies in one page. An uncached page becomes valid only if the write covers it
+    /// all. Otherwise the page stays locked until the daemon answers. Returns whether it does.
     pub(super) fn copy(&mut self, kind: Kind, cells: Range<usize>, value: u8) -> Option<bool> {
         let page = &mut self.pages[cells.start / 2];
         only_if(!page.is_locked)?;
@@ -140,11 +141,13 @@ impl Kernel {
         Some(page.is_locked)
     }
 
+    /// Returns the write's request, once the earlier write-backs of its pages are answered.
     pub(super) fn send_write(&mut self) -> Option<Sent> {
         only_if(self.pages.iter().all(|page| !page.delays_write))?;
         self.write.take()
     }
 
+    /// Applies the answer to a write, and unlocks the page `locked`. A failed write leaves its pages invalid.
     pub(super) fn end_write(&mut self, locked: Option<usize>, is_ok: bool) {
         for (index, page) in self.pages.iter_mut().enumerate() {
             page.is_valid &= is_ok || !page.carries_write;
@@ -169,6 +172,7 @@ impl Kernel {
         Some(())
     }
 
+    /// Sends the part of a write-back that lies within the size, unless a running truncation holds it back.
     pub(super) fn write_back(&mut self, mut sent: Sent) {
         sent.cells.end = sent.cells.end.min(self.size);
         match &mut self.held {
@@ -178,6 +182,7 @@ impl Kernel {
         }
     }
 
+    /// Applies the answer to a write-back.
     pub(super) const fn saved(&mut self, cells: &Range<usize>) {
         let page = &mut self.pages[cells.start / 2];
         (page.is_saving, page.delays_write) = (false, false);
@@ -189,7 +194,8 @@ impl Kernel {
         self.queue.sort_by_key(|sent| sent.cells.start);
     }
 
-    /// Hands a queued request to the daemon.
+    /// Hands a queued request to the daemon. A read waits for the write-backs of its pages. Newer kernels do not copy a
+    /// page for write-back, so the daemon gets the bytes that the page has now.
     pub(super) fn receive(&mut self, at: usize) -> Option<Sent> {
         let sent = &self.queue[at];
         let mut pages = self.pages[pages_of(&sent.cells)].iter();
@@ -201,7 +207,8 @@ impl Kernel {
         Some(sent)
     }
 
-    /// Takes an invalidation one step further with its next page.
+    /// Tries to drop an invalidation's next page. If the page must be written back first, locks it, and drops it in a
+    /// later call once the write-back is answered.
     pub(super) fn invalidate(&mut self, at: usize) -> Option<()> {
         let index = self.invalidations[at].pages.trailing_zeros() as usize;
         let page = self.pages[index];

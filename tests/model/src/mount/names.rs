@@ -1,17 +1,19 @@
-//! A model of the names in two directories under the FUSE mounts of two nodes. It checks that no stale name is used.
+//! A model that checks that no system call uses a stale cached name (dentry), in two directories on two FUSE mounts.
 //!
-//! [`KernelNames`] (the *machine*, which the daemon's *driver* steps), the glocks (cluster locks) and the lock table
-//! are the real ones. The daemon has two threads for requests, and knows a caller only by its requests. The kernel
-//! checks a directory's permissions (a *search*) before it uses a name there, and again under the directory's lock
-//! before it changes one. The search waits while a *check* finds the stale names and a *sweep* drops them. A *stand-in*
-//! is an inode's attributes under another number, so that a rename does not find one inode under both names. A thread
-//! applies the daemon's answer at any later step to the entry that it asked about, even if a rename has since moved it.
+//! Before the kernel uses a name, it checks the directory's permissions (a *search*), and again under the directory's
+//! lock before it changes one. A node that gives up a directory's cluster lock (*glock*) drops these permissions from
+//! the kernel, so the next search asks the daemon. That request waits while the daemon finds the stale names (a
+//! *check*) and drops them (a *sweep*). The real [`KernelNames`], here the *machine*, decides all this.
 //!
-//! # Abstractions
+//! A rename does nothing if it finds one inode under both names, as it can if another node renames between its lookups.
+//! So a lookup may get a *stand-in*: the inode's attributes under another inode number.
 //!
-//! A name's *lifetime* (entry timeout) is one tick of a node's clock, which may tick at any moment. The driver caches
-//! every name that the machine allows, whereas the real one declines some. Files have no glock and one name, and no
-//! rename is an exchange. No program changes a name with a mount on it.
+//! The daemon, or *driver*, has two threads for requests, and knows a caller only by its requests. A thread applies an
+//! answer at any later step to the entry that it asked about, even if a rename has since moved that entry.
+//!
+//! The glocks and the lock table are real. A name's *lifetime* (entry timeout) is one tick of a clock that may tick at
+//! any moment. Unlike the real driver, this one caches every name that the machine allows. Files have no glock and one
+//! name, no rename is an exchange, and no program changes a name with a mount on it.
 
 use std::mem::take;
 
@@ -46,7 +48,6 @@ fn place(name: Name) -> Place<'static> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     Stat(Name),
-    /// Mounts something on the name.
     Mount(Name),
     Unlink(Name),
     Rename(Name, Name),
@@ -85,7 +86,7 @@ pub struct Scene {
     pub has_ids: [bool; 2],
     /// Whether replies and callbacks take time to reach a glock.
     pub is_remote: bool,
-    /// Whether a directory has a hold time after each change.
+    /// Whether a node keeps a directory's glock for a while after each change, even if the other node wants it.
     pub lingers: bool,
     pub sabotage: Option<Sabotage>,
 }
@@ -138,10 +139,10 @@ struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
     entries: Vec<Entry>,
-    /// For each directory, whether the kernel has its attributes.
+    /// For each directory, whether the kernel has its attributes, which include its permissions.
     has_attributes: [bool; 2],
     machine: KernelNames,
-    /// For each directory, the names that its sweep has yet to drop. A final `None` makes an empty sweep take the lock.
+    /// Per directory, the names that its sweep has yet to drop. A final `None` makes an empty sweep take the lock too.
     sweeps: [Option<Vec<Option<Name>>>; 2],
 }
 
@@ -156,7 +157,7 @@ impl Node {
 enum Work {
     /// Answers with a directory's attributes. The flag is set once the request has waited for the machine.
     Search(usize, bool),
-    /// Looks a name up. The bits are the directories for which the request has already waited.
+    /// Looks a name up. The `u8` has a bit for each directory whose sweep the request has already waited for.
     LookUp(Name, u8),
     /// Unlinks the first name, or renames it to the second.
     Change(Name, Option<Name>),
@@ -165,7 +166,6 @@ enum Work {
 }
 
 impl Work {
-    /// Lists the directories that the work needs, in lock order.
     fn directories(self) -> std::ops::RangeInclusive<usize> {
         match self {
             Self::Search(directory, _) | Self::Check(directory) => directory..=directory,
@@ -182,7 +182,6 @@ impl Work {
 enum Step {
     /// Begins a call whose result for this name is checked.
     Begin(Name),
-    /// Checks a directory's permissions.
     Search(usize),
     /// Takes the kernel's lock on the directories of this change, for writing.
     Lock(Work),
@@ -193,11 +192,13 @@ enum Step {
     },
     /// Ends a change without a request if the source is missing, or is the target.
     Decide(Work),
+    /// Gets a daemon thread for a request. `Hold` then requests a directory's glock, and `Serve` does the work.
     Take(Work),
     Hold(usize, State),
     Serve(Work),
     /// Waits until the machine releases the request.
     Parked(Work),
+    /// This step and the next two apply the daemon's answer to the kernel's cache.
     ApplyAttributes(usize),
     Apply {
         name: Name,
@@ -225,6 +226,7 @@ struct Thread {
     source: Option<usize>,
     /// The directory whose attributes the thread has requested, unless they were dropped since.
     asks: Option<usize>,
+    /// Whether its request occupies one of the daemon's threads.
     has_thread: bool,
     /// The name that its call checks, with a bit for each inode that the call may find there. Bit 7 means no inode.
     allowed: Option<(Name, u8)>,
@@ -303,7 +305,7 @@ enum Action {
 /// A state of the model: the two nodes and the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Pair {
-    /// Each name's inode.
+    /// Each name's inode on the volume.
     stored: [Option<u8>; 6],
     nodes: [Shared<Node>; 2],
     threads: Vec<Thread>,
@@ -314,7 +316,6 @@ struct Pair {
     fault: Option<Fault>,
 }
 
-/// The kernel's steps, and the checks on the results of calls.
 impl Pair {
     fn threads_of(&self, node: usize) -> impl Iterator<Item = &Thread> {
         self.threads.iter().filter(move |it| it.node == node)
@@ -366,6 +367,7 @@ impl Pair {
         Some(())
     }
 
+    /// Applies a lookup's answer: adds a new entry, renews a matching one, or drops a wrong one and looks up again.
     fn apply(&mut self, id: usize, name: Name, found: Option<Entry>) {
         let thread = &mut self.threads[id];
         let (node, entries) = (thread.node, &mut self.nodes[thread.node].edit().entries);
@@ -476,7 +478,6 @@ impl Pair {
     }
 }
 
-/// The daemon's steps.
 impl Pair {
     fn asker(&self, id: usize) -> Option<Asker> {
         let (thread, request) = (id as u32, 0);
@@ -534,7 +535,6 @@ impl Pair {
         let doubt = machine.doubt(place(name), address);
         let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoStandIn));
         if let Some(directory) = doubt.filter(|it| waited >> it & 1 == 0) {
-            // The request keeps its daemon thread during this wait.
             self.threads[id].has_thread = true;
             let work = Work::LookUp(name, waited | 1 << directory);
             return self.park(id, work, directory as usize, Need::Move);
@@ -560,6 +560,7 @@ impl Pair {
         self.threads[id].then(&[Step::Apply { name, found }]);
     }
 
+    /// Changes a name on the volume. Running calls for that name may then find either the old inode or the new one.
     fn store(&mut self, id: usize, name: Name, inode: Option<u8>) {
         let old = std::mem::replace(&mut self.stored[usize::from(name)], inode);
         self.threads[id].replaced.push((name, old));

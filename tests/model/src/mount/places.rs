@@ -2,13 +2,17 @@
 //! kernel follows the moves, and that no call fails with a needless `ESTALE`.
 //!
 //! The kernel has a lock for each parent, and one for all renames between parents. If a lookup finds a directory under
-//! a new parent, the kernel moves it only if it gets the old parent's lock and the rename lock without waiting.
-//! Otherwise the lookup gives `ESTALE`. A thread applies the daemon's answer at any later step.
+//! a new parent, the kernel moves its cached entry only if it gets the old parent's lock and the rename lock without
+//! waiting. Otherwise the lookup gives `ESTALE`, and the system call starts over once. A thread applies the daemon's
+//! answer at any later step.
 //!
-//! [`KernelPlaces`] (the *machine*, which the daemon's *driver* steps) is the real one. It starts a *fetch*: a daemon
-//! thread looks up the new name until the kernel has moved the directory. Meanwhile a lookup may get a *stand-in*, the
-//! directory's attributes under another inode number. A rename is *blind* if the kernel may have moved a stand-in or a
-//! replaced directory. A *search* is the kernel's permission check of a parent before a lookup.
+//! The second attempt could fail on the same locks. So the daemon, or *driver*, starts a *fetch*: one of its own
+//! threads looks up the new name until the kernel has moved the entry. The second attempt begins with a permission
+//! check of the parent (a *search*), and the daemon delays that until the fetch has ended. The real [`KernelPlaces`],
+//! here the *machine*, decides when to fetch.
+//!
+//! If the new parent stays locked, as it does inside a rename, the fetch cannot run. The lookup then gets a *stand-in*:
+//! the directory's attributes under another inode number, for which the kernel has no entry to move.
 //!
 //! # Abstractions
 //!
@@ -102,6 +106,7 @@ enum Step {
     /// Checks the parents' permissions.
     Search,
     Lock,
+    /// Sends the lookup to the daemon. The value says whether a fetch could lock the parent, if one has tried yet.
     Ask(Probe),
     /// Waits until the fetch with this thread index has got the parent's lock, or is blocked on it.
     Probe(usize),
@@ -123,9 +128,12 @@ struct Thread {
     ops: Vec<Op>,
     step: Step,
     is_fetch: bool,
-    /// Whether a fetch has got the parent's lock once. `blind_renames` is the machine's count before its lookup.
+    /// Whether a fetch has got the parent's lock once.
     has_arrived: bool,
+    /// The machine's count of *blind* renames before this thread's lookup. In those, the kernel may have moved a
+    /// stand-in or a replaced directory instead of the real one. If the count changes during a fetch, it starts over.
     blind_renames: u64,
+    /// Whether the call has had its one restart, so that the next `ESTALE` reaches the program.
     is_retry: bool,
     /// Whether a name has changed during the call. The call may then get `ESTALE` twice.
     has_raced: bool,
@@ -153,6 +161,7 @@ impl Thread {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
+    /// The number of the directory that each name refers to on the volume.
     stored: [Option<u64>; 4],
     /// Each directory's name in the kernel's cache.
     places: Vec<Name>,
@@ -198,6 +207,7 @@ impl Node {
         }
     }
 
+    /// Lists the running calls that hold this parent's lock.
     fn holders(&self, directory: u64) -> impl Iterator<Item = Op> {
         let all = self.threads.iter().filter_map(Thread::locked);
         all.filter(move |op| op.names().map(parent).contains(&directory))
@@ -307,6 +317,8 @@ impl Node {
         }
     }
 
+    /// Applies a lookup's answer, and returns the thread's next step. `found` is `None` for a stand-in. `moves` says
+    /// whether the kernel has the directory under another name, and so has to move its entry.
     fn apply(&mut self, id: usize, op: Op, found: Option<u64>, moves: bool) -> Step {
         let moved = found.filter(|_| moves);
         let here = parent(op.names()[0]);

@@ -58,10 +58,15 @@ pub(super) enum Asks {
 enum Stage {
     #[default]
     Begins,
+    /// A write copies its next page. A synchronous direct write drops the cached pages instead.
     Copies,
+    /// The request is ready to be sent.
     Sends,
+    /// The program waits for the daemon's answer.
     Waits,
+    /// A truncation has its answer, and has yet to drop the cached data beyond the size.
     Truncates,
+    /// A direct write has its last answer, and has yet to drop the cached pages.
     Completes,
 }
 
@@ -139,6 +144,7 @@ impl Program {
         }
     }
 
+    /// Loads or stores through the mapping. If the page is missing, only starts its read; a later step tries again.
     fn touch(
         &mut self,
         cell: usize,
@@ -173,6 +179,7 @@ impl Program {
         Some(self.finish(Asks::Nothing))
     }
 
+    /// Takes a step of a buffered write: copies one page, or sends the pages copied so far.
     fn write(
         &mut self,
         cells: Range<usize>,
@@ -279,6 +286,8 @@ impl Program {
         Some(self.ask(Asks::Direct(Sent::new(Kind::Read, cell..cell + 1))))
     }
 
+    /// Takes a step of a truncation. The kernel holds new write-backs back (`held`), waits for the running ones, and
+    /// sends the request. After the answer it sends the held write-backs, and then drops the data beyond the size.
     fn truncate(&mut self, size: usize, kernel: &mut Kernel) -> Option<Asks> {
         match (self.stage, &kernel.held) {
             (Stage::Begins, _) => {

@@ -1,14 +1,16 @@
 //! The model checker for page cache coherence: explores every state that programs on one file can reach under the FUSE
 //! mounts of two nodes. A *scene* is one set of programs and settings, and a *cell* is half a page.
 //!
-//! While a kernel may cache pages, its daemon keeps the file's cluster lock (*glock*, in a `Site`): that is the *loan*.
-//! If the other node wants the lock, a *recall* invalidates the pages in rounds, the *passes*. A *repair* invalidates a
-//! page that may lack a write's bytes. In an *outage* a node *pauses*: it has no lease, but its session may still
-//! resume.
+//! While a kernel may cache pages, its daemon keeps the file's cluster lock (the *glock*, held in a `Site`). That is
+//! the *loan*. If the other node wants the lock, the daemon *recalls* the loan: it invalidates the pages in one or more
+//! passes. The daemon also invalidates a page that may lack a write's bytes, which is called a *repair*.
 //!
-//! The clock stays at zero, and a timer is either short or long. A short timer expires at any moment, a long one only
-//! if nothing else can happen on its node. `Timing::stall_max` never expires, which shows that no known wait needs it.
-//! A glock's hooks and its messages to the lock table take no time.
+//! Node 0 can have an *outage*: it has no lease, and pauses until its session resumes or is declared dead.
+//!
+//! States must not differ only in the time, so the clock stays at zero, and a timer is either short or long. A short
+//! timer expires at any moment, a long one only if nothing else can happen on its node. `Timing::stall_max` is the
+//! daemon's last resort against deadlocks. Here it never expires, so a deadlock that only it would end is reported. A
+//! glock's write-back and invalidation hooks, and its messages to the lock table, take no time.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -45,8 +47,8 @@ pub struct Scene {
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
     pub linux: Linux,
-    /// Whether `Timing::hold` and `Timing::settle` are above zero: a loan's hold time, and the delay between two
-    /// passes.
+    /// Whether a loan has a minimum duration (`Timing::hold`), and a recall waits between its passes
+    /// (`Timing::settle`). This has nothing to do with the pause of an outage.
     pub pauses: bool,
     /// Whether replies and callbacks take time to reach the glock. A recall always takes time to reach the daemon.
     pub is_remote: bool,
@@ -121,10 +123,13 @@ enum Action {
     /// The lock table's next message reaches the glock.
     Hear,
     Timer,
+    /// Ends node 0's session.
     Lose,
     Pause,
     Resume,
+    /// Kills the program that waits for the daemon's job with this index.
     Kill(u8),
+    /// Fails the truncation with this job index, because it keeps a paused node from dropping its pages.
     FailTruncation(u8),
     /// Gives the paused node's lock away.
     DeclareDead,
@@ -133,6 +138,7 @@ enum Action {
     Stay,
 }
 
+/// A state of the model: the two nodes, the lock table (`master`) and the stored file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Pair {
     mounts: [Shared<Mount>; 2],
@@ -216,6 +222,7 @@ impl<'a> Search<'a> {
         self.at_master(pair, node, up.into_iter().filter(|_| is_heard));
     }
 
+    /// Passes a node's messages to the lock table, and queues the table's messages for the nodes that are still alive.
     fn at_master(&self, pair: &mut Pair, node: usize, up: impl IntoIterator<Item = Message>) {
         for message in up {
             let (master, news) = self.masters.step(pair.master, node, message);
@@ -280,7 +287,8 @@ fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
 /// Lists the actions that begin, end or depend on a pause of node 0, and checks the node if its daemon has nothing left
 /// to do.
 ///
-/// A dead node learns of its death only once nothing else can happen, so that the other node has changed the file.
+/// A node that was declared dead learns of it only once nothing else can happen (`is_stuck`). That is the worst case:
+/// the other node has then made all its changes to the file.
 fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> Vec<Action> {
     let mount = &pair.mounts[0];
     if !mount.is_paused {
@@ -364,6 +372,7 @@ impl Model for Search<'_> {
                 Action::Hear | Action::Mount(Step::Work(_) | Step::Recall)
             )
         };
+        // If no action is possible, this is a final state: all work must be done, and the stored values must be right.
         let may_go_on = pair.mounts[0].is_paused || actions.iter().any(never_waits);
         if !may_go_on && self.advance(pair, actions).is_none() {
             for (mount, site) in pair.mounts.iter().zip(&pair.sites) {

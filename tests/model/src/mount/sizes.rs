@@ -1,18 +1,18 @@
 //! A model of the kernel's size (`i_size`) of one file under the FUSE mounts of two nodes. It checks that no call uses
 //! a stale size, and that correcting the size loses no data.
 //!
-//! [`KernelSize`] (the *machine*, which the daemon's *driver* steps), the glocks (cluster locks) and the lock table are
-//! the real ones. The driver *raises* a size that is too small with a notification. It lowers one with a system call on
-//! its own mount, which takes the kernel's lock on the file (the *locked call*) or not (the *unlocked call*). A *probe*
-//! reads the kernel's size. If an append lands elsewhere than the kernel assumed, a *repair* drops its page. The daemon
-//! has two threads for requests, and knows a caller only by its requests.
-//!
 //! The kernel has a lock for the file and one for its page. It discards an answer with attributes if their version has
-//! changed since the request, or while a write or a truncation is changing the size. A thread applies the daemon's
-//! answer at any later step. If that changes the size, the thread *cuts* the page in a still later step: it zeroes the
-//! part beyond the new size. A write's bytes lie in that page until the daemon reads them.
+//! changed since the request, or while a write or a truncation is changing the size. A thread applies an answer at any
+//! later step. If that changes the size, the thread *cuts* the page in a still later step: it zeroes the part beyond
+//! the new size. A write's bytes lie in that page until the daemon reads them, so a late cut can destroy them.
 //!
-//! This file and `sizes/daemon.rs` import each other.
+//! An answer alone is thus no reliable way to correct the size. Instead, requests wait while the daemon (the *driver*)
+//! corrects it. The driver *raises* a size that is too small with a notification. It lowers one with a system call on
+//! its own mount, which either takes the kernel's lock on the file (the *locked call*) or does not (the *unlocked
+//! call*). The real [`KernelSize`], here the *machine*, chooses among these.
+//!
+//! The glocks (cluster locks) and the lock table are real too. The daemon has two threads for requests, and knows a
+//! caller only by its requests. Its steps are in `sizes/daemon.rs`; that file and this one import each other.
 //!
 //! # Abstractions
 //!
@@ -65,6 +65,7 @@ pub enum Op {
     Read,
     /// Reads the page without asking for the size.
     Fault,
+    /// Loads this cell through a mapping, which raises SIGBUS beyond the kernel's size.
     Load(u8),
     Truncate(u8),
     /// Asks for the permissions with the file locked, and sets a time, as the kernel's NFS server does.
@@ -86,7 +87,7 @@ pub enum Sabotage {
     KeepsAttributes,
     /// Tells the machine only after a direct write that the write may raise the kernel's size.
     LateExtension,
-    /// Treats a misplaced append as answered while its repair still runs.
+    /// Tells the machine too early that it has answered an append which the kernel placed at a wrong offset.
     ForgetsAppend,
 }
 
@@ -100,7 +101,7 @@ pub struct Scene {
     pub programs: Vec<(usize, Vec<Op>)>,
     /// Whether requests carry a thread ID.
     pub has_ids: bool,
-    /// Whether the daemon's wait may time out on a thread that has yet to apply the answer to its own change.
+    /// Whether a thread can be so slow to apply the answer to its own write or truncation that the daemon times out.
     pub starves_changes: bool,
     pub sabotage: Option<Sabotage>,
 }
@@ -179,6 +180,7 @@ struct Node {
 enum Work {
     Getattr,
     Lock,
+    /// Reads the page.
     Fill,
     Write {
         at: u8,
@@ -212,9 +214,9 @@ enum Step {
     Serve(Work),
     /// Waits until the machine releases the request. The value is the size that the request has seen.
     Parked(Work, u8),
-    /// Applies an answer that the kernel may discard. The flag is set if the kernel may cache it.
+    /// Applies an answer with this size, unless the kernel discards it. The flag is set if the kernel may cache it.
     Apply(u8, bool),
-    /// Applies an answer that is never discarded.
+    /// Applies an answer with this size that the kernel never discards, such as the answer to a truncation.
     Impose(u8),
     Cut(u8),
     NeedPage,
@@ -233,17 +235,21 @@ enum Step {
     Copy(u8, Work),
     /// The daemon has dropped the page with a misplaced append. The value is the append's end as the kernel sees it.
     Repaired(u8),
+    /// Raises the kernel's size to this end of a write, and unlocks the file. The end is 0 if the write has failed.
     EndWrite(u8),
     /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
     Submit(u8),
     /// The daemon has done a direct write that ends here.
     Landed(u8),
+    /// Ends a direct write that lay within the kernel's size.
     Complete,
+    /// Sets the kernel's size by a notification. `Raised` then waits for the page, and reports to the machine.
     Raise(u8),
     Raised(u8),
+    /// Lets the daemon read the kernel's size without a request. `Probed` reports that size to the machine.
     Probe,
     Probed(u8),
-    /// Compares the kernel's size with the answer's.
+    /// Finds out whether the kernel has applied the unlocked call's answer, by comparing its size with this one.
     Verify(u8),
     End(Call, Outcome),
 }
@@ -259,9 +265,9 @@ struct Thread {
     has_thread: bool,
     /// Whether its request keeps the glock on its node while it waits.
     keeps: bool,
-    /// A bit for each size that its call may see.
+    /// Bit `n` is set if the running call may see size `n`, because the file had that size during the call.
     allowed: u8,
-    /// A bit for the size before its change, which others may see until its call returns.
+    /// The bit of the size before this thread's change. Other calls may still see that size until the change returns.
     replaced: u8,
 }
 
@@ -299,12 +305,13 @@ enum Action {
     /// Runs the glock's invalidation hook, after which the node gives the glock up.
     Invalidate(usize),
     Timer(usize),
-    /// Lets [`Timing::holder`] pass.
+    /// Lets [`Timing::holder`] pass, after which the machine stops waiting for the thread that has the file locked.
     Wait(usize),
-    /// Lets [`Timing::extension`] pass.
+    /// Lets [`Timing::extension`] pass, after which a read stops waiting for a call that extends the file.
     WaitLong(usize),
 }
 
+/// A state of the model: both nodes, and the file's true `size` on the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Pair {
     size: u8,
@@ -337,6 +344,7 @@ impl Pair {
         self.threads.iter().fold(1 << self.size, add)
     }
 
+    /// Changes the size on the volume. Every running call may see the new size from now on.
     fn resize(&mut self, id: usize, size: u8) {
         self.threads[id].replaced = 1 << self.size;
         self.size = size;
@@ -377,6 +385,7 @@ impl Pair {
         let here = self.nodes[self.threads[id].node];
         let (bit, allowed) = (1 << here.size, take(&mut self.threads[id].allowed));
         match short {
+            // The kernel's size is above every allowed one. That is accepted only after `Action::WaitLong`.
             _ if bit > allowed => self.require(here.has_given_way, Fault::StaleSize),
             Some(short) => self.require(allowed & bit != 0, short),
             None => {}

@@ -1,7 +1,12 @@
 //! Model-checks that the page caches of one file stay coherent under the FUSE mounts of two nodes. A *scene* is the
-//! programs and settings to check. Offsets count *cells* (half pages), which `Add` increments through a mapping. The
-//! FUSE daemon keeps the file's lock while its kernel caches pages (the *loan*), until another node *recalls* it. A
-//! *repair* invalidates pages that may lack a write's bytes. A *sabotage* is a deliberate bug in the daemon.
+//! programs and settings to check, and a *sabotage* is a deliberate bug in the FUSE daemon.
+//!
+//! The daemon keeps the file's lock while its kernel caches pages (the *loan*), until another node *recalls* it. If a
+//! cached page may lack a write's bytes, the daemon invalidates it (a *repair*).
+//!
+//! Sizes and offsets count *cells* (half pages). `Load(cell)`, `Store(cell, value)` and `Add(cell)`, an increment, go
+//! through a mapping. The writes take `(from, to, value)`, and `Append` takes `(length, value)`. `WriteThrough` is
+//! synchronous direct I/O, and `WriteDirect` is asynchronous, with the lock state that it needs.
 
 use glock_core::State::{Df, Ex};
 use glockwork_model::mount::Op::{
@@ -62,6 +67,8 @@ fn truncation() -> Scene {
     scene(4, &[&[Truncate(1)], &[Add(0), Store(2, 7)]], &[Add(0)])
 }
 
+/// Makes a scene in which node 0 writes back a page that node 1 has appended to. Linux 6.17 zeroes that page beyond the
+/// size that it knows, and so hides the append.
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
     on(Linux::V6_17, scene)
@@ -90,7 +97,7 @@ pub(crate) fn assert_clean(scene: &Scene) {
     }
 }
 
-/// Checks a scene. A long run adds the old kernel, hold times, and messages that take time.
+/// Checks a scene. A long run adds the old kernel, delays in a recall (`pauses`), and lock messages that take time.
 #[track_caller]
 fn assert_always_clean(scene: &Scene) {
     assert_clean(scene);
@@ -197,6 +204,7 @@ fn appended_records_stay_whole() {
 
 #[test]
 fn an_append_survives_a_kernel_that_zeroes_it() {
+    // `is_lenient` leaves loads unchecked until the repair has ended. The stored data is still checked.
     assert_clean(&with(zeroed_tail(), |it| it.is_lenient = true));
 }
 

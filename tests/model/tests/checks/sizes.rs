@@ -1,7 +1,9 @@
 //! Model-checks that no system call uses a stale `i_size`, under the FUSE mounts of two nodes. A *scene* is the
-//! programs to check, and a *sabotage* a deliberate bug. Sizes count *cells*, small parts of a page. The daemon
-//! *corrects* its kernel's size with a notification, or with a system call that takes the inode lock (the *locked
-//! call*). `machine` is the daemon's state machine for that.
+//! programs to check, and a *sabotage* a deliberate bug. Sizes count *cells*, small parts of a page.
+//!
+//! After another node has changed the size, requests wait while the daemon *corrects* its kernel's. It raises the size
+//! with a notification (`Raise`), and lowers it with a system call on its own mount that takes the inode lock (the
+//! *locked call*). `machine` is the daemon's state machine for that.
 
 use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Timing};
 use glock_core::Tick;
@@ -12,6 +14,7 @@ use glockwork_model::mount::sizes::Op::{
 use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
+/// A program that takes the `flock`, seeks to the end of the file, writes one cell there, and unlocks.
 const RECORD: &[Op] = &[Lock, Record, Unlock];
 
 /// Makes a scene in which node 0 runs the programs `here`, and node 1 runs `there`.
@@ -114,7 +117,8 @@ fn a_caller_that_has_the_file_locked_gets_the_size() {
     ));
 }
 
-/// The daemon's locked call waits for the inode lock behind each `lseek`, so one correction lowers the size twice.
+/// Each `lseek` holds the inode lock while it waits for the size, so the daemon's locked call cannot run. While that
+/// one call waits, the daemon has to lower the size without the lock twice, once for each truncation.
 #[test]
 fn a_second_truncation_reaches_a_caller_that_has_the_file_locked() {
     assert_clean(&scene(3, &[&[Seek, Seek]], &[Truncate(2), Truncate(1)]));
@@ -154,7 +158,8 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
     assert_found(grown, Some(Sabotage::LateExtension), Fault::StaleSize);
 }
 
-/// The kernel appends at the end that it knows, and takes that append's end for the size.
+/// The kernel places an append at the size that it has cached, and then takes the append's end as the new size. If the
+/// other node has changed the size, both are wrong: the append is *misplaced*.
 #[test]
 fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
     let after = |size, there, beside: &[Op]| Scene {
@@ -184,8 +189,9 @@ fn a_load_without_an_earlier_system_call_uses_the_old_size() {
     assert_found(scene(1, &[&[Load(1)]], &[Write(1)]), None, Fault::Sigbus);
 }
 
-/// A thread that is not scheduled may apply the answer to its own truncation late. The daemon cannot tell it from an
-/// `lseek` that waits for the size. The manual documents this case.
+/// A thread that is not scheduled may apply the answer to its own truncation late. It holds the inode lock meanwhile,
+/// so it looks to the daemon like an `lseek` that waits for the size. The daemon corrects the size without the lock,
+/// and the late answer then overwrites the correction. The manual documents this case.
 #[test]
 fn a_starved_thread_can_briefly_restore_an_outdated_size() {
     let scene = Scene {
@@ -195,7 +201,8 @@ fn a_starved_thread_can_briefly_restore_an_outdated_size() {
     assert_found(scene, None, Fault::ShortRead);
 }
 
-/// Steps a machine whose kernel has 1 byte of a file of 3, until a request waits for that size.
+/// Returns a machine and its outputs after a request has begun to wait, because the kernel's size is 1 and the file's
+/// is 3. The machine gets the inputs in `before` just ahead of that request.
 fn short_of_the_size(before: &[Input]) -> (KernelSize, Vec<Output>) {
     let (mut machine, mut out) = (KernelSize::new(Timing::DEFAULT), Vec::new());
     let start = [seen(1), Input::Assumed, Input::Revoked, seen(3)];
@@ -225,7 +232,9 @@ fn no_notification_races_with_the_answer_to_a_change() {
     assert!(out.contains(&Output::Raise(3)), "{out:?}");
 }
 
-/// The notification waits for a read's page, and the read for the size.
+/// A notification raises the size to 3, and then blocks on a page that a read has locked. An answer with size 2
+/// overwrites it, so the kernel will never show 3. The read waits for the correction, so the machine must stop waiting
+/// for the notification and start the locked call.
 #[test]
 fn a_correction_goes_on_if_an_answer_has_undone_its_notification() {
     let (mut machine, mut out) = short_of_the_size(&[]);

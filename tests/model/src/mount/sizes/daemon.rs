@@ -1,10 +1,13 @@
 //! The FUSE daemon in the model that checks the kernel's size of a file that two nodes share: the code that steps the
 //! real state machine `KernelSize` (the *machine*), and its deliberate bugs (`Sabotage`).
 //!
-//! Requests wait, *parked*, while the daemon corrects the kernel's size. It *raises* a size that is too small with a
-//! notification, and lowers one with a [`Call`] on its own mount, with or without the kernel's lock on the file. The
-//! kernel then *cuts* the page: it zeroes the part beyond the size. A *probe* reads the kernel's size. An append is
-//! *misplaced* if the kernel assumed another offset than the file's end; a *repair* then drops its page.
+//! If another node has changed the size, requests wait, *parked*, while the daemon corrects its kernel's. It *raises* a
+//! size that is too small with a notification. It lowers one with a [`Call`] on its own mount, with or without the
+//! kernel's lock on the file. The kernel then *cuts* the page: it zeroes the part beyond the size. That step can block,
+//! so the daemon also reads the kernel's size directly (a *probe*) to learn whether the correction has taken effect.
+//!
+//! An append always lands at the file's true end. It is *misplaced* if the kernel assumed another offset. The kernel's
+//! page then has the bytes in the wrong place, so the daemon drops the page (a *repair*) before it answers.
 //!
 //! This file and `../sizes.rs` import each other, because one state, `Pair`, holds both nodes' kernels and daemons.
 
@@ -80,6 +83,7 @@ impl Pair {
         }
     }
 
+    /// Resumes a parked request: answers it, serves it again, or refuses it.
     fn release(&mut self, id: usize, verdict: Verdict) {
         let (node, step) = (self.threads[id].node, self.threads[id].steps.pop());
         self.threads[id].has_thread = false;
@@ -190,6 +194,8 @@ impl Pair {
         }
     }
 
+    /// Reports a change of the file to the machine, with `inputs` between its start and its end. `kernel_end` is where
+    /// the kernel believes that a write ended, and `file_end` is where it did. Both are 0 for a truncation.
     fn change(&mut self, id: usize, inputs: &[Input], [kernel_end, file_end]: [u64; 2]) {
         let changed = Input::Changed {
             thread: self.has_ids.then_some(id as u32),
@@ -243,13 +249,14 @@ impl Pair {
 
     fn write_direct(&mut self, id: usize, at: u8) {
         self.resize(id, self.size.max(at + 1));
-        // A call that may see a smaller size may also see this write's end, as if it came before the write that
-        // overtook it.
+        // A running call that may see a size below this write's end may also see that end. Even if another write has
+        // already extended the file further, the two overlap in time, so this one may count as the earlier.
         for thread in &mut self.threads {
             thread.allowed |= u8::from(thread.allowed % (2 << at) != 0) << (at + 1);
         }
     }
 
+    /// Takes a step that needs no call on the cluster lock. Returns `None` if the step is blocked.
     pub(super) fn advance_by(&mut self, id: usize, step: Step) -> Option<()> {
         let (node, here) = (self.threads[id].node, self.nodes[self.threads[id].node]);
         match step {
@@ -288,6 +295,8 @@ impl Pair {
         Some(())
     }
 
+    /// Takes a thread's next step. While any request of the node has `keeps` set, the node keeps the cluster lock in EX
+    /// (it *lends* it), so that the other node cannot change the size during that request's wait.
     pub(super) fn advance(&mut self, masters: &Masters, id: usize) -> Option<()> {
         let node = self.threads[id].node;
         let is_kept = |pair: &Self| pair.threads.iter().any(|it| it.node == node && it.keeps);
@@ -345,6 +354,7 @@ impl Pair {
         Some(())
     }
 
+    /// Gives up the cluster lock, after dropping the page and any attributes that the kernel may have cached.
     pub(super) fn invalidate(&mut self, masters: &Masters, node: usize) {
         self.step_machine(node, Input::Revoked);
         let here = &mut self.nodes[node];
@@ -358,7 +368,9 @@ impl Pair {
         self.lock.end_invalidation(masters, node);
     }
 
-    /// Lets time pass, by moving the start of the machine's waits back to `since`.
+    /// Lets time pass. The model's clock stands still, so this moves the start of the machine's wait back to `since`.
+    /// Returns `None` if that changes nothing. Unless the scene has `starves_changes`, time also does not pass while a
+    /// program has yet to apply the answer to its own change.
     pub(super) fn wait(&mut self, node: usize, since: Tick) -> Option<()> {
         let sets_size = |it: &Thread| {
             let step = it.steps.last().filter(|_| it.node == node);
