@@ -1,10 +1,13 @@
 //! Keeps the kernel's cached names (dentries) correct, under a FUSE mount whose directories other nodes change.
 //!
-//! This is a pure state machine, and its *driver* is the FUSE daemon. No other node waits for it. When the node gives
-//! up a directory's *glock* (its cluster lock), the driver drops the directory's attributes. The kernel needs them for
-//! a permission check before it uses any name there, so it sends a request, the *search*. That waits while a *check*
-//! finds the stale names, and a *sweep* drops them. A name's *lifetime* is its entry timeout. A thread *applies* an
-//! answer when it wakes up and updates the dentry.
+//! This is a pure state machine (the *machine*), and its *driver* is the FUSE daemon. No other node waits for it: stale
+//! names are removed before their next use. When the node gives up a directory's *glock* (its cluster lock), the driver
+//! only drops the directory's attributes. The kernel needs them for a permission check before it uses any name there,
+//! so it sends a request, the *search*. The driver delays its answer until a *check* has looked the cached names up
+//! again, and a *sweep* has made the kernel drop the stale ones.
+//!
+//! A name also expires after its *lifetime*, the FUSE entry timeout. An answer takes effect only when the thread that
+//! asked wakes up and updates the dentry. The thread then *applies* the answer, which can be at any later time.
 //!
 //! ```text
 //! other node    program          machine                    driver
@@ -14,10 +17,11 @@
 //!               looks "a" up  ◄  Release               ◄──  Swept: the kernel has dropped "a"
 //! ```
 //!
-//! A sweep takes the kernel's lock on the directory, so its end also shows that all earlier holders of that lock are
-//! done. A `rename` holds the lock while it looks up its two names. If it finds one inode under both, it reports
-//! success without a request. So the machine records each lookup as a *find*, which is *in doubt* once the glock has
-//! gone. A lookup may then get a *stand-in*: the inode's attributes under another number.
+//! Renames are a second problem. A `rename` holds the kernel's lock on the directory while it looks up its two names.
+//! If another node moves the file in between, it finds one inode under both, and reports success without a request. So
+//! the machine records each lookup as a *find*, which is *in doubt* once the node gives up the glock. A sweep needs the
+//! same kernel lock, so its end proves that earlier renames are over, and ends the doubt. If the sweep is stuck, a
+//! lookup gets a *stand-in*: the inode's attributes under another number, which the kernel takes for another file.
 //!
 //! ```text
 //! other node       rename("a", "b")        machine
@@ -28,14 +32,14 @@
 //!                  gets a stand-in    ◄──  Release, after Stuck
 //! ```
 //!
-//! | rule | without it |
+//! | rule | reason |
 //! |---|---|
-//! | A sweep drops the stale names, and no others. | Dropping a name detaches what is mounted on it. Merely expiring it would let a late answer revive it. |
-//! | A stale name also ends when its lifetime has run out. | The waiting request's thread may hold the lock that the sweep needs. |
-//! | A lifetime counts from the thread's next request. A thread without an id gets none. | The kernel starts the lifetime when the thread applies the answer, and a starved thread does so late. |
-//! | If neither a sweep nor its lifetime ends a stale name, the search fails. | It would hang, or use the name. |
-//! | A search waits until the kernel has applied this node's own change of a cached name. | Another node could see the change before this one does. |
-//! | A name keeps its lifetime through a rename, and an inode gets none under a name that it has left. | The kernel moves a name with its lifetime, and gives a late answer's lifetime to the moved name. |
+//! | A sweep drops the stale names, and no others. | Dropping a valid name would detach what is mounted on it. Merely expiring a stale name is not enough, because an answer that is applied late would revive it. |
+//! | A search also goes on once the stale names have expired. | The searching thread may itself hold the lock that the sweep needs, so the sweep may never end. |
+//! | The machine counts a lifetime from the thread's next request. If a request has no thread id, its name is not cached. | The kernel starts the lifetime when the thread applies the answer. A starved thread does so late, and its next request proves that it has. |
+//! | If a stale name is neither swept nor expired after two lifetimes, the search fails. | Otherwise it would hang, or use the name. |
+//! | After this node has removed or renamed a cached name, a search waits until the kernel has applied that answer. | Otherwise another node could see the change while programs here still see the old name. |
+//! | A renamed name stays cached. But a lookup that finds an inode under a name from which this node has renamed it is not cached. | The kernel moves the dentry with its lifetime. If it applies an answer for the old name late, it gives that lifetime to the moved dentry. |
 //! | A lookup returns no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
 //!
 //! `tests/model/src/mount/names.rs` runs this machine against a model of the kernel.
@@ -62,7 +66,7 @@ pub type Name = Vec<u8>;
 /// A directory, and a name in it.
 pub type Place<'a> = (u64, &'a [u8]);
 
-/// A request whose thread has an id.
+/// The thread that sent a request, and the request's id. Not every request names its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Asker {
     pub thread: u32,
@@ -113,11 +117,11 @@ pub enum Input<'a> {
     Revoked(u64),
     /// The kernel has evicted this inode.
     Forgotten(u64),
-    /// The request with this id waits for this directory. It gets one [`Output::Release`].
+    /// A request (first number) waits for a directory (second number). It gets one [`Output::Release`].
     Wait(u64, u64, Need),
     /// Ends an [`Output::Check`], under the directory's glock. These names no longer refer to their inodes.
     Checked(u64, Vec<Name>),
-    /// This directory's sweep waits for the lock. The driver repeats this while it does.
+    /// This directory's sweep is blocked on the kernel's lock. The driver repeats this input while it is.
     Stuck(u64),
     Swept(u64),
     /// Time has passed.
@@ -132,6 +136,7 @@ pub enum Output {
     Check(u64),
     /// Take the kernel's lock on this directory and drop these names, on a thread that serves no request.
     Sweep(u64, Vec<Name>),
+    /// Let the request with this id stop waiting.
     Release(u64, Verdict),
 }
 
@@ -166,6 +171,7 @@ struct Sweep {
     doubted: BTreeSet<u64>,
     /// The finds that this sweep ends, unless the node gives up the glock meanwhile.
     finds: BTreeMap<u64, Find>,
+    /// Whether the sweep began after this node's last change here, so that its end proves that change applied.
     ends_change: bool,
     is_stuck: bool,
 }
@@ -174,7 +180,7 @@ struct Sweep {
 struct Directory {
     /// The names that may have a lifetime in the kernel.
     cached: BTreeMap<Name, Inum>,
-    /// The cached names that no longer refer to their inodes.
+    /// The cached names that no longer refer to their inodes, each with the inode that the kernel still has for it.
     stale: Vec<(Name, u64)>,
     /// The inodes whose names this node has just changed, until the kernel has applied that.
     changed: Vec<u64>,
@@ -231,11 +237,11 @@ pub struct KernelNames {
     lifetimes: BTreeMap<u64, Lifetime>,
     /// By inode and directory: the finds from before this node gave up that directory's glock.
     doubts: BTreeMap<(u64, u64), Find>,
-    /// By inode, its [`Inum::formal`] when the kernel found it, which tells apart the inodes that a block has held.
+    /// By inode number (a block address), the generation ([`Inum::formal`]) that the kernel last got for it.
     formals: BTreeMap<u64, u64>,
-    /// By inode, a bit for each place from which this node has renamed it. Places that share a bit only lose caching.
+    /// By inode, a Bloom filter of the places from which this node has renamed it. A false hit only loses caching.
     left: BTreeMap<u64, u64>,
-    /// By thread.
+    /// By thread, the last answer, if the thread may not have applied it yet.
     unapplied: BTreeMap<u32, Unapplied>,
 }
 
@@ -362,6 +368,7 @@ impl KernelNames {
         }
     }
 
+    /// Records a lookup. Like the other input handlers, it returns the directory that `step` has to advance.
     fn find(
         &mut self,
         now: Tick,
@@ -389,6 +396,7 @@ impl KernelNames {
         number
     }
 
+    /// Records that the asker's thread has yet to apply an answer with this effect.
     fn expect(&mut self, now: Tick, asker: Option<Asker>, effect: Effect, out: &mut Vec<Output>) {
         let is_needed = match effect {
             Effect::BeginsLifetime(_) => true,
@@ -408,6 +416,7 @@ impl KernelNames {
         }
     }
 
+    /// Notes that a thread has applied its last answer.
     fn confirm(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
         match self.unapplied.remove(&thread).map(|it| it.effect) {
             Some(Effect::BeginsLifetime(inode)) => {
@@ -429,13 +438,13 @@ impl KernelNames {
         }
     }
 
-    /// Notes that the directory's earlier changes are applied, and that no rename is between its lookups there.
+    /// Notes that a new thread has the directory's lock. So earlier changes are applied, and earlier renames are over.
     fn note_lock(&mut self, number: u64) -> u64 {
         let Some(directory) = self.directories.get_mut(&number) else {
             return number;
         };
         if !take(&mut directory.changed).is_empty() {
-            // That thread's next request must not end the change that begins now.
+            // Forget the earlier change's answer, or its thread's next request would mark the new change as applied.
             let changes =
                 |it: &Unapplied| matches!(it.effect, Effect::Changes(all) if all.contains(&number));
             self.unapplied.retain(|_, it| !changes(it));
@@ -497,6 +506,7 @@ impl KernelNames {
         }
     }
 
+    /// Handles the loss of a directory's glock: its cached names need a check, and all its finds are now in doubt.
     fn revoke(&mut self, now: Tick, number: u64) -> u64 {
         self.end_names(now, number);
         let Some(directory) = self.directories.get_mut(&number) else {
@@ -599,7 +609,7 @@ impl KernelNames {
         let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
         directory.waiters.retain_mut(|waiter| {
             waiter.has_check |= !directory.needs_check;
-            // A search waits for doubts only so that the lookup after it needs no stand-in.
+            // Doubts do not endanger a search. It waits for their sweep only so that the next lookup needs no stand-in.
             let is_swept = is_stuck || !has_doubts || waiter.has_sweep && !is_sweeping;
             let verdict = match waiter.need {
                 Need::Move => is_swept.then_some(Verdict::Go),

@@ -1,10 +1,13 @@
 //! Tracks each directory's *place* in the kernel, its parent and name, under a FUSE mount that other nodes change.
 //!
-//! This is a pure state machine, and its *driver* is the FUSE daemon. The kernel keeps one dentry for a directory. If a
-//! lookup finds it under a new parent, the kernel only trylocks for the move. If that fails, as it always does inside a
-//! rename, the lookup gives `ESTALE`, and the system call starts over once. So the driver *fetches* the directory: it
-//! looks up the new name on a thread of its own, until that works. A *search* is the request for a parent's attributes
-//! that precedes a lookup, and a *probe* is a wait to see whether the fetch gets that parent's lock.
+//! The kernel keeps one dentry for a directory. If another node has moved the directory, a lookup finds it under a new
+//! parent, and the kernel has to move the dentry. It only trylocks for that. If the trylock fails, as it always does
+//! inside a rename, the lookup gives `ESTALE`, and the system call starts over, but only once.
+//!
+//! So the FUSE daemon, the *driver* of this pure state machine, *fetches* the directory: it looks up the new name on a
+//! thread of its own until the kernel has moved the dentry. The program's lookup first waits to see whether the fetch
+//! gets the new parent's lock (the *probe*). If not, the program probably holds that lock for a rename, and gets a
+//! *stand-in*: the directory's attributes under another inode number, for which the kernel has nothing to move.
 //!
 //! ```text
 //! program                           machine                   fetching thread
@@ -13,17 +16,16 @@
 //! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
 //! ```
 //!
-//! A *stand-in* has the directory's attributes under another inode number, so the kernel moves nothing for it. After a
-//! rename, the kernel moves the dentry that it had looked up. The rename is *blind* if that may be a stand-in, or a
-//! directory that another node has replaced since.
+//! After a rename, the kernel moves the dentry that it had looked up. If that may be a stand-in, or a directory that
+//! another node has replaced since, the machine cannot tell what the kernel has moved. Such a rename is *blind*.
 //!
-//! | rule | without it |
+//! | rule | reason |
 //! |---|---|
-//! | A lookup under a new parent gets a stand-in if that parent stays locked. | A rename fails, unless it can start over. |
-//! | A thread's next search of the parent waits for its fetch. | The second attempt fails on the same locks. |
-//! | A directory's place is unknown until its fetch has found it, and after a blind rename. | Its next lookup gets no fetch. |
-//! | A fetch proves nothing if it began during an earlier one of that directory. | A late answer for the earlier name moves it back unnoticed. |
-//! | A fetch starts again after a blind rename. | The kernel has moved the directory away again. |
+//! | A lookup under a new parent gets a stand-in if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and fail if it has already started over. |
+//! | Before a thread looks a name up again, it *searches* the parent (asks for its attributes). That request waits for the thread's fetch. | Otherwise the second attempt would fail on the same locks as the first. |
+//! | A directory's place counts as unknown until its fetch has found it, and after a blind rename. | If the machine wrongly took the dentry to be in place, the next lookup would start no fetch. |
+//! | A fetch does not make the place known if it began during an earlier fetch of that directory. | The kernel may still apply an answer for the earlier name, and move the dentry back unnoticed. |
+//! | A fetch repeats its lookup after a blind rename. | That rename may have moved the dentry away again. |
 //!
 //! `tests/model/src/mount/places.rs` runs this machine against a model of the kernel.
 
@@ -66,9 +68,9 @@ pub enum Asker<C> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<C> {
-    /// This node has made this directory.
+    /// This node has created the directory with this inode number.
     Made(Place, u64),
-    /// A lookup has found this directory, and holds the cluster locks.
+    /// A lookup has found the directory with this inode number, and still holds the cluster locks.
     Found(Place, u64, Answer, Asker<C>),
     /// A lookup has found an inode that is not a directory.
     FoundFile(Place),
@@ -97,15 +99,16 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<C> {
-    /// Start this call, which looks up the name of the input.
+    /// Start a fetch with this handle. It looks up the same name as the `Input::Found` of this step.
     Start(C),
     /// The lookup depends on this fetch. Drop the parent's attributes, so that its next search sends a request.
     Await(C),
 }
 
+/// What the machine knows about one directory's dentry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Whereabouts<C> {
-    /// The place after the fetch, if there is one.
+    /// Where the dentry is, or where it will be once `fetch` has succeeded.
     place: Place,
     fetch: Option<Fetch<C>>,
     /// Whether the next rename may move a stand-in, and leave the directory itself behind.
@@ -116,10 +119,11 @@ struct Whereabouts<C> {
 struct Fetch<C> {
     call: C,
     outcome: Option<Outcome>,
-    /// Whether a program has got the directory itself, which usually moves it. Used only if the driver cannot fetch.
+    /// Whether a program's lookup was answered with the real inode, which usually makes the kernel move the dentry. The
+    /// machine relies on that only if the fetch ends with `Outcome::Unable`.
     is_shown: bool,
-    /// Whether an earlier fetch was still running when this one started. The earlier fetch outlasts all earlier lookups
-    /// of the name that it fetches.
+    /// Whether an earlier fetch of this directory was still running when this one started. Lookups of the earlier name
+    /// can be unfinished for as long as that fetch runs, and could move the dentry back.
     has_rival: bool,
 }
 
@@ -136,7 +140,7 @@ pub struct KernelPlaces<C> {
     directories: BTreeMap<u64, Whereabouts<C>>,
     /// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere.
     found: BTreeMap<Place, u64>,
-    /// The fetches that run, with their directories.
+    /// The running fetches, each as the directory's inode number and the call.
     fetching: Vec<(u64, C)>,
     arrivals: Vec<Arrival<C>>,
     blind_renames: u64,
@@ -237,6 +241,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         }
     }
 
+    /// Records a lookup. If the dentry may be elsewhere, starts a fetch or joins the one that runs for this place.
     fn note_found(
         &mut self,
         (place, number): (Place, u64),
@@ -314,6 +319,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         })
     }
 
+    /// Records `place` as the directory's only place.
     fn put(&mut self, number: u64, place: Place) {
         self.leave(number);
         self.found.insert(place, number);
@@ -325,6 +331,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         self.directories.entry(number).or_insert(new).place = place;
     }
 
+    /// Removes the directory's entry from `found`, unless another directory has taken its place.
     fn leave(&mut self, number: u64) {
         if let Some(old) = self.directories.get(&number)
             && self.found.get(&old.place) == Some(&number)

@@ -6,14 +6,15 @@
 //! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. An answer to a program cannot
 //! correct it reliably, because the kernel discards the answer if anything has touched the inode since the request. If
 //! it does accept a new size, the program's thread *cuts* the cache there, at any later time: it drops the pages past
-//! the end, and zeroes the rest of the last one. So requests wait while the driver sets the size in a way whose end it
-//! can observe. A *call* is the driver's system call on its own mount, and the *inode lock* is `i_rwsem`.
+//! the end, and zeroes the rest of the last one. That can destroy a write which the kernel has just copied there. So
+//! requests wait while the driver sets the size itself, and can see when the cut is over. It uses a notification or a
+//! *call*, a system call on its own mount. The *inode lock* is the kernel's `i_rwsem`, which every cached write holds.
 //!
 //! | means | used if | because |
 //! |---|---|---|
 //! | a *raise*: `FUSE_NOTIFY_STORE` | the size is too small | It cuts nothing. |
-//! | [`Call::Locked`] | the size is too large | It holds the inode lock, so no write is in the pages that it cuts. A raise precedes its answer, which would zero the old last page if it increased the size. |
-//! | [`Call::Unlocked`] | the inode lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests. |
+//! | [`Call::Locked`] | the size is too large | It holds the inode lock, so no write is in the pages that it cuts. A raise comes first, because the kernel would zero the old last page if the call's answer increased the size. |
+//! | [`Call::Unlocked`] | the inode lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests, so the locked call would wait forever. |
 //!
 //! No rule depends on which thread sent a request. This is `lseek` after another node's truncation:
 //!
@@ -93,8 +94,8 @@ pub enum Need {
     Pages,
     /// Truncates, allocates, or writes without the cache. Its thread holds the inode lock.
     Change,
-    /// Writes bytes that the kernel has copied into its pages. `has_zeros` tells whether any are zero within
-    /// [`KernelSize::cuts`].
+    /// Writes bytes that the kernel has copied into its pages. `has_zeros` tells whether any are zero in the range of
+    /// [`KernelSize::cuts`]. A cut may have caused those zeros, so the write may have to be repeated.
     Write { end: u64, has_zeros: bool },
 }
 
@@ -130,10 +131,10 @@ pub enum Input {
     /// A lookup's answer has the attributes last seen. Unless [`KernelSize::is_exact`], the driver makes the kernel
     /// discard them, so they count only if the kernel has just evicted the inode.
     Offered,
-    /// The kernel takes the attributes last seen from this thread's answer, whatever has happened since.
+    /// This thread gets an answer that the kernel never discards, as for a truncation, with the attributes last seen.
     Imposed(Thread),
-    /// A program's answer carries the attributes last seen, because the kernel lacks the inode, or because nobody has it
-    /// open and the driver cannot reach it.
+    /// A program's answer carries the attributes last seen, and the machine takes them as applied. That happens if the
+    /// inode is new to the kernel, or if nobody has it open and the driver's calls cannot reach it.
     Assumed,
     /// The node has given up the glock, so another node may change the file.
     Revoked,
@@ -151,14 +152,15 @@ pub enum Input {
         kernel_end: u64,
         file_end: u64,
     },
-    /// The driver answers an append whose `kernel_end` was beyond its `file_end`.
+    /// The driver answers an append whose `kernel_end` was beyond its `file_end`, so the kernel's size gets too large.
     Overshot,
     /// A direct write that needs no loan begins. The kernel may raise its size to this end.
     DirectBegun(u64),
     DirectEnded(Thread, u64),
-    /// A change has ended, but the kernel has not got its answer. The kernel's size was at most this before.
+    /// A change has ended after its request was failed early. The number is the most that the kernel's size was then.
     Unanswered(u64),
-    /// Whether a larger size would show pages that lack an append or a direct write.
+    /// Whether a larger size would expose cached pages that lack an append or direct write. If so, waiters get no
+    /// raise.
     Hidden(bool),
     /// The request with this id has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
     Wait(u64, Thread, Need),
@@ -188,6 +190,7 @@ pub enum Output {
     ArmTimer(Tick),
 }
 
+/// The progress of a call: it is started, its request arrives (`Asked`), and the driver answers that request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
     #[default]
@@ -217,7 +220,7 @@ struct Waiter {
 struct Cut {
     least: u64,
     most: u64,
-    /// The threads that waited for the end of the last cut, and so were not writing.
+    /// The threads that waited for the end of the last cut. They were not writing, so their zeros are their own data.
     witnesses: BTreeSet<u32>,
 }
 
@@ -236,6 +239,7 @@ struct Correction {
     raise: Option<u64>,
     locked: Stage,
     unlocked: Stage,
+    /// Whether the locked call has failed, which leaves only the unlocked one.
     cannot_lock: bool,
     was_discarded: bool,
     /// The highest end of the direct writes since a call's answer.
@@ -257,19 +261,19 @@ pub struct KernelSize {
     file: Attributes,
     /// Whether the node has kept the glock since then.
     is_current: bool,
-    /// The size that the last other node left, or less after a truncation.
+    /// The size that the kernel needs before reads and changes: what another node left, or less after a truncation.
     floor: u64,
     /// The lower and upper bound of the kernel's size.
     least: u64,
     most: u64,
     rights: [u32; 3],
-    /// The bounds of the kernel's size over the whole time since the last change ended.
+    /// The lowest and highest size that the kernel may have had since the last change ended.
     recent: (u64, u64),
-    /// The thread that will raise the kernel's size once it runs, and the new size.
+    /// A writer that has its answer, and the size to which it will raise the kernel's size once it runs.
     coming: Option<(Thread, u64)>,
     /// The thread that will overwrite the kernel's size once it runs, and the new size.
     imposed: Option<(Thread, u64)>,
-    /// Whether a thread may still set an outdated size.
+    /// Whether a thread may still apply an answer with an outdated size, so that `least` and `most` cannot be trusted.
     is_contested: bool,
     /// The last thread whose answer changes the size, until it is known to have applied that answer.
     changer: Thread,
@@ -429,6 +433,7 @@ impl KernelSize {
         self.work.since = self.work.since.map(shift);
     }
 
+    /// Returns whether the kernel certainly has the file's size.
     fn has_size(&self) -> bool {
         self.bounds() == (self.file.size, self.file.size) && !self.is_contested
     }
@@ -446,7 +451,8 @@ impl KernelSize {
         self.work.since.is_some_and(|at| at.plus(delay) <= now)
     }
 
-    /// Returns whether an unlocked cut is the only way. The locked call follows it, and shows which writes came before.
+    /// Returns whether the locked call has failed or waited too long, so that the unlocked call has to cut. A locked
+    /// call that still waits runs afterwards. Once it has the inode lock, no write that the cut damaged is left.
     fn is_lock_stuck(&self, now: Tick) -> bool {
         self.work.cannot_lock
             || self.work.locked == Stage::Started && self.has_waited(now, self.timing.holder)
@@ -473,6 +479,7 @@ impl KernelSize {
         }
     }
 
+    /// Decides whether the kernel's size is right enough for a request's need. `None` means that it has to wait.
     fn judge(&self, now: Tick, waiter: &Waiter) -> Option<Verdict> {
         let is_raised = self.least >= waiter.floor;
         let may_change = (is_raised || self.is_hidden) && self.work.raise.is_none();
@@ -521,8 +528,10 @@ impl KernelSize {
         self.recent.0 = self.recent.0.min(size);
     }
 
+    /// Records the file's new size, and adjusts the size that each waiter needs the kernel to have.
     fn resize(&mut self, size: u64) {
-        // The kernel's size may lie between the old size and this one, and be a size that the file never had meanwhile.
+        // If the kernel's size was too large, it may now lie below the new size, yet be a size that the file never had.
+        // A program must not see that, so a request for attributes then waits for the full new size.
         let was_too_large = self.most > self.file.size;
         for waiter in &mut self.work.waiters {
             let is_misled = was_too_large && waiter.need == Need::Answer;
@@ -535,6 +544,7 @@ impl KernelSize {
         self.file.size = size;
     }
 
+    /// Extends the bounds to include `size`, which the kernel may or may not adopt.
     fn widen(&mut self, size: u64) {
         (self.least, self.most) = (self.least.min(size), self.most.max(size));
     }
@@ -542,8 +552,8 @@ impl KernelSize {
     fn impose(&mut self, thread: Thread) {
         let size = self.file.size;
         self.widen(size);
-        // As on any filesystem, a read beside this node's own truncation may see zeros.
         if self.change.is_some_and(|it| !it.was_too_large) {
+            // Reads need not wait for the new size: as on any filesystem, they may see zeros during a local truncation.
             self.most = size;
         }
         (self.rights, self.recent, self.coming) = (self.file.rights, (size, size), None);
@@ -552,6 +562,7 @@ impl KernelSize {
         (self.imposed, self.changer) = ((!self.is_contested).then_some((thread, size)), thread);
     }
 
+    /// Notes that a thread has applied its last answer, so the size that it was going to set is now the kernel's.
     fn confirm(&mut self, thread: Thread) {
         let is_it = |it: &mut (Thread, u64)| thread.is_some() && it.0 == thread;
         if let Some((_, size)) = self.imposed.take_if(is_it) {
@@ -606,6 +617,7 @@ impl KernelSize {
         }
     }
 
+    /// Notes that the kernel has applied these attributes. Only a direct write can have raised its size since.
     fn settle(&mut self, attributes: Attributes) {
         (self.least, self.most) = (attributes.size, attributes.size.max(self.work.direct_end));
         (self.coming, self.imposed, self.is_contested) = (None, None, false);
@@ -663,6 +675,7 @@ impl KernelSize {
         }
     }
 
+    /// Answers the calls whose requests have arrived, or refuses them if an answer would be unsafe now.
     fn answer_calls(&mut self, now: Tick, out: &mut Vec<Output>) {
         if let Stage::Asked(attributes) = self.work.unlocked {
             let (cuts, is_lock_stuck) = (!self.has_size(), self.is_lock_stuck(now));

@@ -1,9 +1,11 @@
 //! Decides when a glock (a cached cluster lock) is demoted. A *demand* is a request to demote, usually from another
-//! node's blocking callback. Three things can delay it:
+//! node's blocking callback. If the node obeyed at once, it could lose the glock before its *holders* (the local tasks
+//! that use it) got any work done. So three things can delay a demand:
 //!
-//! - The *minimum hold time* (`hold.now`) lets a thread use the page that it has just faulted in.
-//! - A glock is *kept* for `hold.together` if an operation needs it together with other glocks.
-//! - A glock *lingers* between the operations of a series.
+//! - The *minimum hold time* (the field `hold.now`) lets a thread use the page that it has just faulted in.
+//! - If an operation needs several glocks at once, they are *kept* for the time `hold.together`. Otherwise nodes would
+//!   take single glocks from each other, and each would have to collect the set again for every operation.
+//! - A glock *lingers* briefly after a release if the caller expects another operation on it to follow.
 
 use dlm_core::{Mode, Tick};
 
@@ -14,8 +16,8 @@ use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
 /// How many times the deadline may be extended for glocks that are kept together and stay in use. Passing them to
-/// another node costs about 3 ms, mostly to refill the cache. That is about a twentieth of four `hold.together`
-/// periods.
+/// another node costs about 3 ms, mostly to refill the cache. Four `hold.together` periods are about twenty times as
+/// long, so the handover takes only a small share of the time.
 const EXTENSIONS_MAX: u8 = 4;
 
 /// A pending request to demote the glock.
@@ -35,7 +37,8 @@ pub struct Demand {
 pub enum Due {
     /// From this moment on.
     At(Tick),
-    /// One minimum hold time after the pending reply, so that the coming grant gets used. gfs2 does the same.
+    /// One minimum hold time after the lock manager answers the pending request, so that the grant gets used. gfs2 does
+    /// the same.
     AfterReply,
 }
 
@@ -71,8 +74,9 @@ impl Glock {
         });
     }
 
-    /// Returns whether a page fault is waiting, or was served since the last state change. Only then can a thread still
-    /// need time to use its page.
+    /// Returns whether the minimum hold time applies. It does if a page fault is waiting, or was served since the last
+    /// state change, because that thread needs time to use its page. It also does while a glock that was kept is being
+    /// acquired again, because another operation on several glocks is then likely to follow.
     fn serves_fault(&self) -> bool {
         self.fault_served
             || self.was_kept
@@ -122,9 +126,9 @@ impl Glock {
         (self.kept, self.was_kept) = (Some(until), true);
     }
 
-    /// Keeps the glock for `pause` more microseconds, in case the holder that is about to leave has a successor.
-    /// Another node waits `turn` microseconds at most for such a series. The caller must then step the glock with
-    /// [`super::Input::Timer`].
+    /// Keeps the glock for `pause` more microseconds, in case another holder follows the one that is about to leave.
+    /// However many follow, another node waits for `turn` microseconds at most. The caller must then step the glock
+    /// with [`super::Input::Timer`].
     pub fn linger(&mut self, now: Tick, pause: u64, turn: u64) {
         if !self.queue.any_granted() {
             return;
@@ -160,7 +164,8 @@ impl Glock {
     }
 
     /// Ends the time for which the glock is kept, because the node is waiting for a glock that comes earlier in the
-    /// lock order. The caller must then step the glock with [`super::Input::Timer`].
+    /// lock order. If two nodes each kept a glock that the other waits for, both would idle until the time is over. The
+    /// caller must then step the glock with [`super::Input::Timer`].
     pub fn stop_keeping(&mut self, now: Tick) {
         if self.kept.is_some() {
             self.hasten(now);
@@ -223,6 +228,7 @@ impl Glock {
         true
     }
 
+    /// Asks the caller for a timer at `due`, unless that time is still unknown or the timer is already set.
     fn arm(&mut self, due: Due, out: &mut Outputs) {
         if let Due::At(at) = due
             && self.timer != Some(at)

@@ -2,11 +2,14 @@
 //! above a FUSE mount. A *loan* lets that cache keep data without a holder, like a delegation in NFS. To *recall* the
 //! loan is to ask the cache to empty itself. A *demand* is a pending request to demote the glock.
 //!
-//! Emptying such a cache needs new holders: the kernel writes dirty pages back, and waits for reads in flight. So a
-//! lent glock keeps its state and grants every holder that the state covers, even ahead of a due demand or of a waiter
-//! that needs a stronger state. The demand or waiter recalls the loan instead, and proceeds once it is returned. A
-//! promotion has to wait too, because it can end in UN. Only a reader's loan ([`Glock::lend_to_reader`]) stays through
-//! a promotion, and is recalled if the master refuses the promotion.
+//! Emptying such a cache needs new *holders* (local users of the glock): the kernel writes dirty pages back, and waits
+//! for reads in flight. If those holders queued behind a demand, which waits for the cache to empty, they would
+//! deadlock. So a lent glock keeps its state and grants every holder that the state covers, even ahead of a due demand
+//! or of a waiter that needs a stronger state. The demand or waiter recalls the loan, and proceeds once it is returned.
+//!
+//! A promotion from SH to EX normally recalls the loan too: if the lock manager refuses the conversion, the glock has
+//! to drop to UN and ask again. Only a reader's loan ([`Glock::lend_to_reader`]) stays through a promotion, and is
+//! recalled if that refusal happens.
 
 use dlm_core::Tick;
 
@@ -18,6 +21,7 @@ use super::{Glock, Outputs};
 pub(crate) struct Loan {
     state: State,
     recall: Recall,
+    /// Whether the glock may be promoted to EX without a recall.
     is_promotable: bool,
 }
 
@@ -55,7 +59,7 @@ impl Glock {
         }
     }
 
-    /// Recalls the loan, because a promotion has to go through UN.
+    /// Handles a refused promotion, which must now go through UN. The loan stops being promotable, so `run` recalls it.
     #[cold]
     pub(super) fn recall_for_retry(&mut self, now: Tick, out: &mut Outputs) {
         if let Some(loan) = &mut self.loan {
@@ -78,6 +82,7 @@ impl Glock {
             return true;
         };
         self.drop_satisfied_demand();
+        // A demand for the loan's own state, such as EX to SH under a loan in SH, can run without a recall.
         let is_demanded = self
             .demand
             .is_some_and(|demand| demand.is_due(now) && demand.to != loan.state);
@@ -86,6 +91,7 @@ impl Glock {
         }
         let (state, granted) = (self.state, self.queue.granted);
         let promotes = loan.is_promotable && !loan.is_recalled() && !is_demanded;
+        // Move the waiters that the current state covers to the front, because the recall may depend on them.
         if !promotes {
             let waiters = &mut self.queue.holders.make_contiguous()[granted..];
             waiters.sort_by_key(|waiter| !waiter.accepts(state));

@@ -26,11 +26,12 @@ impl Random {
     }
 }
 
-/// A cluster's locks: holders, waiters, and each node's cached states.
+/// A cluster's locks. Each `usize` is the index of a task, which is also its node.
 #[derive(Default)]
 struct Locks {
     holders: BTreeMap<Key, Vec<(usize, State)>>,
     queue: BTreeMap<Key, Vec<(usize, State)>>,
+    /// The state in which a node still has a lock after its task has released it.
     cached: BTreeMap<(usize, Key), State>,
 }
 
@@ -61,6 +62,7 @@ impl Locks {
         }
     }
 
+    /// Runs a trylock, and returns whether it succeeded. A local one also needs the state to be cached on the node.
     fn attempt(&mut self, task: usize, held: InodeLock, trial: Trial) -> bool {
         let waited_for = self
             .queue
@@ -115,18 +117,21 @@ struct Task {
     at: usize,
     /// The number of pages submitted.
     done: usize,
+    /// The answer to the lock set's last action, if it is ready.
     next: Option<Event>,
     /// `Some` once the I/O has ended, with the reason if it left the direct path.
     over: Option<Option<Why>>,
 }
 
 impl Task {
+    /// Returns the next event for the lock set: a pending answer, the buffer's next page, or the end.
     fn event(&mut self, locks: &Locks, me: usize) -> Event {
         if let Some(event) = self.next.take() {
             return event;
         }
         if let Some(&mapping) = self.buffer.get(self.at) {
             let cached = locks.cached(me, mapping);
+            // Direct I/O drops the target's own pages, unless the node has its lock cached in EX.
             let own = mapping != self.target || cached == State::Ex;
             let resident = own && cached.covers(self.access.state());
             return Event::Page {
@@ -139,6 +144,7 @@ impl Task {
         Event::End
     }
 
+    /// Counts the different files from which the buffer is mapped.
     fn mappings(&self) -> usize {
         let mut distinct = self.buffer.clone();
         distinct.sort();
@@ -192,6 +198,7 @@ impl Task {
     }
 }
 
+/// Makes two to four I/Os on up to five files. No buffer is mapped from its own I/O's target.
 fn tasks(policy: Policy, random: &mut Random) -> Vec<Task> {
     let files = 2 + random.below(4);
     let direction = [Direction::Read, Direction::Write];

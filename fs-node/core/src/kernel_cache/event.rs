@@ -17,12 +17,12 @@ use super::patch::Patch;
 pub struct Request {
     pub id: u64,
     pub kind: Kind,
-    /// Empty for `Open` and `Resize`.
+    /// The range of the file that the request reads or writes. Empty for `Open` and `Resize`.
     pub bytes: Range<u64>,
 }
 
 impl Request {
-    /// Makes a request with which the driver itself keeps the loan, for as long as the request is in service.
+    /// Makes an empty read, by which the driver holds on to the loan: no recall begins until it sends `Served`.
     #[must_use]
     pub const fn keep(id: u64) -> Self {
         let (kind, bytes) = (Kind::Read, 0..0);
@@ -59,16 +59,18 @@ pub enum Input {
     /// The driver has applied a write, or failed to, and waits for [`Output::Answer`].
     Written {
         id: u64,
-        /// The ranges in which cached pages may now be wrong: a suspect write, a write that landed at another offset
-        /// than its cached copy, and the rest of a page whose write-back ended before the end of the file.
+        /// One patch (the stale bytes and the right ones) for each range in which a cached page may now be wrong. That
+        /// is the range of a suspect write, of an append that landed at another offset than the kernel chose for its
+        /// cached copy, and the rest of a page whose write-back ended before the end of the file.
         patches: Vec<Patch>,
     },
     /// The kernel has released a handle that can write.
     Closed,
-    /// The glock recalls the loan.
+    /// The glock has to change its state, usually for another node, so the loan must end.
     Recalled,
-    /// An invalidation has ended, and so have the write-backs that it caused; otherwise stores are lost. Since Linux
-    /// 6.16 the kernel waits for them, and before that the driver has to.
+    /// An invalidation has ended, and so have the write-backs of the dirty pages that it dropped. If the loan ended
+    /// before those write-backs, their data would be lost. Since Linux 6.16 the kernel waits for them, and before that
+    /// the driver has to.
     Invalidated(Purpose),
     /// The kernel has evicted the inode with all its pages.
     Evicted,
@@ -78,10 +80,12 @@ pub enum Input {
     Lost,
 }
 
+/// Why pages are invalidated. It also identifies the invalidation in `Input::Invalidated`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     Pass,
-    /// The repair of the write with this id. Ids from 2^63 on name invalidations while the node has no lease.
+    /// The repair of the write with this id. Ids from 2^63 on belong to no write: they name the invalidations that
+    /// empty the cache while the node's lease has run out.
     Repair(u64),
 }
 
@@ -89,7 +93,7 @@ pub enum Purpose {
 pub enum Output {
     /// Acquire the inode's glock in this state.
     Acquire(State),
-    /// Call [`glock_core::Glock::lend`], before the next step.
+    /// Record the loan's new state with [`glock_core::Glock::lend`], before the next step. UN ends the loan.
     Lend(State),
     /// Take the glock and serve a request. The loan ensures that no other node delays it.
     Serve {
@@ -101,7 +105,7 @@ pub enum Output {
     },
     /// Answer a write that was applied.
     Answer(u64),
-    /// Fail an unserved request with EIO. If it is a write-back, its stores are lost.
+    /// Fail an unserved request with EIO. If it is a write-back, the changes in its pages are lost.
     Fail(u64),
     /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` has no upper bound.
     Invalidate(Purpose, Vec<Range<u64>>),

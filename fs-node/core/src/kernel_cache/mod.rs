@@ -1,27 +1,26 @@
 //! Keeps the kernel's page cache of one file coherent with other nodes, under a FUSE mount.
 //!
-//! This is a pure state machine, and its *driver* is the FUSE daemon. The kernel reports no load or store. So while
-//! pages may be cached, the node keeps the file's *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX
-//! (exclusive). That is the *loan* ([`glock_core::Glock::lend`]). If another node wants the file, a *recall* empties
-//! the cache and ends the loan. A recall invalidates in rounds, the *passes*, and *parks* (delays) new requests.
+//! This is a pure state machine (the *machine*), and its *driver* is the FUSE daemon. The kernel does not report reads
+//! of cached pages, or *stores* (writes through a mapping). So while pages may be cached, the node keeps the file's
+//! *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX (exclusive). That is the *loan*. If another node
+//! wants the file, a *recall* ends the loan: it invalidates in rounds (*passes*), and *parks* (delays) requests.
 //!
-//! A write is *suspect* if a cached page may lack its bytes. A *repair* invalidates such pages, and until it ends, a
-//! [`Patch`] corrects their write-backs. A *bypass* is direct I/O that needs no loan. A *store* is a program's write to
-//! a mapped page.
+//! A cached page can also miss one of this node's own writes, which is then *suspect*. A *repair* invalidates the page,
+//! and until it ends, a [`Patch`] corrects the page's write-backs. A *bypass* is direct I/O that needs no loan.
 //!
-//! | rule | without it |
+//! | rule | reason |
 //! |---|---|
-//! | While a handle can write, the loan is EX or none. | A program could change any cached page under SH. |
-//! | An open for writing waits for EX. | A request with a locked page would wait for EX, and the recall of SH for that page. |
+//! | While a handle can write, the loan is EX or none. | A program can store into any cached page without a request, which SH does not allow. |
+//! | An open for writing waits for EX. | Otherwise a later request would wait for EX with a page locked, while the recall of SH waits for that page. |
 //! | Overlapping requests are served in order. | An older write-back could undo a write. |
-//! | A recall repeats its pass until no page was filled or written back during one. | A page filled behind a pass would stay. |
+//! | A recall repeats its pass until no page was filled or written back during one. | A page that is filled after the pass has gone by stays cached. |
 //! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could refill pages during every pass. |
-//! | A parked request that may block an invalidation is served once write-backs have stopped for a while. | The two would deadlock. If it were served sooner, a program could dirty pages as fast as a pass writes them back. |
-//! | A write is suspect if its pages were read since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
-//! | An uncached write is suspect if its pages were read since the last uncached write that ended beyond them. | The kernel drops them once before a direct write, which it may send in parts. A store in between would write the old bytes back. |
+//! | A parked request that may block an invalidation is served once write-backs have stopped for a while. | The invalidation waits for the request's locked page, so the two would deadlock. If the request were served sooner, a program could dirty pages as fast as a pass writes them back. |
+//! | A write is suspect if its pages were read since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, it has the old bytes, and its write-back undoes the write. |
+//! | An uncached write is suspect if its pages were read since the last uncached write that ended beyond them. | The kernel drops the pages only once before a direct write, which it may send in parts. A page that is read in between has the old bytes, and a store into it would write them back. |
 //! | A write-back that ends before the end of both its page and the file gets a repair too. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, including another node's append. |
-//! | During a [`Request::keep`], a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
-//! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait for its end. | A page would keep the old bytes, and its write-back would undo a direct write. |
+//! | While the driver holds the loan with a [`Request::keep`], a recall neither begins nor parks a request. | The driver does so to lower the kernel's size. The kernel then zeroes the rest of the last page, but first waits for any read of it. If that read were parked, another node could append there before the zeroing. |
+//! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait for its end. | A cached page would keep the old bytes, and its write-back would undo a direct write. |
 //! | After a bypass, a write is suspect if its pages were read since the last write. | When asynchronous I/O ends, the kernel may drop pages into which it has copied another write. |
 //!
 //! A recall, while one program stores into page 0 and another faults on page 1. [`Timing`] has the delays.
@@ -71,7 +70,7 @@ pub struct Timing {
     pub hold: u64,
     /// How long a request stays parked if an invalidation may be waiting for it.
     pub stall: u64,
-    /// The same for other requests, in case they block the kernel in a way that we do not know of.
+    /// How long any other request stays parked, in case it blocks the kernel in a way that we do not know of.
     pub stall_max: u64,
     /// The gap between passes after a parked request was served, so that its program's next read is parked in time.
     pub settle: u64,
@@ -155,12 +154,13 @@ pub struct KernelCache {
     /// Until this time, the rest of a split append may follow.
     appending_until: Tick,
     next_pass: Tick,
+    /// Whether this recall has started its first pass, which covers the whole file.
     has_passed: bool,
-    /// What [`Self::back_off`] adds to `stall` and `settle`, and to `stall_max`.
+    /// [`Self::back_off`] adds `slowness` to `stall` and `settle`, and `slowness_max` to `stall_max`.
     slowness: u64,
     slowness_max: u64,
     writers: u32,
-    /// In the order of arrival.
+    /// The unanswered requests, in the order of arrival.
     requests: Vec<(Request, Stage)>,
     bypasses: Vec<Bypass>,
     /// Whether a bypass has run since the file last had no writer.
@@ -170,8 +170,8 @@ pub struct KernelCache {
     late_patches: Vec<Patch>,
     /// Pages that the kernel may have, apart from those of running invalidations.
     filled: PageSet,
-    /// If an invalidation ran since the last write was answered: the pages read since. The kernel sends one write of a
-    /// file at a time, so only the next one can have lost its pages.
+    /// The pages read since an invalidation, or `None` if none ran since the last write was answered. The kernel sends
+    /// one write of a file at a time, so only the next write can have had its pages dropped and refilled.
     refilled: Option<PageSet>,
     /// The pages that may have been read since the kernel dropped them for the next direct write.
     read_lately: PageSet,
@@ -231,7 +231,6 @@ impl KernelCache {
             && self.invalidations.is_empty()
     }
 
-    /// Returns whether a handle can write, so that any loan is EX.
     #[must_use]
     pub const fn has_writers(&self) -> bool {
         self.writers > 0
@@ -498,7 +497,7 @@ impl KernelCache {
         for place in places.filter(|place| self.may_have(place)) {
             pages.add(place);
         }
-        // If the last page is not valid, the writer has it locked, and it would only stall the repair.
+        // If the write's last page was not cached, the writer keeps it locked, so it would only stall the repair.
         if !self.may_have(&locked(write)) {
             pages.remove(&locked(write));
         }
@@ -565,6 +564,7 @@ impl KernelCache {
         waiting.min().unwrap_or(NEVER)
     }
 
+    /// Returns whether a recall has to wait: for a `Request::keep`, a deferred request, or a pause and its backlog.
     fn is_kept(&self) -> bool {
         let is_keeping = |(request, stage): &(_, _)| {
             keeps(request) && *stage == Stage::Serving || *stage == Stage::Deferred
@@ -635,7 +635,7 @@ impl KernelCache {
                 continue;
             }
             if self.is_passing() && !fills(request).is_empty() {
-                // The `settle` delay begins when this pass ends.
+                // `NEVER` makes `invalidated` start the `settle` delay when this pass ends.
                 self.next_pass = NEVER;
             }
             self.requests[at].1 = Stage::Admitted;
@@ -655,6 +655,7 @@ impl KernelCache {
         if !is_parking || continues || keeps(request) || request.kind == Kind::WriteBack {
             return now;
         }
+        // An invalidation that waits for a write-back is making progress, and is not yet blocked by this request.
         let is_busy = self.is_writing_back();
         let stall = self.timing.stall + self.slowness;
         let stall_max = self.timing.stall_max + self.slowness_max;
@@ -671,7 +672,6 @@ impl KernelCache {
         stalled.min().unwrap_or(NEVER)
     }
 
-    /// Returns whether a write-back is in service. The invalidation that caused it waits for nothing else.
     fn is_writing_back(&self) -> bool {
         let mut requests = self.requests.iter();
         requests.any(|(one, stage)| one.kind == Kind::WriteBack && *stage == Stage::Serving)

@@ -1,24 +1,20 @@
-//! Empties a file's page cache during a *pause*: the node's lease has run out, and it may have been declared dead.
+//! Empties the kernel's page cache of one file during a *pause*: the node's lease has run out, and the lock servers may
+//! have given the file to another node. Programs must then stop reading the cached pages.
 //!
-//! While the kernel may cache pages, the node keeps the file's cluster lock: the *loan*. A *recall* normally empties
-//! the cache and ends the loan, but it would never end in a pause, when the node can serve no FUSE request. Instead the
-//! loan stays, and invalidations called *sweeps* drop all pages that no request has locked. A request is *abandoned* if
-//! the *driver* (the FUSE daemon) fails it early. A *repair* invalidates pages that may lack a write's bytes, and its
-//! *patches* correct their write-backs. This file and `mod.rs`, the rest of the state machine, import each other.
+//! The usual way to empty the cache (`mod.rs`) would never finish, because it needs answers to FUSE requests, and a
+//! paused node can serve none. So the node does not release the file's cluster lock. New requests wait in a *backlog*,
+//! and the FUSE daemon runs *sweeps*: invalidations that avoid the pages which those requests have locked.
 //!
-//! | rule | without it |
+//! | rule | reason |
 //! |---|---|
-//! | New requests wait in a backlog, in order. | A read would fill a page that another node has changed. |
-//! | The driver answers write-backs at once, and keeps their bytes. | A sweep would wait at the first dirty page. |
-//! | The loan stays until the backlog is empty. | Those bytes would be written after another node's, or not at all. |
-//! | The backlog's write-backs count as cached pages, and get the patches of finished repairs. | They would undo a write. |
-//! | A sweep skips the pages of unanswered requests. Those are swept after the answer. | It would block until the pause ends, and leave the later pages cached. |
-//! | If a request has locked a page of the running sweep, a new sweep takes over. | The first may be blocked on that page. |
-//! | The pages of a write or write-back are swept again, even without a loan. | The kernel makes whole pages valid before it sends a write, and may keep a page that it has written back. |
-//! | The last page of a write has a sweep of its own. | The kernel keeps that page locked only if it is not valid, which the machine cannot tell. |
-//! | The driver fails a truncation that blocks a sweep. | The kernel sends no write-back during a truncation, so the sweep would wait at the first dirty page. |
-//! | An abandoned request locks no page, and is withdrawn unless it is in service. | Its pages would stay, and it could be applied after a later write. |
-//! | The wait for the rest of a split append restarts after the backlog. | Another node could append in between. |
+//! | New requests wait in the backlog, and leave it in order after the pause. | A read that was served now could cache a page that another node has changed. |
+//! | The daemon acknowledges a write-back at once, and keeps its bytes to write them after the pause. | The kernel drops a dirty page only after its write-back, so a sweep would block at the first one. |
+//! | The node keeps the cluster lock until the backlog is empty. | Otherwise the acknowledged bytes would be written after another node's, or not at all. |
+//! | A sweep skips the pages that unanswered requests have locked. Another sweep drops them after the answer. | A sweep would block at such a page until the pause ends, and leave all later pages cached. |
+//! | If a new request has locked a page that the running sweep covers, a new sweep takes over. | The running sweep may be blocked on that page. |
+//! | The daemon fails a truncation that blocks a sweep. | The kernel sends no write-back during a truncation, so the sweep would block at the first dirty page. |
+//!
+//! This file and `mod.rs` import each other, because they form one state machine, `KernelCache`.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -35,24 +31,27 @@ use super::{Invalidation, KernelCache, NEVER, Stage, locked};
 /// step's time is quadratic in the number of requests.
 pub(super) const WRITE_BACKS_MAX: usize = 16;
 
-/// The lowest id of a sweep. The ids of requests are lower.
+/// Sweeps have no `Purpose` of their own. They use `Purpose::Repair`, which otherwise names the invalidation after a
+/// write by that write's id. Their ids start here, above those of all requests.
 const FIRST_SWEEP: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Pause {
     is_on: bool,
     backlog: VecDeque<Request>,
-    /// The pages of the backlog's write-backs.
+    /// The pages of the backlog's write-backs. These may lack the bytes of a write that was still being applied, and
+    /// would undo it. So `mod.rs` treats them as cached pages, and corrects their bytes before they reach the disk.
     unsaved: PageSet,
-    /// The unanswered requests that lock pages, if they are in the backlog or wait for their repair.
+    /// Unanswered requests that lock pages but are not in `KernelCache::requests`: those in the backlog, and applied
+    /// writes whose answer waits for an invalidation.
     locking: Vec<Request>,
     /// The pages of the next sweep.
     unswept: PageSet,
-    /// The sweep that is dropping pages. Older ones may sleep until the pause ends.
+    /// The sweep that is dropping pages. The sweeps that it took over from may stay blocked until the pause ends.
     sweep: Option<Purpose>,
-    /// Abandoned requests that are in service, or wait for their repair.
+    /// The ids of requests that the daemon has failed early, but had already begun to carry out.
     abandoned: Vec<u64>,
-    /// Abandoned requests that the next step fails.
+    /// The ids of requests that the daemon has failed before it began them. The next step emits their `Output::Fail`.
     withdrawn: Vec<u64>,
 }
 
@@ -65,10 +64,12 @@ impl Pause {
         !self.backlog.is_empty()
     }
 
+    /// Returns whether the backlog has write-backs.
     pub(super) const fn is_saving(&self) -> bool {
         !self.unsaved.is_empty()
     }
 
+    /// Returns whether a write-back in the backlog may cover any of `pages`.
     pub(super) fn saves(&self, pages: &Range<u64>) -> bool {
         self.unsaved.overlaps(pages)
     }
@@ -78,6 +79,8 @@ impl Pause {
         if is_write_back {
             self.unsaved.add(touched(&request.bytes));
         }
+        // The kernel copies a cached write into its pages before it sends the request, even without the cluster lock.
+        // It may also keep a page that it has written back. In both cases the pages need another sweep.
         let is_copied = matches!(request.kind, Kind::Write { cached: true, .. });
         if self.is_on && (is_write_back || is_copied) {
             self.unswept.add(touched(&request.bytes));
@@ -92,16 +95,17 @@ impl Pause {
         }
     }
 
+    /// Notes that an invalidation has dropped its pages. If it is the running sweep, the next sweep may start.
     pub(super) fn note_dropped(&mut self, purpose: Purpose) {
         self.sweep.take_if(|sweep| *sweep == purpose);
     }
 }
 
 impl KernelCache {
-    /// Begins or ends a pause. The caller must then step the machine, for example with [`super::Input::Timer`].
+    /// Begins or ends a pause. The caller must then call `step`, for example with [`super::Input::Timer`].
     pub fn set_paused(&mut self, is_paused: bool) {
         if is_paused && !self.pause.is_on && !self.is_idle() {
-            // An older sweep may be waiting for a thread.
+            // Do not wait for a sweep left from an earlier pause: it may be queued in a thread pool that is blocked.
             self.pause.sweep = None;
             self.pause.unswept.add(ALL);
         }
@@ -114,8 +118,9 @@ impl KernelCache {
         self.pause.sweep.is_some() || !self.pause.unswept.is_empty()
     }
 
-    /// Notes that the driver is about to answer a read, write or resize with an error, because its program must not
-    /// wait any longer. The caller must then step the machine, which fails the request unless it is in service.
+    /// Notes that the daemon is about to fail a read, write or resize, because its program must not wait any longer.
+    /// The error unlocks the request's pages, so they can be swept. If the request has not begun, it is removed, or it
+    /// could be applied after a later write. The caller must then call `step`.
     pub fn abandon(&mut self, id: u64) {
         let is_it = |one: &Request| one.id == id && one.kind != Kind::WriteBack;
         let pause = &mut self.pause;
@@ -144,7 +149,7 @@ impl KernelCache {
         }
     }
 
-    /// Notes that a request no longer locks its pages. Returns whether it was abandoned before.
+    /// Notes that a request no longer locks its pages. Returns whether the daemon had already failed it with `abandon`.
     pub(super) fn note_answer(&mut self, id: u64) -> bool {
         let pause = &mut self.pause;
         let mut requests = (self.requests.iter().map(|(one, _)| one)).chain(&pause.locking);
@@ -155,13 +160,15 @@ impl KernelCache {
         pause.abandoned.extract_if(.., |one| *one == id).count() > 0
     }
 
-    /// Fails the withdrawn requests, or the whole backlog if the session is lost. After a pause, empties the backlog.
+    /// Fails the withdrawn requests, or the whole backlog if the session is lost. After a pause, admits the backlog.
     pub(super) fn step_backlog(&mut self, now: Tick, out: &mut Vec<Output>) {
         out.extend(self.pause.withdrawn.drain(..).map(Output::Fail));
         if self.is_lost {
             out.extend(self.pause.backlog.drain(..).map(|one| Output::Fail(one.id)));
             self.pause = Pause::default();
         }
+        // The kernel may split an append in two, and the node keeps the lock for a while so that no other node appends
+        // in between. The second part may be in the backlog, so that wait restarts once the backlog is empty.
         if self.pause.holds_back() && now < self.appending_until {
             self.appending_until = NEVER;
         }
@@ -196,6 +203,8 @@ impl KernelCache {
                 self.pause.unswept.add(run.clone());
             }
         }
+        // A write keeps its last page locked only if that page was not up to date, and the request does not show which.
+        // Such a `doubtful` page gets a sweep of its own, which can block without holding up the other pages.
         let unswept = take(&mut self.pause.unswept);
         let (mut pages, mut doubtful) = (unswept.clone(), Vec::new());
         for request in self.locking() {
@@ -218,6 +227,7 @@ impl KernelCache {
         all.filter(|one| !locked(one).is_empty() && !self.pause.abandoned.contains(&one.id))
     }
 
+    /// Starts a sweep of `pages` under the lowest unused id.
     fn sweep(&mut self, now: Tick, pages: PageSet, out: &mut Vec<Output>) -> Purpose {
         let mut purposes = (FIRST_SWEEP..).map(Purpose::Repair);
         let is_free = |purpose: &_| self.invalidations.iter().all(|one| one.purpose != *purpose);

@@ -23,7 +23,7 @@ use core::fmt;
 
 pub use self::setting::{COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON};
 
-/// How many times [`remove`] tries. A victim that looks for new paths can bring its key back for a moment.
+/// How many times [`remove`] tries. A node being fenced may be in `mend`, which registers its key again briefly.
 const ROUNDS: usize = 3;
 
 /// A registered key.
@@ -234,8 +234,11 @@ pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     Mending::default().run(disk, own)
 }
 
-/// A [`mend`] that can be retried after [`Failure::Disk`]. The retry must remember the registrations so far. Otherwise
-/// it could mistake one that was added after a fence for proof that the node was not fenced.
+/// A [`mend`] that can be retried after [`Failure::Disk`].
+///
+/// A fence may remove the node's key just before the node registers it on a new path, which would undo the fence. To
+/// detect that, the node counts its new registrations: if the disk shows more than those, an older one has survived, so
+/// there was no fence. A retry must keep the count, or it would take the first attempt's registrations for older ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mending {
     /// The number of registrations added, including calls that failed but may have taken effect.
@@ -290,7 +293,8 @@ impl Watch {
     /// Runs `check` if it is due, and fails if the node must never write again.
     ///
     /// If the disk does not answer, the write may proceed, and the next write checks again. All paths of a multipath
-    /// map can be down for a while, and no survivor replays a journal without an answer from the disk.
+    /// map can be down for a while, which should not stop the node. It is safe because another node replays this node's
+    /// journal only after the disk has confirmed the fence.
     pub fn before_write<E>(
         &mut self,
         now_us: u64,
@@ -341,6 +345,7 @@ impl State {
         self.reservation == Reservation::AllRegistrants && self.keys.iter().all(is_ours)
     }
 
+    /// Checks that the disk lets `own` write, and refuses paths without a key.
     fn protects<E>(&self, own: Key) -> Result<(), Failure<E>> {
         match self.reservation {
             Reservation::None => Err(Failure::NotReserved),

@@ -1,20 +1,22 @@
-//! A cluster's *tenure* of a volume, which it proves through the disk.
+//! A cluster's *tenure* of a volume: its exclusive use, which it proves through the disk.
 //!
 //! Locks cannot keep two clusters off one volume, or two volumes out of one lockspace. Two sectors do: the [`Owner`]
-//! names the tenure, and every node of it keeps changing the [`Beat`].
+//! names the tenure, and every node of it keeps changing the [`Beat`], a heartbeat. A node that wants to begin a new
+//! tenure is a *bidder*. If an owner is recorded, the bidder first watches the beat stay unchanged for one lease.
 //!
 //! | a node | does |
 //! |---|---|
 //! | of the tenure | writes a beat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the beat |
-//! | whose beats take most of a lease | first marks the tenure as slow. Its later beats count for [`SLOW_FACTOR`] leases, and a bidder, which reads the mark after the beat, watches as long |
+//! | whose beats take most of a lease | marks the tenure as slow, in a third sector. Its later beats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the beat, and watches for that long too |
 //! | first in its lockspace | makes a [`Bid`] for a new tenure |
 //! | later in its lockspace | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
 //!
 //! A bidder writes the owner and then reads the beat; a node of the tenure writes the beat and then reads the owner. So
 //! however long either is delayed, one of them sees the other's write. The same holds for two bidders.
 //!
-//! That stops writes that have not begun. One that hangs on its way to the device can arrive at any time, so the bidder
-//! also asks the lock servers before it follows [`Output::WriteOwner`].
+//! That stops the old tenure from beginning new writes. But a write that hangs on its way to the device can arrive at
+//! any time. So before it follows [`Output::WriteOwner`], the bidder also asks the old tenure's lock servers whether
+//! one of their nodes may still write.
 
 mod sectors;
 #[cfg(test)]
@@ -35,7 +37,7 @@ pub enum Output {
     WatchBeat,
     /// Answer with [`Input::Owner`].
     ReadOwner,
-    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. No node begins a write at this point.
+    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. Any former owner's lease has run out.
     WriteOwner,
     /// The bidder is a node of its tenure, and may write after its first beat has confirmed that.
     Won,
@@ -69,7 +71,8 @@ enum Phase {
 }
 
 impl Bid {
-    /// Starts from a beat that was read by `now_us`. If the bid finds the same one, the time since then counts.
+    /// Starts from a beat that was read by `now_us`. If the bid's first read finds the same beat, the time since
+    /// `now_us` counts towards the lease that it has to watch.
     #[must_use]
     pub const fn new(now_us: u64, beat: Beat) -> Self {
         Self {
