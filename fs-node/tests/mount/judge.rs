@@ -142,7 +142,8 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
     panic!("the volume cannot be used without a failure");
 }
 
-/// Runs the faults, and for each node two writers and a thread that keeps it mounted.
+/// Runs the faults, and for each node two writers and a thread that keeps it mounted. `goes_on(true)` says that a
+/// thread is ready to stop, and returns false once all are. So the other threads run until `faults` has returned.
 fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
     let ledger = striker.ledger;
     together::<10, _>(|thread, goes_on| {

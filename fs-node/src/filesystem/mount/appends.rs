@@ -27,6 +27,7 @@ use super::pages::InService;
 pub(super) struct Overdue {
     /// The end of its last part, as the kernel sees it and in the file.
     ends: (u64, u64),
+    /// The daemon's call that waits for the inode lock. Once its request has arrived, the write(2) has ended.
     queued: Arc<OwnCall>,
 }
 

@@ -86,7 +86,8 @@ impl Call {
                 return Ok(Progress::NeedsNames);
             }
             Ok(look) => look,
-            // Other nodes can free a working directory or an open pipe, because the kernel does not report its use.
+            // The kernel does not report the use of a working directory or an open pipe, so another node can free its
+            // inode. The program then gets the last attributes, with no links.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let shown = self.inode.state().shown.clone();
                 let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
@@ -127,7 +128,7 @@ impl Call {
         result_of(verdict).map(|()| (dinode, false))
     }
 
-    /// Starts the loan of an open file that another node changes, so that `stat` and the next read share one hold time.
+    /// Starts the loan of an open file that another node changes, so that the file stays here from `stat` to `read`.
     fn begin_turn(&self) -> Result<(), Errno> {
         let state = self.inode.state();
         if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
@@ -145,6 +146,7 @@ impl Call {
         Ok(dinode)
     }
 
+    /// Serves SETATTR. `names_a_time` means that it sets a time other than the present.
     pub(super) fn set_attributes(
         &self,
         set: &SetAttributes,

@@ -42,14 +42,15 @@ pub(super) struct Buffers {
     copying: RwLock<()>,
 }
 
-/// A file's dirty pages, by the ids of its last write-back and of the last one whose pages may have been dropped.
+/// Tracks a file's dirty pages by the request ids of its last write-back, and of the last whose pages may be gone.
 #[derive(Default)]
 pub(super) struct DirtyPages {
     last_written_back: u64,
     last_dropped: u64,
     /// The invalidations under way.
     dropping: u32,
-    /// The threads whose answers may have gone into pages that were clean. Each has yet to mark them dirty again.
+    /// Threads that were answered after a write-back had cleaned their buffer, and when. An invalidation waits until
+    /// they have marked those pages dirty again, or it would drop the answer.
     readers: Vec<(Caller, Instant)>,
 }
 
@@ -100,6 +101,7 @@ impl Call {
         data: Vec<u8>,
         reply: Reply<Vec<u8>>,
     ) {
+        // `mapped` is `None` until `/proc` was asked, and `Some(None)` if `/proc` could not tell the files.
         let (daemon, since, mut mapped) = (&self.daemon, Instant::now(), None);
         loop {
             let copying = daemon.buffers.copying.read();
@@ -108,7 +110,7 @@ impl Call {
             if let Some(Some::<Vec<u64>>(mapped)) = &mapped {
                 files.retain(|file| mapped.contains(&file.number));
             }
-            // In this order, because an invalidation may end in between.
+            // Check `dropping` first: an invalidation that ends between the two checks then shows in `last_dropped`.
             let is_dropping = files.iter().any(|it| it.state().dirty.dropping > 0);
             let is_lost = files
                 .iter()
@@ -128,6 +130,7 @@ impl Call {
         }
     }
 
+    /// Adds the caller to the file's `readers` if its buffer may have been written back, and removes outdated entries.
     fn note_reader(&self, file: &Inode, before_pin: u64) {
         let dirty = &mut file.state().dirty;
         let is_due = |it: &(Caller, Instant)| it.1.elapsed() < ASLEEP_MAX;

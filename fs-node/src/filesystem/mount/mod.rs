@@ -5,41 +5,12 @@
 //! | glock | A node's cluster lock on an inode: UN (unlocked), SH (shared), DF (shared, for direct I/O) or EX (exclusive). A *holder* is one task's use of it. The node caches it until another node *revokes* it. |
 //! | machine | A pure state machine of `fs_core`. The daemon *steps* it with an input, and carries out its outputs. |
 //! | loan, recall | While the kernel may cache a file's pages, the glock is *lent* to it. A recall drops those pages and ends the loan. |
-//! | keep | A job with which the daemon itself holds a loan, so that no recall begins. |
-//! | repair | An invalidation of cached pages that may lack a write's bytes. |
 //! | pin | A reference that keeps all nodes from freeing an inode. The kernel's pinned *pages* are unrelated. |
-//! | cut | The kernel's truncation of its cached pages when an answer lowers the size. It zeroes the rest of the last page. |
-//! | own call, errand | A system call that the daemon makes on its own mount, and the purpose of that call. |
-//! | sweep | A notification that drops a directory's stale names under the kernel's lock. In a pause, one that drops pages. |
-//! | doubt | An inode is in doubt if a running rename may have looked it up before another node changed the directory. |
-//! | stand-in | A lookup's answer with an inode's attributes, but under a number that is used only once. |
-//! | fetch | An own call that looks a moved directory up, so that the kernel moves its dentry. |
 //! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
-//! | lock graph | The lock servers' view of which *task* ([`dlm_locks::Owner`]) holds or awaits which lock. |
 //!
-//! | file | job |
-//! |---|---|
-//! | `fuse/` | all code that uses the crate `fuser` |
-//! | `daemon.rs` | the shared state, and the threads that serve requests |
-//! | `inodes.rs` | the inodes that the kernel knows, and what it caches of each |
-//! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
-//! | `pages.rs` | runs the machine [`fs_core::kernel_cache`], which keeps pages coherent |
-//! | `sizes.rs` | runs the machine [`fs_core::kernel_size`], which keeps sizes and permissions right |
-//! | `directories.rs` | runs the machine [`fs_core::kernel_names`], which keeps names right |
-//! | `walks.rs` | prefetches inodes for a program that goes through a listing |
-//! | `moved.rs` | files and directories that another node has moved |
-//! | `appends.rs` | keeps appended records whole |
-//! | `write_backs.rs` | makes the kernel write back pages that were changed through `mmap` |
-//! | `caller.rs` | the threads behind requests |
-//! | `own_calls.rs` | the daemon's system calls on its own mount |
-//! | `transfer.rs` | reads and writes, once the page machine allows them |
-//! | `direct.rs`, `buffers.rs` | reads and writes that bypass the kernel's cache, and the pages that they pin |
-//! | `synchronous.rs` | whether the mount has the option `sync` now |
-//! | `pause.rs` | holds requests back while the node has no lease |
-//! | `rejoin.rs` | hands a failed mount to a new node |
-//! | `users.rs` | the programs and paths in the lock graph |
-//! | `locks.rs` | `flock` and `fcntl` |
-//! | `growth.rs` | the ioctl that adds space or a journal |
+//! `fuse/` decodes the requests, and `daemon.rs` and `inodes.rs` have the shared state. `names.rs`, `attributes.rs`,
+//! `files.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `pages.rs`, `sizes.rs`, `directories.rs`
+//! and `moved.rs` each run one machine. `pause.rs` and `rejoin.rs` deal with an interrupted or expired lease.
 
 mod appends;
 mod attributes;
@@ -111,6 +82,7 @@ pub struct Mount {
 struct Flags {
     /// [`Mount::fail`] was called, so the mount must not rejoin.
     stays_out: AtomicBool,
+    /// The answer of [`Mount::has_left_whole`].
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
     is_drained: AtomicBool,

@@ -1,18 +1,20 @@
-//! Answers the FUSE lookups of files and directories that another node has moved. A *sweep* is a notification that
-//! drops a directory's stale names under the kernel's lock on that directory.
+//! Answers the FUSE lookups of files and directories that another node has moved. These can mislead the kernel:
 //!
-//! A system call that changes a name needs only the type and permissions of the inode there, because its request
-//! carries the name. If the real inode could mislead the kernel, the lookup gets a *stand-in*: the inode's attributes
-//! under a number that is used once. The kernel treats that as another inode, sends the request, and drops it at the
-//! next lookup.
+//! - A `rename` looks up its two names one after the other. If another node moves the inode in between, the kernel
+//!   finds it under both, and reports success without a request. An inode to which that may happen is *in doubt*
+//!   ([`fs_core::kernel_names`]). A *sweep* ends the doubt: this notification needs the kernel's lock on the directory,
+//!   so it ends after any rename that is running there.
+//! - If a lookup finds a directory under a new parent, the kernel has to move its dentry, which fails inside a rename
+//!   ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks the new name up on its own mount,
+//!   until the kernel has moved the dentry.
 //!
-//! A lookup does not show its system call, so the daemon assumes a change if the kernel's lock on a directory stays
-//! taken. If that is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
+//! The lookup waits until the sweep or fetch gets the directory's lock. If the lock stays taken, the daemon assumes
+//! that the lookup's own system call holds it in order to change a name. Such a call needs only the inode's type and
+//! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under a
+//! number that is used once. The kernel takes that for another inode, and drops it at the next lookup.
+//!
+//! If the assumption is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
 //! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
-//!
-//! [`fs_core::kernel_names`] asks for a stand-in if the inode is *in doubt*: a rename could find it under both its
-//! names. [`fs_core::kernel_places`] asks for one if a directory has a new parent. This file also runs that state
-//! machine's *fetches*: the daemon looks the directory up on its own mount until the kernel has moved the dentry.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
@@ -31,12 +33,12 @@ use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{Errand, OwnCall, look_up};
 
-/// How long a repeated system call waits for its fetch. The fetch may need locks whose holder waits for this thread.
+/// How long a system call waits for a fetch after `ESTALE`. The wait must end, as the fetch may be waiting for it too.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The same if the fetch is blocked on a lock. The repeated call would then queue behind it.
+/// The limit of that wait if the fetch is blocked on a kernel lock. The system call will queue behind the fetch anyway.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
-/// How long the refusal of a stand-in waits for a locked directory. The caller may hold that lock itself.
+/// How long the daemon delays a stand-in's `ESTALE` while a directory is locked. The caller may hold that lock itself.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
 /// Marks the number of a stand-in. Its low bits are the inode's number, and those in between are a counter.
@@ -61,7 +63,7 @@ pub(super) enum Obstacle {
     Fetch(Arc<OwnCall>),
 }
 
-/// What a lookup has learned from its waits.
+/// What a lookup has waited for: the directories whose sweeps it has awaited, and whether its fetch got the lock.
 #[derive(Default)]
 pub(super) struct Waited {
     swept: Vec<u64>,
@@ -114,7 +116,7 @@ impl Call {
         }
     }
 
-    /// Chooses the answer to a lookup that has found `dinode` under `name`. The caller holds both glocks.
+    /// Chooses the answer to a lookup that found `dinode`. The caller holds its cluster lock and the directory's.
     pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Way {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
@@ -141,7 +143,7 @@ impl Call {
         }
     }
 
-    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller holds no glock.
+    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller holds no cluster lock.
     pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
         match obstacle {
             Obstacle::Doubt(directory) => {
@@ -192,7 +194,7 @@ impl Call {
         self.daemon.own_calls.of(caller)
     }
 
-    /// Tells the machine that a lookup has found a directory. Returns the fetch that the lookup depends on.
+    /// Reports a lookup of a directory to `kernel_places`. Returns the fetch that the lookup depends on, if any.
     fn found_directory(&self, number: u64, name: &[u8], answer: Answer) -> Option<Arc<OwnCall>> {
         let program = || Asker::Program {
             thread: self.caller.pid,

@@ -111,6 +111,7 @@ impl OwnCall {
         self.has_ended.load(Ordering::SeqCst)
     }
 
+    /// Reports the call's outcome to `places`, which ignores all calls but the lookups of moved directories.
     fn end(self: &Arc<Self>, places: &Places, has_worked: bool) {
         let outcome = match has_worked {
             true => Outcome::Found(self.last_found.load(Ordering::SeqCst)),
@@ -201,7 +202,7 @@ impl Daemon {
             let (number, _thread) = str::from_utf8(name).ok()?.split_once(' ')?;
             let number = number.parse().ok()?;
             let is_first = call.last_found.swap(number, Ordering::SeqCst) != number;
-            // The kernel would move a directory here.
+            // Never answer with a directory: the kernel would move its only dentry into the daemon's directory.
             let file = self
                 .last_attributes(number)
                 .filter(|it| is_first && !it.is_directory());
@@ -297,7 +298,7 @@ pub(super) fn read_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     Ok(statx(&file, "", KNOWN, StatxFlags::SIZE)?.stx_size)
 }
 
-/// Repeats a lookup until the kernel accepts the answer, and the count `renames` has not changed during the attempt.
+/// Repeats a lookup until the kernel accepts the answer, and no rename that `renames` counts may have undone it.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,

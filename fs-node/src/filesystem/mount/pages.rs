@@ -1,9 +1,9 @@
-//! Runs each file's state machine [`fs_core::kernel_cache::KernelCache`], which keeps the kernel's pages coherent.
+//! Runs each file's state machine [`fs_core::kernel_cache::KernelCache`], which keeps the kernel's pages coherent. FUSE
+//! requests enter it as [`Job`]s, and this file carries out its outputs. `Input::Timer` also serves to wake it.
 //!
-//! FUSE requests enter it as [`Job`]s, and this file carries out its outputs. A *loan* keeps the file's glock (cluster
-//! lock) on this node while the kernel may cache pages. If another node wants the glock, a *recall* invalidates them in
-//! rounds (*passes*) and ends the loan. A *repair* invalidates the pages that may lack the bytes of a *suspect* write.
-//! In a *pause* the node has no lease, and all pages are invalidated.
+//! While the kernel may cache pages, the node keeps the file's glock (cluster lock): that is the *loan*. If another
+//! node wants the glock, a *recall* invalidates the pages in rounds (*passes*) and ends the loan. A write is *suspect*
+//! if a cached page may lack its bytes, and a *repair* invalidates such pages. In a *pause* the node has no lease.
 
 use std::mem::take;
 use std::ops::Range;
@@ -57,7 +57,7 @@ impl Daemon {
         };
         let mut state = inode.state();
         if let Job::Write(write, _) = &mut job {
-            // A request does not show `RWF_NOAPPEND`, so only its offset can tell.
+            // Requests do not show `RWF_NOAPPEND`. An append must have it if its offset cannot be the kernel's size.
             write.append &= state.size.may_append_at(write.offset);
         }
         let id = match caller.request {
@@ -73,7 +73,8 @@ impl Daemon {
             drop(state);
             return job.end(EIO);
         }
-        // A waiting write has already made its pages valid, so programs can dirty them, and a pause writes them back.
+        // Once another node has had the file, a write-back could undo its changes, and is refused. A pause has an
+        // exception: a write that still waits has made its pages valid, so programs can dirty them anew.
         let has_filled = |job: &Job| match job {
             Job::Write(write, _) if write.cached => {
                 write.offset < bytes.end && bytes.start < write.offset + write.data.len() as u64
@@ -189,6 +190,7 @@ impl Daemon {
                     job.end(EIO);
                 });
             }
+            // For a write that was applied, `end` sends its result and ignores the error.
             Output::Answer(id) => job(id).end(EIO),
             Output::Fail(id) => {
                 let job = job(id);
@@ -244,7 +246,7 @@ impl Daemon {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
             daemon.users.begin(owner, inode.state().thread);
             let held = daemon.counters.waits.time("glock", || {
-                // The access time needs EX, which would recall the loan if it came later.
+                // Set the access time first. It needs the glock exclusively, which would recall a shared loan.
                 if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
                     let has_tried = take(&mut inode.state().has_tried_for_access);
                     if !has_tried || filesystem.glocks.cached(GlockName::inode(number)) == State::Ex
@@ -261,8 +263,8 @@ impl Daemon {
         });
     }
 
-    /// Waits until a write's repair has ended, or is blocked on the page that the writer has locked. The machine
-    /// guesses the latter from the elapsed time, which is wrong if the repair's thread only lacks a processor.
+    /// Delays a write's answer until its repair has ended, or is blocked on the page that the writer has locked. The
+    /// machine guesses the latter from the elapsed time, which is wrong if the repair's thread only lacks a processor.
     fn await_repair(&self, inode: &Inode, id: u64) {
         let mut asleep_at = None;
         loop {

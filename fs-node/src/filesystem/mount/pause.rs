@@ -1,15 +1,17 @@
 //! Runs a *pause*: the node's lease is not renewed, and it does not know whether the servers have declared it dead.
 //!
-//! A *beat* is the node's heartbeat on the disk ([`fs_core::tenure`]). A file's *machine* is the state machine that
-//! keeps its pages in the kernel coherent (`pages.rs`). An *early answer* is sent before its request has finished.
+//! Other nodes may then be changing the files, so no cache may answer a program. New requests wait in the *admission
+//! queue*. Requests for pages wait in their file's *machine* instead, the state machine of `pages.rs`, because it has
+//! to know which pages they lock. The kernel has to drop its pages and attributes, and without a directory's attributes
+//! it uses none of the names there. Requests that began earlier go on until they need the device or a server, since
+//! their results were right while the lease ran.
 //!
-//! | in a pause | so that |
-//! |---|---|
-//! | New requests wait in the *admission queue*. Those for pages wait in their file's machine, which has to know the locked pages. | Nothing is answered from the node's caches. |
-//! | The kernel loses its pages and attributes. Without a directory's attributes it uses none of its names. | Nothing is answered from the kernel's caches. |
-//! | Requests that began earlier go on until they need the device or a server. | Each has a result that was right while the lease ran. |
-//! | Write-backs and the requests of killed programs are answered early (`fuse/waiters.rs`). | Dirty pages can be dropped, and programs can end. |
-//! | Requests are admitted again after a beat has shown that the volume is still the cluster's, and the early answers are applied. | No `fsync` or unlock overtakes them. |
+//! The kernel can neither drop a dirty page nor end a killed program before their requests are answered. So the daemon
+//! answers those *early*, before it has carried them out (`fuse/waiters.rs`).
+//!
+//! When the lease runs again, a *beat* (heartbeat on the disk, [`fs_core::tenure`]) must first show that the volume is
+//! still this cluster's. The queue then waits for the requests that were answered early, or an `fsync` or an unlock
+//! could overtake them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,6 +60,7 @@ pub(super) struct Pause {
     is_on: AtomicBool,
     /// Whether the kernel may have cached something since its caches were dropped.
     needs_drop: AtomicBool,
+    /// Whether a thread is dropping the kernel's attributes, and whether one is writing a beat.
     is_dropping: AtomicBool,
     is_beating: AtomicBool,
 }
@@ -70,7 +73,7 @@ struct State {
     /// When admission stopped, and when the machines last resumed.
     paused_at: Option<Instant>,
     resumed_at: Option<Instant>,
-    /// The end of the lease for which the changes were last saved.
+    /// The end of the lease at the last `save_if_unrenewed`, which saves again only after a renewal.
     saved_for: Duration,
 }
 

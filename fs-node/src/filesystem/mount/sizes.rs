@@ -3,7 +3,7 @@
 //! an *own call*, a system call of the daemon on its own mount. A *locked* call takes the kernel's inode lock, an
 //! *unlocked* one does not, and a *probe* only reads the kernel's size.
 //!
-//! A waiting request occupies no thread, and the corrections run in the pool [`Daemon::helpers`].
+//! A waiting request occupies no thread, and the corrections run in [`Daemon::helpers`]. A *glock* is a cluster lock.
 
 use std::collections::HashMap;
 use std::io;
@@ -44,10 +44,11 @@ pub(super) struct SizeWork {
     waiters: HashMap<u64, Waiter>,
     /// Indexed by [`size::Call`].
     calls: [Option<Asked>; 2],
+    /// Whether the machine was last told to delay raises, since cached pages still lack an append or a direct write.
     is_hidden: bool,
 }
 
-/// An own call's request, from its arrival until the call ends.
+/// An own call's request, from its arrival until the call ends. `reply` is `None` once it is answered.
 struct Asked {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
@@ -153,6 +154,7 @@ impl Daemon {
                 daemon.counters.invalidations.count("size");
                 let since = Instant::now();
                 let changer = || inode.state().size.changer();
+                // A thread that has yet to apply its own change's answer could undo an unlocked call, so let it run.
                 let is_starved = || changer().is_some_and(is_running);
                 while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
                     sleep(POLL_INTERVAL);
@@ -177,6 +179,7 @@ impl Daemon {
         }
     }
 
+    /// Makes the own call that corrects the kernel's size, and waits for its end.
     fn make_call(self: &Arc<Self>, inum: Inum, call: size::Call) -> Outcome {
         let work = move |root: BorrowedFd<'_>| match call {
             size::Call::Locked => touch(root, inum).map(|()| true),
@@ -191,7 +194,7 @@ impl Daemon {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // After `arrive`, a late request of this unlocked call no longer reaches the machine.
+                // Give up only on an unlocked call without a request so far. `arrive` makes a late request harmless.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
                 }
@@ -247,6 +250,7 @@ impl Daemon {
         })
     }
 
+    /// Answers a lock request once the kernel has the size, and no correction can make a write under the lock fail.
     fn grant(
         self: &Arc<Self>,
         inode: &Arc<Inode>,

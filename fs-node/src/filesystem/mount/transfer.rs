@@ -1,8 +1,10 @@
 //! Serves the reads, writes and write-backs of the FUSE mount, once a file's state machine (`pages.rs`) allows them.
 //!
-//! A job may first have to wait until the kernel has the right size (`sizes.rs`). A write returns a [`Patch`] for each
-//! range in which cached pages may now be wrong, and the state machine *repairs* (invalidates) those. A *cut* is the
-//! kernel's truncation of its cached pages when its size drops, which zeroes the rest of the last page.
+//! The kernel's size of a file may be outdated, so a job may first have to wait for its correction (`sizes.rs`). If
+//! that lowers the size, the kernel *cuts* its cache: it drops the later pages, and zeroes the rest of the last one.
+//!
+//! After a write, cached pages may differ from the file. The write then returns a [`Patch`], with the stale and the
+//! right bytes of that range. The state machine invalidates those pages, and patches their write-backs meanwhile.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,8 +42,9 @@ impl InodeState {
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
     ///
-    /// Before a write beyond its size, the kernel zeroes the gap. If it has to wait for a read's page to do so, that
-    /// size may be outdated by then. The patches change no byte, because such zeros look like a program's stores.
+    /// Before a write beyond its size, the kernel zeroes the gap. It may have to wait for a read's page to do so, while
+    /// the daemon raises the size. It then zeroes bytes that exist. The patches cannot restore those bytes in a
+    /// write-back, because the zeros look like a program's stores through a mapping.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let old = self.raised_from.take_if(|_| write.cached);
         let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
@@ -53,8 +56,8 @@ impl InodeState {
     }
 }
 
-/// Returns whether a write has zeros between a cut and the end of that page. The daemon cannot tell whether the cut
-/// made them: the file may have left this node and come back since the kernel copied the bytes into the page.
+/// Returns whether a write has zeros where a cut between `first` and `last` may have cleared its page. They may or may
+/// not be the program's own: the file may have left this node and come back since the kernel copied the bytes.
 fn may_be_zeroed(write: &Write, (first, last): (u64, u64)) -> bool {
     let bytes = write.bytes();
     let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
@@ -62,7 +65,7 @@ fn may_be_zeroed(write: &Write, (first, last): (u64, u64)) -> bool {
 }
 
 impl Daemon {
-    /// Carries out [`fs_core::kernel_cache::Output::Serve`].
+    /// Serves a job. `is_suspect` means that a cached page may lack a write's bytes. `patches` apply to a write-back.
     pub(super) fn serve(
         self: &Arc<Self>,
         owner: Owner,
@@ -104,7 +107,7 @@ impl Daemon {
                 return answer_after(patches, landed.map(|at| (at.end - at.start) as u32), reply);
             }
             Job::Refused(job, errno) => match *job {
-                // After an error the kernel forgets other changes to the write's pages, so a repair saves those first.
+                // An error makes the kernel forget all changes to these pages, so have them written back first.
                 Job::Write(write, reply) => {
                     inode.state().end_append(write.caller);
                     return answer_after(vec![Patch::dropping(write.bytes())], Err(errno), reply);
@@ -171,7 +174,8 @@ impl Daemon {
     }
 
     /// Tells `sizes.rs` which size the kernel will derive from a write, and returns the function that answers it.
-    /// That size is wrong if an append was *misplaced*: written elsewhere than at the kernel's offset.
+    /// `landed` is the range that was written, or `None` after an error. An append is *misplaced* if it has landed at
+    /// another offset than the kernel's, because another node had moved the end. The kernel's size is then wrong.
     fn follow_write(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
@@ -246,6 +250,7 @@ impl Daemon {
                 has_caught_up = bytes.start > 0 && data.len() < len;
                 answer(self.await_resume().map(|()| data));
             });
+        // The reader has reached the end of the file, so a writer on another node may have the file back sooner.
         if has_caught_up {
             inode.state().pages.shorten_hold(self.now());
         }
@@ -337,6 +342,7 @@ impl Daemon {
 }
 
 impl Job {
+    /// Returns the job itself, or marks it as refused if the verdict about the kernel's size is an error.
     fn judged(self, verdict: Verdict) -> Self {
         match result_of(verdict) {
             Ok(()) => self,

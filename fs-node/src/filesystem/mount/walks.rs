@@ -34,10 +34,10 @@ pub(super) struct Walks {
 struct Walk {
     /// How many files, and how many directories, may be fetched.
     credits: [usize; 2],
-    /// The last inode that the thread has used, and the last that has caused a fetch.
+    /// The last inode that the thread has used. `missed` is the last one that has caused a prefetch.
     last: u64,
     missed: u64,
-    /// Whether the thread has not removed the last file so far.
+    /// Whether the last file that the thread used still exists. If it goes on to another, `removals` restarts at 0.
     has_spared: bool,
     removals: u32,
 }

@@ -20,7 +20,8 @@ use crate::filesystem::locked;
 const FIRST_PROBE: Duration = Duration::from_millis(2);
 
 impl Daemon {
-    /// Waits for write-backs that outlast an invalidation. Before Linux 6.16 that happens, since they use copied pages.
+    /// Waits for the write-backs that an invalidation has left running. Before Linux 6.16, a write-back uses a copy of
+    /// its page, so the kernel can drop the page without waiting for it.
     ///
     /// A probe that finds a write-back waits for the kernel's lock on the file, whose holder may wait for this
     /// invalidation. So further probes follow, and the first one that ends is enough.
@@ -51,7 +52,7 @@ impl Daemon {
         let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
         files.retain(|inode| inode.state().pages.loan() == State::Ex);
         if !files.is_empty() {
-            // The kernel only starts the write-backs. The second call's request is queued behind them.
+            // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
                 // The own call failed. A *recall* (invalidation) works without the mount point, but empties the cache.

@@ -92,14 +92,16 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
 
 pub(super) fn play(program: &Program) -> Checked {
     let (board, writes) = (&program.board, program.number < WRITERS);
+    // `rule` and `some` make random choices that are the same for all programs.
     let put = program.rule(&[Put::Append, Put::AppendReadable]);
     let length_max = program.rule(&[100, 3000, PIECE_BYTES_MAX]);
-    // The last way of reading, a mapping, does not tell where the log ends.
+    // Leave out the last way of reading, a mapping, because it does not tell where the log ends.
     let gets = program.some(&Get::CACHED[..Get::CACHED.len() - 1]);
     let measures = program.some(&Measure::ALL);
     let opened = Opened::new(program, NAME, writes)?;
     let mut follower = Follower::default();
-    // The size that this program has seen, and the least size that its mount's kernel must know.
+    // `seen` is the largest size that this program has seen. `known` is the least size that its mount's kernel must
+    // have cached. `known` can be smaller, because calls such as `sendfile` use the cached size and do not refresh it.
     let (mut seen, mut known) = (0, 0);
     program.repeat(usize::MAX, || {
         let least = board.get(DONE).max(seen);

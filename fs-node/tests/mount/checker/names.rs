@@ -2,7 +2,8 @@
 //! names in two directories. Each runs `play` and saves its calls on the `Board`, the state that the programs share
 //! outside the volume. `judge` then checks that the history is linearizable.
 //!
-//! The first name of each directory is only ever replaced, so it always exists.
+//! A name is an index: even names lie in one directory, and odd names in the other. Names 0 and 1 are only ever
+//! replaced, so they always exist.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,11 +32,13 @@ enum Verb {
     Stat,
     Open,
     List,
+    /// Opens the name as a directory, lists it, and creates and removes a file in it.
     Visit,
     Create,
     CreateExclusive,
     Mkdir,
     Link,
+    /// Renames a new file over the name.
     Replace,
     Unlink,
     Rmdir,
@@ -57,6 +60,7 @@ const MOVES: [Verb; 3] = [Verb::Rename, Verb::RenameNoReplace, Verb::Exchange];
 struct Player<'a> {
     program: &'a Program,
     events: Vec<Event>,
+    /// The two directories, which stay open.
     listings: Vec<Dir>,
     /// A file that stays open whatever becomes of its name, with its inode number.
     kept: Option<(File, u64)>,
@@ -98,6 +102,7 @@ pub(super) fn prepare(board: &Board, dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn play(program: &Program) -> Checked {
+    // `some` and `rule` make random choices that are the same for all programs.
     let looks = program.some(&LOOKS);
     let mut changes = [program.some(&MAKES), program.some(&MOVES)].concat();
     changes.extend([Verb::Unlink, Verb::Rmdir]);
@@ -184,6 +189,7 @@ impl Player<'_> {
             Verb::Visit => return self.visit(name),
             _ => {}
         }
+        // The target of a rename: another name than `name`, and not 0 or 1.
         let to = 2 + (name.saturating_sub(2) + program.within(1..NAMES - 2)) % (NAMES - 2);
         let fresh = program.dir.join(DIRECTORIES[program.within(0..2)]);
         let fresh = fresh.join(format!("fresh{}", program.number));
@@ -196,7 +202,7 @@ impl Player<'_> {
         let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
         let said = result.map_or_else(|error| error.to_string(), |()| "ok".into());
         let text = format!("{verb:?} {:?}: {call:?} = {said}", relative(name));
-        // The directory may hold the file of a visit, which the model does not track.
+        // `ENOTEMPTY` may be due to the temporary file of a visit. The history lacks those, so leave such a call out.
         let is_visited = program.board.get(VISITS_BEGUN) > visits;
         if errno != Some(libc::ENOTEMPTY) || !is_visited {
             self.record(began, call, errno.unwrap_or(0), text.clone());
@@ -221,6 +227,8 @@ impl Player<'_> {
         self.program.note(began, text);
     }
 
+    /// Makes the system call, and returns its description for the history and its result. `fresh` is the path of the
+    /// file for `Replace`, and `new` is the inode that `Replace` or `Link` puts under the name.
     fn make_call(
         &mut self,
         verb: Verb,

@@ -57,6 +57,7 @@ impl Board {
         self.memory.word(0).fetch_add(1, SeqCst)
     }
 
+    /// Tells all programs that the round is over.
     pub(super) fn end(&self) {
         self.memory.word(8).store(1, SeqCst);
     }
@@ -133,6 +134,7 @@ pub(super) struct Program {
     /// The round's directory, through this program's mount.
     pub(super) dir: PathBuf,
     pub(super) board: Board,
+    /// How it enters the kernel: natively, as a 32-bit program, or through io_uring.
     pub(super) caller: Caller,
     pub(super) diary: RefCell<Diary>,
     /// Gives all programs of a round the same numbers, if they draw them in the same order.
@@ -169,13 +171,15 @@ impl Program {
         *rule.expect("a choice")
     }
 
-    /// Chooses about half of `all`, the same for all programs. One kind of call can hide another's bug.
+    /// Chooses about half of `all`, the same for all programs. A round that used every kind of call would miss bugs,
+    /// because one call can refresh a cache that another would have found stale.
     pub(super) fn some<T: Copy>(&self, all: &[T]) -> Vec<T> {
         let mut some = vec![self.rule(all)];
         some.extend(all.iter().filter(|_| self.rule(&[true, false])));
         some
     }
 
+    /// Makes a random choice that the other programs do not share.
     pub(super) fn pick<T: Copy>(&self, choices: &[T]) -> T {
         choices[self.within(0..choices.len())]
     }

@@ -20,7 +20,8 @@ use crate::page::PAGE_BYTES;
 
 const NAME: &str = "file";
 const WRITERS: usize = 4;
-/// The index of the lock holders' count among the shared counters of the `Board`. A writer counts as `EXCLUSIVE`.
+/// The index of a shared counter on the `Board` that checks mutual exclusion. While it holds the lock, a reader adds 1
+/// to that counter, and a writer adds `EXCLUSIVE`.
 const HOLDERS: usize = COUNTERS;
 const EXCLUSIVE: usize = 1000;
 /// The index of the counter that is set once a turn has found a violation. The model no longer fits the file then.
@@ -30,6 +31,7 @@ const BROKEN: usize = COUNTERS + 1;
 enum Change {
     Put(Put),
     PutAtSeekEnd,
+    /// Atomically increments an 8-byte word through the mapping.
     FetchAdd,
     Ftruncate,
     Truncate,
@@ -61,6 +63,7 @@ const CHANGES: [Change; 20] = [
     Change::Flush(Flush::Fdatasync),
 ];
 
+/// One program's state. The limits and the lists of calls are drawn for each run, and are shared by all programs.
 struct Player<'a> {
     program: &'a Program,
     versions: Versions<'a>,
@@ -78,24 +81,28 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     fs::write(dir.join(NAME), "")
 }
 
+/// Runs one program. If `locks`, the programs lock the file itself, and otherwise a file outside the volume.
+/// `program.rule` and `program.some` make random choices that are the same for all programs.
 pub(super) fn play(program: &Program, locks: bool) -> Checked {
     let mut player = Player {
         program,
         versions: Versions::open(&program.board),
         lock: locks.then(|| program.rule(&[Lock::Flock, Lock::Fcntl, Lock::Ofd])),
         outside: open_or_create(&program.board.dir.join("turn")).expect("a file"),
-        // The smallest file moves in and out of its inode's block.
+        // gfs2 stores a small file in its inode's block. With the lowest limit, the file often crosses that size.
         size_max: program.rule(&[2, 8, 8, FILE_BYTES_MAX / PAGE_BYTES]) * PAGE_BYTES,
         length_max: program.rule(&[200, 5000, PIECE_BYTES_MAX]),
         changes: program.some(&CHANGES),
         gets: program.some(&Get::CACHED),
         measures: program.some(&Measure::ALL),
     };
-    // Both mounts cache a file at once only while nobody has it open for writing.
+    // Both mounts cache a file at once only while nobody has it open for writing. To cover that, some runs open it for
+    // writing only during a turn.
     let reopens = program.rule(&[false, false, true]);
-    // A read refreshes the kernel's size, which can hide that a writer would have used an old one.
+    // A read refreshes the kernel's size, which can hide that a writer would have used an old one. So some runs have no
+    // reads outside the lock.
     let has_readers = program.rule(&[true, true, false]);
-    // ext4 keeps direct and cached I/O coherent only if they do not overlap.
+    // Even ext4 keeps direct and cached I/O coherent only if they do not overlap, so direct I/O needs the lock.
     if !has_readers && program.rule(&[true, false]) {
         player.changes.push(Change::Put(Put::Direct));
         // With `--async-direct-io`, a process that uses io_uring and maps the file may be refused such reads.
@@ -152,7 +159,7 @@ impl Player<'_> {
 
     fn take_turn(&self, opened: &Opened, kind: i32) -> Checked {
         let board = &self.program.board;
-        // Closing any descriptor of the file would end an fcntl lock.
+        // Closing any descriptor of the file would end an fcntl lock, so new ones stay open until the turn ends.
         let mut opened_meanwhile = Vec::new();
         self.set_lock(opened, kind)?;
         if board.get(BROKEN) == 0 {
@@ -167,6 +174,7 @@ impl Player<'_> {
         let others = program.board.add(HOLDERS, weight) - weight;
         let is_alone = others == 0 || (!writes && others < EXCLUSIVE);
         require(is_alone, || "the lock has another holder".into())?;
+        // Taking a lock on the file has refreshed the kernel's size.
         if self.lock.is_some() {
             self.refreshing_size(|| Ok(()))?;
         }
@@ -203,6 +211,7 @@ impl Player<'_> {
         at..end_max.min(at + length)
     }
 
+    /// Asks for the size or reads a random range, and checks the result against the model.
     fn look(&self, opened: &Opened) -> Checked {
         let program = self.program;
         if program.one_in(3) {
@@ -230,6 +239,7 @@ impl Player<'_> {
         let before = self.versions.before(self.program.side());
         let got = match opened.get(self.program, way, range.clone()) {
             Ok(bytes) => Some(bytes),
+            // The load has raised `SIGBUS`. The model decides whether it was past the end of the file.
             Err(error) if error.raw_os_error().is_none() && way == Get::Load => None,
             Err(error) => return Err(format!("{way:?} failed: {error}")),
         };
@@ -269,6 +279,7 @@ impl Player<'_> {
     fn change(&self, opened: &Opened, opened_meanwhile: &mut Vec<File>) -> Checked {
         let (program, size) = (self.program, self.versions.size());
         let change = program.pick(&self.changes);
+        // These changes rely on the kernel's cached size, and do not refresh it.
         if let Change::Put(Put::Store | Put::RwfAppend) | Change::FetchAdd = change {
             self.learn_size(opened, opened_meanwhile)?;
         }
@@ -309,6 +320,7 @@ impl Player<'_> {
         }
     }
 
+    /// Adds `bytes` to the model as the next contents of the file, and runs the `call` that makes this change.
     fn publish(&self, bytes: &[u8], call: impl FnOnce() -> Checked) -> Checked {
         (self.versions).change(self.program.side(), bytes, &Written::default(), call)
     }

@@ -4,6 +4,10 @@
 //!
 //! A call that overlaps no change must see exactly the newest version. Otherwise each byte may come from any version
 //! that it overlaps, as on ext4.
+//!
+//! The size is an exception. A mount's kernel caches it, and only a lock, read, `stat`, `open` or page fault refreshes
+//! it. Other calls, such as `sendfile`, may use the size of an older version. So the model tracks for each mount the
+//! oldest version whose size its kernel may still have: the *known* version.
 
 use std::fs::File;
 use std::ops::{Range, RangeInclusive};
@@ -21,10 +25,12 @@ const KEPT: usize = 256;
 // Indexes into the board. The first two hold the newest version whose change has begun, and whose change is done.
 const BEGUN: usize = 0;
 const DONE: usize = 1;
-/// For each mount, the oldest version whose size its kernel may still have.
+/// The first of two counters, with the known version of each mount.
 const KNOWN: usize = 2;
+/// This and the next four each begin an array of `KEPT` counters, one for each version. This one has the sizes.
 const SIZES: usize = 4;
-/// For each version, the mount that made it, that mount's `KNOWN` before, and the fields of [`Written`].
+/// The other arrays have the mount that made the version, that mount's known version at the time, and the two fields of
+/// [`Written`].
 const SIDES: usize = SIZES + KEPT;
 const KNOWN_BEFORE: usize = SIDES + KEPT;
 const WRITTEN_AT: usize = KNOWN_BEFORE + KEPT;
@@ -33,6 +39,7 @@ pub(super) const COUNTERS: usize = APPENDED + KEPT;
 
 pub(super) struct Versions<'a> {
     board: &'a Board,
+    /// The contents of the kept versions, each at the offset that `place` returns.
     bytes: File,
 }
 
@@ -52,12 +59,13 @@ pub(super) struct Written {
     pub(super) appended: usize,
 }
 
-/// The zeros that a read may see while its mount runs a change that began without the other node's size.
+/// The extra zeros that a read may see. They appear if its own mount changes the file meanwhile, and that change began
+/// before the kernel knew the size that the other mount had set.
 #[derive(Default)]
 struct Leeway {
-    /// After a truncation, zeros up to this size.
+    /// If the other mount had truncated the file: the size up to which zeros may follow the real end. Otherwise 0.
     size: usize,
-    /// After growth, zeros in these pages.
+    /// If the other mount had extended the file: the numbers of the pages that may have zeros.
     pages: Vec<usize>,
 }
 
@@ -94,6 +102,7 @@ impl<'a> Versions<'a> {
         self.board.set(BEGUN, new);
         call()?;
         self.board.set(DONE, new);
+        // A kernel that knew the old size knows the new one too, if it made the change or the size is the same.
         for mount in (0..2).filter(|&mount| mount == side || keeps_size) {
             let known = self.board.counter(KNOWN + mount);
             let _ = known.compare_exchange(old as u64, new as u64, SeqCst, SeqCst);
@@ -102,7 +111,7 @@ impl<'a> Versions<'a> {
     }
 
     pub(super) fn before(&self, side: usize) -> Before {
-        // In this order, `known` is never the newer one.
+        // Read `known` first. Both counters only grow, so it cannot be newer than `done`.
         let known = self.board.get(KNOWN + side);
         let done = self.board.get(DONE);
         Before { done, known, side }
@@ -114,9 +123,9 @@ impl<'a> Versions<'a> {
         known.fetch_max(before.done as u64, SeqCst);
     }
 
-    /// Notes a successful load from a mapping. Its page fault cannot lower the kernel's size during a change that began
-    /// with a larger size: the kernel accepts no new size then, and the change may be waiting for the page. Later loads
-    /// find that page cached.
+    /// Notes a successful load from a mapping, whose page fault normally refreshes the size. It does not if the same
+    /// mount is running a change that began with too large a size: the kernel accepts no new size during a change, and
+    /// the change may be waiting for the page. Later loads find that page cached, and so refresh nothing either.
     pub(super) fn note_fault(&self, before: Before) {
         let since_known = Before {
             done: before.known,
@@ -175,7 +184,8 @@ impl<'a> Versions<'a> {
         if parts.iter().any(|part| part == got) {
             return Ok(());
         }
-        // A mapping has zeros past the end, and a truncation clears the page under a reader. An append shows none.
+        // Zeros past the smallest size are allowed for a mapping, which has them past the end, and if the file has
+        // shrunk, because a truncation clears the page under a reader. A file that only grows must show none.
         let shows_zeros = way == Get::Load || !sizes.is_sorted() || leeway.size > 0;
         let is_wrong = |&index: &usize| {
             let (at, byte) = (range.start + index, got[index]);
@@ -243,6 +253,7 @@ impl<'a> Versions<'a> {
         sizes
     }
 
+    /// Returns the bytes that a version has in `range`.
     fn part(&self, version: usize, range: &Range<usize>) -> Vec<u8> {
         let end = range.end.min(self.size_of(version));
         let mut part = vec![0; end.saturating_sub(range.start)];

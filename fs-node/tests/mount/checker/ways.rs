@@ -28,6 +28,7 @@ pub(super) enum Get {
     Sendfile,
     Splice,
     CopyFileRange,
+    /// Reads from a shared mapping.
     Load,
 }
 
@@ -57,8 +58,10 @@ pub(super) enum Put {
     Sendfile,
     Splice,
     CopyFileRange,
+    /// Writes to a shared mapping.
     Store,
     Append,
+    /// Appends through a handle with `O_RDWR`. `Append` uses one with `O_WRONLY`.
     AppendReadable,
     RwfAppend,
 }
@@ -116,7 +119,8 @@ pub(super) struct Opened {
     scratch: File,
     pipe: (PipeReader, PipeWriter),
     caller: Caller,
-    /// Whether a write may be refused, because its program has no lock while the other mount changes the size.
+    /// Whether a write may be short or fail with `EINTR`, and is then retried. A mount may do that if the other mount
+    /// has truncated the file, and the program has taken no lock on it since.
     pub(super) may_be_refused: Cell<bool>,
 }
 

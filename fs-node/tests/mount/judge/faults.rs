@@ -139,7 +139,8 @@ impl Striker<'_> {
                 .iter()
                 .for_each(|node| node.rests.store(on, SeqCst))
         };
-        // Each glock that a writer took from the victim would start the write-back too early.
+        // Pause the writers during a fault that aims at a write-back. If one of them took a cluster lock from the
+        // victim, the victim would start its write-back too early.
         rest(is_aimed);
         within(PATIENCE, "the fault has struck", || {
             let life = node.life();
@@ -148,7 +149,8 @@ impl Striker<'_> {
         });
         rest(false);
         if is_aimed {
-            // Only the victim's next mount has nothing cached, and so shows the device's contents.
+            // A late write by the victim would be on the device, but the other nodes have the batch cached. So check
+            // through the victim's next mount, which has nothing cached.
             self.on_any(&[fault.victim], |root| self.ledger.check_batch(root));
         }
     }
@@ -182,6 +184,7 @@ impl Striker<'_> {
         output.status.success()
     }
 
+    /// Injects a fault, and returns whether it has taken effect.
     fn strike_once(&self, fault: Fault, life: &Life) -> bool {
         let (name, ms) = (&life.name, fault.length.as_millis());
         let server = fault.victim + 1;
@@ -222,13 +225,16 @@ impl Striker<'_> {
         true
     }
 
-    /// Makes the victim write many inodes back, and strikes after the first few.
+    /// Tests that a node which loses its locks in the middle of a write-back writes nothing afterwards.
+    ///
+    /// The victim dirties the batch. Another node then reads one of those files, which makes the victim write all their
+    /// inodes back. The fault strikes after the first few. Returns false if it has missed the write-back.
     fn strike_write_back(&self, fault: Fault, life: &Life) -> bool {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
-        // A slow device leaves time to strike. Before the write-back come a commit's four writes, and a heartbeat's
-        // one.
+        // A slow device leaves time to strike. `writes` is the number of device writes to wait for. The write-back
+        // begins after five: four for a journal commit, and one for a heartbeat.
         let (delay_ms, writes) = if stops { (100, 7) } else { (SLOW_WRITE_MS, 2) };
         if self.ledger.rewrite_batch(&life.mount.dir).is_err()
             || !self.dlm(&format!(

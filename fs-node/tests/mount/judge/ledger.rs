@@ -1,8 +1,9 @@
 //! The *ledger* of the durability tests. It changes files through a mount, records outside the volume which changes
 //! were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
 //!
-//! A file consists of sectors, each filled with a stamp that no other sector has ever had. So a wrong sector tells
-//! which write it came from. The stamp 0 is that of a hole.
+//! A file consists of sectors, each filled with a *stamp*, a number that no other sector has ever had. So a wrong
+//! sector tells which write it came from. The stamp 0 is that of a hole. Files come in pairs of names (*slots*), so
+//! that a rename stays within one record. A parameter `name` is 0 or 1, and selects one of the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -29,6 +30,7 @@ const GARBAGE: u64 = u64::MAX;
 const DIRECTORIES: usize = 3;
 /// Enough for the directories to outgrow their inodes.
 const SLOTS: usize = 240;
+/// This and the next three are the numbers of entries in the `Ledger`'s fields of the same names.
 const BATCH: usize = 16;
 const ENDS: usize = 10;
 const LOGS: usize = 2;
@@ -53,7 +55,8 @@ pub(super) struct Ledger {
     slots: Vec<Mutex<Slot>>,
     /// Small files that [`Self::rewrite_batch`] dirties all at once, to cause a long write-back.
     batch: Vec<Mutex<Slot>>,
-    /// Files that test the bytes past their end, through [`Self::extend_ends`] and [`Self::append_to_ends`].
+    /// Files for this check: if a crash loses an append's new size but not its bytes, those bytes must not reappear
+    /// when the file is extended later. See [`Self::append_to_ends`] and [`Self::extend_ends`].
     ends: Vec<Mutex<Slot>>,
     /// Files that only [`Self::overwrite_database`] changes.
     databases: Vec<Mutex<Slot>>,
@@ -115,6 +118,8 @@ impl Slot {
         })
     }
 
+    /// Returns whether the volume may have this state: the acknowledged one, or after a failed call also the attempted
+    /// one, or a mix of the two in one file.
     fn allows(&self, found: &State) -> bool {
         let (before, Some(after)) = (&self.acknowledged, &self.attempted) else {
             return *found == self.acknowledged;
@@ -247,6 +252,7 @@ impl Ledger {
         first..first + count
     }
 
+    /// Records a finding, which fails the test.
     pub(super) fn find(&self, finding: String) {
         println!("FOUND: {finding}");
         self.findings.lock().unwrap().push(finding);
@@ -264,7 +270,8 @@ impl Ledger {
         for slot in &self.batch {
             let slot = &mut slot.lock().unwrap();
             self.check(root, slot)?;
-            // The second file lies between this inode and the next, so that each needs a device write of its own.
+            // Only the first file is rewritten later. The second lies between its inode and the next slot's, so that
+            // the node cannot write several dirty inodes back in one request.
             for name in [0, 1] {
                 slot.write(root, name, 0, self.new_stamps(1), WAYS[0])?;
             }
@@ -279,7 +286,8 @@ impl Ledger {
         if found == slot.acknowledged && slot.attempted.is_none() {
             return Ok(());
         }
-        // A read counts only if the node can still sync, because the kernel's cache outlives a daemon's lease.
+        // The kernel's cache outlives a daemon's lease, so the reads may be stale. A sync fails on such a node, and the
+        // comparison is then skipped.
         for (path, file) in paths.iter().zip(&found) {
             if file.is_some() {
                 File::open(path)?.sync_all()?;
@@ -371,6 +379,7 @@ impl Ledger {
                     WAYS[0],
                 )?,
             }
+            // Files with an even number of sectors get blocks past their end, for a longer append.
             if let Some(end) = slot.sectors(0).filter(|end| end % 2 == 0) {
                 slot.resize(root, 0, end, WAYS[0], allocate_ahead)?;
             }
@@ -378,14 +387,16 @@ impl Ledger {
         Ok(())
     }
 
-    /// Appends to the files of [`Self::extend_ends`], without a sync and within their blocks. So the node that has just
-    /// extended them needs no other node, and the device gets the bytes before the journal gets the sizes.
+    /// Appends to the files of [`Self::extend_ends`], just before a crash. The appends stay within allocated blocks, so
+    /// the node that has just extended the files needs no other node. They use direct I/O and no sync, so the device
+    /// gets the bytes before the journal gets the sizes.
     pub(super) fn append_to_ends(&self, root: &Path) -> io::Result<()> {
         for slot in &self.ends {
             let slot = &mut slot.lock().unwrap();
             let (before, end) = (slot.acknowledged.clone(), slot.sectors(0).expect("a file"));
             let stamps = self.new_stamps([20, 1][end % 2]);
             slot.write(root, 0, end, stamps, (libc::O_DIRECT, |_| Ok(())))?;
+            // Without a sync, the append counts only as attempted.
             slot.attempted = Some(std::mem::replace(&mut slot.acknowledged, before));
         }
         Ok(())

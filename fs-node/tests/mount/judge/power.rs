@@ -152,23 +152,25 @@ impl Site<'_> {
         super::run(&self.striker, seed, |_| {
             let random = || StdRng::seed_from_u64(seed);
             (0..3).for_each(|_| self.striker.await_progress());
-            // Commits by the victim's writers would make the appends durable.
+            // The victim is to die with appends that its journal lacks. Pause its writers, whose syncs would commit
+            // them.
             nodes[victim].rests.store(true, SeqCst);
             self.striker.on_any(&[victim], |root| {
                 *removed.lock().unwrap() = Some(open_and_remove(root)?);
                 ledger.extend_ends(root, &mut random())
             });
+            // Mount no node again. Stop all daemons, let only the victim go on for its appends, and then kill them all.
             self.want(0);
             self.stop_with_unflushed(random().random_range(1..=6));
             if let Some(life) = nodes[victim].life().as_ref() {
                 life.mount.signal(Signal::CONT);
-                // The node may have lost its lease.
+                // Ignore an error: the node may have lost its lease while it was stopped.
                 _ = ledger.append_to_ends(&life.mount.dir);
             }
             self.signal_all(Signal::KILL);
         });
         nodes[victim].rests.store(false, SeqCst);
-        // A mount may have been under way.
+        // A node that was still mounting has missed the first signal.
         self.signal_all(Signal::KILL);
         nodes.iter().for_each(|node| _ = node.unmount());
     }

@@ -83,6 +83,8 @@ fn judge(fence: Fence) {
         programs: &programs,
         volume_mib: AtomicU64::new(DEVICE_MIB / 2),
     };
+    // Three threads act as the hosts, six as their programs, and one injects the faults. `goes_on` returns true until
+    // that last thread has ended.
     together::<10, _>(|thread, goes_on| {
         let (host, goes_on) = (thread % 3, || goes_on(true));
         match thread {
@@ -112,6 +114,7 @@ fn try_rounds(striker: &Striker<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
     });
     want_programs(true);
     let mut judge = Judge::new(striker, ledger);
+    // A round without faults checks that the cluster works at all.
     judge.try_round(&[]);
     for round in rounds.iter().take_while(|_| !ledger.has_findings()) {
         judge.try_round(round);

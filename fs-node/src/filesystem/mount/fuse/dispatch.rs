@@ -1,6 +1,7 @@
 //! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
-//! In a *pause* the node has no lease, and requests wait to be *admitted*. An *own call* is the daemon's system call on
-//! its own mount, and its *errand* is its purpose. A *turn* is the reading thread's run of one handler (`readers.rs`).
+//!
+//! While the node has no lease (a *pause*), requests wait until they are *admitted*. The exception is a request from an
+//! *own call*, a system call that the daemon makes on its own mount. The call's *errand* says what it is for.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
 
-/// A request on the reading thread, with the daemon that serves it. Drop it last: that ends the thread's turn.
+/// A request on the thread that has read it. Drop it last: that thread then runs the queued work (`readers.rs`).
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
@@ -30,6 +31,7 @@ pub(super) struct Arrival {
     pub(super) number: u64,
     kind: &'static str,
     effect: Effect,
+    /// The error with which the request will fail, if its handle is stale.
     refusal: Option<Errno>,
     /// Dropped last, so that the thread holds no reference to the daemon while it sleeps as a spare.
     _turn: Turn,
@@ -95,7 +97,7 @@ impl Arrival {
         Pending::new(daemon, self.caller, self.number, self.effect, reply)
     }
 
-    /// Returns the function that answers a request for which its thread waits.
+    /// Returns the function that answers a request. Also notes that its thread has finished with its previous answer.
     pub(super) fn accept<T>(&self, reply: impl Answer<T>) -> Reply<T> {
         let Some(asker) = self.caller.asker() else {
             return self.accept_async(reply);
@@ -122,7 +124,9 @@ impl Arrival {
         }
     }
 
-    /// Serves an own call's GETATTR, or its SETATTR if `has_lock`. Returns `reply` if the caller has to serve it.
+    /// Serves an own call's GETATTR, or its SETATTR if `has_lock`: the kernel holds the inode lock for a SETATTR. A
+    /// request that is to correct the size goes to `sizes.rs`. Any other SETATTR only waited for that lock, and is
+    /// refused. Returns `reply` if the request has to be served like that of a program.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
         let (daemon, number) = (&self.daemon, self.number);
         let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
@@ -183,6 +187,7 @@ impl Arrival {
         self.pass_on(self.accept(reply), submit);
     }
 
+    /// Works like [`Self::queue`] for a reply that `accept` or `accept_async` has already turned into a function.
     pub(super) fn pass_on<T: 'static>(
         &self,
         reply: Reply<T>,

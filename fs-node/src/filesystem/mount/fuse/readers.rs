@@ -13,7 +13,8 @@
 //! ```
 //!
 //! fuser owns the threads, and each of them reads when its handler returns. So a spare thread sleeps in its last
-//! handler, and the first [`THREADS`] requests of a mount have no order. That is too early for a race on an open file.
+//! handler. At the start no thread has been in a handler, so all read at once, and the first [`THREADS`] requests of a
+//! mount have no order. That does no harm, because it is too early for a race on an open file.
 
 use std::cell::RefCell;
 use std::io;
@@ -45,7 +46,7 @@ pub(crate) struct Readers {
 
 #[derive(Default)]
 struct State {
-    /// How many threads have had a request. The others are still reading, whichever thread is `reader`.
+    /// How many threads have had a request. Until its first one, a thread reads even if it is not `reader`.
     started: usize,
     reader: Option<u32>,
     spares: usize,
@@ -55,6 +56,7 @@ struct State {
 struct Thread {
     readers: Arc<Readers>,
     id: u32,
+    /// Whether it may still take a `job` in this turn, which needs a spare thread. The job comes with a fallback pool.
     may_serve: bool,
     job: Option<(Job, Handle)>,
 }

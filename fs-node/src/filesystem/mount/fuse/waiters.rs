@@ -153,6 +153,7 @@ impl<R> Drop for Pending<R> {
 }
 
 impl Daemon {
+    /// Answers early, in a pause, the write-backs and the requests that keep a program or an invalidation from ending.
     pub(in crate::filesystem::mount) fn end_waits(self: &Arc<Self>, lease: Lease) {
         let waiters = locked(&self.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
@@ -180,6 +181,7 @@ impl Daemon {
         }
     }
 
+    /// Returns whether the pause has yet to drop pages of a file that programs may change through a mapping.
     fn has_stuck_pages(&self, number: u64) -> bool {
         self.inodes.get(number).is_some_and(|inode| {
             let state = inode.state();
@@ -187,6 +189,7 @@ impl Daemon {
         })
     }
 
+    /// Answers a request with an error now. It is cancelled unless it has already begun.
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
         let size_max = inode.as_ref().map_or(0, |it| it.state().size.bounds().1);

@@ -20,6 +20,7 @@ const LEASE_MS: u64 = 3000;
 /// The device's size. The volume starts at half of it, and grows.
 pub(super) const DEVICE_MIB: u64 = 256;
 const GROWTH_MIB: u64 = 4;
+/// How many times in a row the fault `Freeze` freezes and thaws the volume.
 const FREEZES: usize = 5;
 const PROGRAMS_END_MAX: Duration = Duration::from_secs(2);
 
@@ -27,6 +28,7 @@ const PROGRAMS_END_MAX: Duration = Duration::from_secs(2);
 pub(super) enum Kind {
     /// An outage cuts all hosts off from each other.
     ShortOutage,
+    /// An outage that lasts about as long as a lease.
     LeaseOutage,
     LongOutage,
     OutageWithHungDisk,
@@ -65,6 +67,7 @@ pub(super) struct Fault {
     /// The host that it strikes, or at which it begins.
     victim: usize,
     length: Duration,
+    /// How the network is cut, if this fault cuts it.
     cut: Cut,
     /// Whether all hosts' disks are slow or hang.
     all_disks: bool,
@@ -90,6 +93,7 @@ impl Fault {
         }
     }
 
+    /// Returns whether it runs a command that needs a working mount, so that it must be the first of its round.
     const fn needs_working_mounts(&self) -> bool {
         use Kind::{Freeze, Growth, OutageWithHungDisk, SlowDisk};
         matches!(self.kind, Freeze | Growth | SlowDisk | OutageWithHungDisk)
@@ -196,7 +200,7 @@ impl Striker<'_> {
                 self.under_load(|| self.run(victim, &grow))?;
             }
             Kind::SlowDisk => {
-                // That is up to two fifths of a lease for each request.
+                // The fault lasts one to two leases, so each disk request is delayed by up to two fifths of a lease.
                 let delay_ms = length.saturating_sub(lease()).as_millis() * 2 / 5 + 1;
                 self.disturb_disks(&format!("slow --delay {delay_ms}ms"), fault)?;
                 sleep(length);
