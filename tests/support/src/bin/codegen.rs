@@ -1,17 +1,16 @@
-//! Checks that `proto/generated/` matches the .proto files. With `GLOCKWORK_WRITE=1`, it first writes that folder anew.
+//! Compiles the .proto files into `proto/generated/`. It is in this package because that builds without their code.
 //!
 //! The result is in the repository, so that a program that takes locks does not have to build a protobuf compiler.
 
-use std::collections::BTreeMap;
 use std::error::Error;
-use std::ffi::OsString;
+use std::fs;
 use std::path::Path;
-use std::{env, fs};
+use std::process::ExitCode;
 
 use tonic_prost_build::manual::{Builder, Method, Service};
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto");
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/generated");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/generated");
 
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
@@ -30,8 +29,23 @@ const SERVER: [&str; 8] = [
 const NODE: [&str; 1] = ["node.proto"];
 /// The services of the container fencer.
 const FENCE: [&str; 1] = ["fence.proto"];
-/// The services of `dlm agent`, which takes locks for the local programs of one host.
+/// The services of a machine's agent.
 const AGENT: [&str; 1] = ["hold.proto"];
+
+fn main() -> ExitCode {
+    if std::env::args_os().len() > 1 {
+        eprintln!("codegen: run it without arguments to compile proto/proto into proto/generated");
+        return ExitCode::from(2);
+    }
+    match generate(Path::new(GENERATED)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Only the debug form of protox's errors has the file and the line.
+            eprintln!("codegen: {error:?}");
+            ExitCode::FAILURE
+        }
+    }
+}
 
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     // Compile everything first, so that a mistake in one file changes nothing.
@@ -50,7 +64,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
 
     tonic_prost_build::configure()
         .out_dir(out)
-        // Byte fields, such as resource names, become slices of the received buffer, which saves allocations.
+        // Names are `Bytes`: a slice of the frame's own buffer, without an allocation for each.
         .bytes(".")
         .client_mod_attribute(".", ONLY_WITH_GRPC)
         .server_mod_attribute(".", ONLY_WITH_GRPC)
@@ -77,26 +91,31 @@ fn link() -> Service {
         .build()
 }
 
-fn files(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
-    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
-    entries
-        .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
-        .collect()
-}
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::ffi::OsString;
 
-#[test]
-fn the_generated_files_match_their_sources() {
-    if env::var_os("GLOCKWORK_WRITE").is_some() {
-        generate(Path::new(GENERATED)).unwrap();
+    use super::*;
+
+    fn files(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
+        let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+        entries
+            .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
+            .collect()
     }
-    let fresh = tempfile::tempdir().unwrap();
-    generate(fresh.path()).unwrap();
-    let [fresh, kept] = [fresh.path(), Path::new(GENERATED)].map(files);
-    for name in fresh.keys().chain(kept.keys()) {
-        assert!(
-            fresh.get(name) == kept.get(name),
-            "proto/generated/{} is stale; run: GLOCKWORK_WRITE=1 cargo test -p glockwork-proto --test generated",
-            name.display()
-        );
+
+    #[test]
+    fn the_generated_files_match_their_sources() {
+        let fresh = tempfile::tempdir().unwrap();
+        generate(fresh.path()).unwrap();
+        let [fresh, kept] = [fresh.path(), Path::new(GENERATED)].map(files);
+        for name in fresh.keys().chain(kept.keys()) {
+            assert!(
+                fresh.get(name) == kept.get(name),
+                "proto/generated/{} is stale; run: cargo run --bin codegen",
+                name.display()
+            );
+        }
     }
 }
