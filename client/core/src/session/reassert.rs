@@ -1,8 +1,9 @@
 //! Lock recovery on the client. If the master of a slot (a shard of the lock resources) is lost, the session sends the
 //! new master a *claim* for each of its locks there, from which that master rebuilds the lock table.
 //!
-//! The table at [`Claim`] gives the rule for each operation that was sent and not answered. Afterwards a lock holds no
-//! more than was claimed.
+//! The lost master may or may not have applied an operation that it did not answer. So the session claims only the mode
+//! that the lock holds either way, and lowers the lock to that mode. The table at [`Claim`] has the rules. A claim may
+//! *name* such an operation by its id, and the new master then answers it. The session resends all other operations.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -32,7 +33,7 @@ struct Reassertion {
     held: Option<Mode>,
     /// Operations that the claim names: the master answers them.
     named: Vec<OpId>,
-    /// Whether a bulk operation has removed the lock.
+    /// Whether the lock counts as removed by an unanswered *bulk* operation on many locks, such as leaving a lockspace.
     taken: bool,
 }
 
@@ -142,6 +143,8 @@ impl<T: Tag> SessionMachine<T> {
         claims
     }
 
+    /// Builds one lock's claim. Here and below, `main` is the lock's request or conversion that was sent and not
+    /// answered. A lock that an unanswered unlock or bulk operation may have removed is claimed as unlocked.
     fn reassert(&self, id: LockId, slot: SlotId, lock: &Lock) -> Reassertion {
         let sent = |op: Option<OpId>| {
             let op = op?;
@@ -216,6 +219,7 @@ fn reassert_kept<T>(mut claim: Claim, lock: &Lock, main: Option<(OpId, &Op<T>)>)
     }
 }
 
+/// Builds the claim of a lock whose conversion `op` from mode `from` is unanswered.
 fn reassert_conversion<T>(
     mut claim: Claim,
     lock: &Lock,
@@ -295,7 +299,7 @@ fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Clai
     }
 }
 
-/// Applies an unanswered operation's write to the claim, with the next sequence number.
+/// Applies an unanswered operation's change of the value block to the claim, with the value's next sequence number.
 fn store(claim: &mut Claim, stored: Option<Stores>) {
     let Some(stored) = stored else {
         return;

@@ -1,6 +1,6 @@
 //! Chores: the lock table's jobs that touch many locks. They run in bounded pieces, so that they do not stall the
-//! server. A *sweep* removes many locks of one session. *Closing* a lockspace defers its grants, because a dead session
-//! may have unknown locks in it.
+//! server. A *sweep* removes many locks of one session. *Closing* a lockspace stops all grants in it until it is opened
+//! again. Recovery needs that if a dead session could not report its locks, since any grant might conflict with them.
 //!
 //! An input that may touch any number of locks only queues a chore. Chores run in order, one piece per
 //! [`LockTable::resume`]. Between pieces the table accepts operations that no chore can affect ([`LockTable::admits`]),
@@ -116,6 +116,7 @@ impl LockTable {
         self.sessions.get(&session).is_some_and(|it| it.sweeps > 0)
     }
 
+    /// Returns whether it is certain that no chore affects the resource.
     fn is_left_alone(&self, place: ResourceKey) -> bool {
         let resource = &self.resources[place];
         !resource
@@ -152,6 +153,8 @@ impl LockTable {
         }
     }
 
+    /// Does one step of closing or opening a lockspace, and returns false if none was left. The first pass visits every
+    /// resource. The second handles those with waiters, which opening may grant.
     fn close_next(&mut self, now: Tick, set: &mut SetClosed, out: &mut Outputs) -> bool {
         if let Some(place) = self.resources.after(set.visited) {
             set.visited = Some(place);

@@ -20,9 +20,9 @@ use super::per_slot::Key;
 pub(super) enum WaitReason {
     /// The work names an epoch that this server has not applied yet.
     Epoch,
-    /// The work names a lockspace that the session has not opened in this server's state, or follows such
-    /// work. The leader confirms the opening as soon as it has applied that entry, so a master may lag behind the
-    /// session and must not refuse at once. See [`ServerMachine::release_unopened`].
+    /// The work names a lockspace that the session has not opened as far as this server knows, or is queued behind such
+    /// work. The session may still be right: the Raft leader confirms an opening once it has applied that log entry,
+    /// and this server may apply the entry later. [`ServerMachine::release_unopened`] decides when to refuse the work.
     Lockspace(SessionId),
     /// The master is recovering, is receiving its table, or has run out of fencing tokens. The work waits here and
     /// not in the master, because the reply cache that comes with the table may already have its answer.
@@ -56,6 +56,7 @@ impl ServerMachine {
         queue.into_iter().map(|(_, work)| work)
     }
 
+    /// Raises (if `more`) or lowers the count of work that is held back for the work's session.
     pub(super) fn count_held_back(&mut self, work: &Work, more: bool) {
         if let Some(session) = work.session() {
             self.streams.held_back(session, more);
@@ -106,10 +107,10 @@ impl ServerMachine {
 
     /// Releases work whose lockspace was certainly not open when it arrived, so that the table refuses it.
     ///
-    /// That is certain after (1) the work arrives, (2) the leader acknowledges a lease renewal that was `sent` later,
-    /// at index `applied`, and (3) this server has applied that index. The leader acknowledges after a quorum
-    /// round that began later still, when it has applied all that was committed before the round. That
-    /// includes every opening that any leader had confirmed to the session.
+    /// The leader has just acknowledged a lease renewal that this server sent at time `sent`. Before it answers, the
+    /// leader runs a new quorum round and applies all entries committed before that round. So its log index `applied`
+    /// covers every opening that any leader had confirmed to a session by `sent`. Once this server has applied that
+    /// index too, it knows all openings that work from before `sent` can rely on.
     pub(super) fn release_unopened(
         &mut self,
         sent: Tick,

@@ -1,9 +1,11 @@
 //! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
 //!
-//! A daemon keeps a *record* in a memfd that other processes find through /proc ([`here`]), and keeps that locked until
-//! it exits. It appends four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and
-//! its error or nothing. Readers count the zero bytes, so the *state*, a changing line about the mount's current
-//! problem, has a file of its own.
+//! Each daemon describes itself in a *record*, a memfd that other processes find through /proc ([`here`]). The daemon
+//! holds a flock on the record until it exits, so a process that gets this lock knows that the daemon has ended.
+//!
+//! The daemon appends four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and
+//! its final error or nothing. Readers find a field by counting zero bytes, so a field must never change. The *state*,
+//! a line about the mount's current problem, does change, and therefore has a second memfd.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -44,7 +46,7 @@ pub(crate) struct Record {
 impl Record {
     /// Publishes the record until the process ends. Call it on the main thread, with resolved paths.
     pub(crate) fn new(volume: &Path, directory: &Path) -> io::Result<Self> {
-        // As mount(8)'s helper, the process has the name of a link.
+        // Readers look only at processes named `fs-node`, but mount(8) runs this program by a link with another name.
         rustix::thread::set_name(c"fs-node")?;
         let create = |name| {
             let file = File::from(memfd_create(name, MemfdFlags::CLOEXEC)?);

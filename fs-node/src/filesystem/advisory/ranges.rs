@@ -1,7 +1,8 @@
 //! The lockspace for a node's fcntl(2) byte-range locks, and the names and modes of the locks in it.
 //!
-//! A range is locked as a set of *blocks*, the nodes of a tree over the file's bytes. Under a *delegation*, a node has
-//! a shared lock on the whole file and grants shared ranges itself.
+//! The lock manager knows only names, not ranges. So a file's bytes are divided into a tree of nested intervals, called
+//! *blocks*, and a range is locked as a set of blocks. Under a *delegation*, a node has a shared lock on the whole file
+//! and grants shared ranges itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::filesystem::error::IoError;
 /// A trylock that ignores waiters.
 pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
 
-/// A waiting request. The lock manager reports a deadlock if a conversion queues behind one that waits for it. These
-/// requests ignore the queue's order, so they detect deadlocks themselves.
+/// A waiting request, which may overtake other waiters. The lock manager's deadlock check assumes that conversions are
+/// granted in queue order, so it would report false deadlocks. `NODLCKWT` turns it off, and `look.rs` checks instead.
 pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
 
 /// The limit on concurrent trylocks and unlocks. Further ones wait, so that they never fill the session's queue, which

@@ -44,7 +44,7 @@ pub(super) struct LockRequest {
     /// `None` unlocks.
     pub(super) kind: Option<LockKind>,
     pub(super) first: u64,
-    /// Inclusive.
+    /// The last byte of the range, inclusive.
     pub(super) last: u64,
     pub(super) wait: bool,
 }
@@ -80,7 +80,7 @@ impl FileLocks {
         locked(&self.believed)
     }
 
-    /// Returns whether a process has locked a range of the file, so that its close is an unlock.
+    /// Returns whether a process has locked a range of the file. If so, closing the file has to unlock that range.
     pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
         self.table.owners().holds(inode, Who::Fcntl(owner))
     }
@@ -135,7 +135,7 @@ impl FileLocks {
         }
     }
 
-    /// Drops all locks, and fails current and later requests with `EIO`. The kernel would take `EINTR` for a signal.
+    /// Drops all locks, and fails current and later requests with `EIO`. (To the kernel, `EINTR` would mean a signal.)
     pub(super) fn close(&self) {
         self.closed.send_replace(true);
         self.believed().lose();
@@ -200,8 +200,8 @@ impl FileLocks {
         });
         let locks = self.table.node.range_locks();
         let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
-        // Waking the runtime's thread costs more than a lock that the node grants by itself. Other locks need the
-        // thread.
+        // If the file is *delegated*, the node grants shared ranges without a server, which costs less than waking the
+        // runtime's thread. So poll such a request here first. All other requests need that thread anyway.
         if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
             locks.runtime.spawn(request);
         }

@@ -5,10 +5,11 @@
 //! mounts. When a node opens the lockspace, the cluster may assign it replays, which it runs before it takes any lock
 //! ([`super::recover`]).
 //!
-//! A clean journal does not show that a dead node's removed files are freed: a tool or a kernel may have replayed it.
-//! Only a journal that is marked *settled* does ([`journal::Head::is_settled`]). A node that finds an unsettled journal
-//! takes the work over and settles that journal. The node's own journal stays unsettled until the node has done the
-//! work and leaves.
+//! A dead node may leave files that are unlinked but not freed, and another node must search for them. A clean journal
+//! does not prove that this has happened, because a tool or a kernel may have replayed it without a search. So a second
+//! mark, *settled*, says that a journal needs no search ([`journal::Head::is_settled`]). A mounting node that finds an
+//! unsettled journal takes over the search, and marks that journal settled. Its own journal becomes settled only if the
+//! node unmounts after finishing the search, so a crash passes the duty on.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Grows a mounted volume by adding resource groups and journals. Also lets a node *catch up*, which means reading the
 //! groups and journals that other nodes have added. A node that may have missed some is *in doubt* (`volume/shape.rs`).
 //!
-//! The glock of `rindex`, the index of groups, is last in the lock order: its holder waits only for groups that no
-//! other task knows. So any operation may catch up. The master directory's glock is first, and is taken only to add a
-//! journal.
+//! Catching up takes the glock of `rindex`, the index of groups. An operation may do that whatever other glocks it
+//! holds, because this glock is last in the lock order: its holder waits only for the glock of a new group, which no
+//! other task knows yet. The master directory's glock is first in the order, and is taken only to add a journal.
 
 use std::io;
 use std::sync::Arc;
@@ -100,6 +100,7 @@ impl Filesystem {
         Ok(Progress::More)
     }
 
+    /// Enters the new groups into the index, and commits that. The caller holds the glock of `rindex` in EX.
     fn commit_groups(&self, owner: Owner, rindex: u64, new: &NewGroups) -> Result<(), IoError> {
         let volume = &*self.volume;
         let known = volume.index();
@@ -108,7 +109,7 @@ impl Filesystem {
             name: index.glock(first),
             ..self.index_request(owner, State::Ex, HolderFlags::empty())
         })?;
-        // The index itself may get blocks in the first new group.
+        // The index may grow into the first new group. Only a node in doubt accepts pointers to blocks there.
         volume.doubt();
         let space = Space {
             index: &index,
@@ -153,12 +154,14 @@ impl Filesystem {
             .inspect_err(|_| self.orphaned(journal))?;
         self.orphans.unnamed().remove(&journal.address);
         replaced.into_iter().for_each(|inum| self.orphaned(inum));
-        // This puts the other nodes in doubt. A mount and a replay look for journals anyway.
+        // Ask the other nodes to drop the glock of `rindex`, which puts them in doubt, so that they find the journal.
+        // A try is enough, because a mount and a replay always read the list of journals anew.
         let request = self.index_request(owner, State::Ex, HolderFlags::TRY_1CB);
         drop(self.glocks.lock(request));
         Ok(())
     }
 
+    /// Creates the journal's file without a name, and keeps it open so that no node frees it.
     fn begin_journal(&self, owner: Owner) -> Result<Inum, IoError> {
         let master = self.volume.superblock().master.address;
         loop {
@@ -191,6 +194,7 @@ impl Filesystem {
         self.place_all_of(journal)
     }
 
+    /// Gives the journal its name. Returns the old `jindex` and `per_node` directories, which copies have replaced.
     fn publish_journal(
         &self,
         owner: Owner,

@@ -1,5 +1,6 @@
-//! `dlm fence`: the subcommands for fencing dead nodes, and the implementation of `dlm fence confirm`. That is needless
-//! if a restarted node has *vouched* for its former session: told the cluster that it has stopped writing.
+//! `dlm fence`: the subcommands for fencing dead nodes. This file also implements `dlm fence confirm`, by which an
+//! operator declares that a dead node can no longer write. A restarted node can declare the same about its own former
+//! session, which is called *vouching*. The command then has nothing left to confirm.
 
 mod agent;
 mod call;

@@ -1,9 +1,9 @@
 //! Speaks the kernel's FUSE protocol. No other module uses the crate `fuser`.
 
-mod answers;
-mod dispatch;
-pub(super) mod notify;
-pub(super) mod readers;
-mod requests;
-pub(super) mod session;
-pub(super) mod waiters;
+mod answers; // Encodes replies.
+mod dispatch; // Passes each request to the thread that serves it.
+pub(super) mod notify; // Sends notifications that change the kernel's caches.
+pub(super) mod readers; // Coordinates the threads that read `/dev/fuse`.
+mod requests; // Decodes requests.
+pub(super) mod session; // Mounts and unmounts.
+pub(super) mod waiters; // Tracks the requests that are not answered yet.
