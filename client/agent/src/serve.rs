@@ -2,8 +2,9 @@
 //! the new inputs to the [desk](crate::desk), the agent's state machine. It journals the desk's changes, and only then
 //! acts on them.
 //!
-//! Calls come from libdlm's socket, or from a `Hold` stream: a gRPC stream that holds one lock. The session is *paused*
-//! while it has no lease. An *alarm* means that locks which protect shared storage were lost.
+//! Calls come from libdlm's socket, or from a `Hold` stream: a gRPC stream that holds one lock. The agent has one
+//! session with the lock servers, which is *paused* while its lease has run out. If locks that protect shared storage
+//! are lost, the agent raises an *alarm*, which is meant to stop this machine from writing (`guard.rs`).
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -58,6 +59,7 @@ struct Waiting {
     by: By,
 }
 
+/// The way by which a call came, and by which its reply goes back.
 enum By {
     Socket(Connection),
     Hold(HoldCaller),
@@ -68,13 +70,16 @@ struct Agent {
     desk: Desk,
     journal: Journal,
     sockets: Sockets,
+    /// Runs the watchdog and the operator's stop command.
     guard: Guard,
+    /// The directories that stand in for the kernel dlm's configfs, for LVM's lock daemon.
     tree: Tree,
     session: Option<Session>,
     joining: Option<Joining>,
     waiting: HashMap<u64, Waiting>,
     /// Replies to calls from before the agent's restart. Each is kept until its program repeats the call.
     unclaimed: HashMap<u64, (Reply, Tick)>,
+    /// The event channel of each `Hold` stream, by its handle (open lockspace).
     holds: HashMap<u64, mpsc::UnboundedSender<Event>>,
     has_warned: bool,
     was_paused: bool,
@@ -216,6 +221,7 @@ impl Agent {
         }
     }
 
+    /// Returns the connection to the lock servers, if there is a session.
     fn line(&self) -> Option<&Line> {
         self.session.as_ref().map(|session| &session.line)
     }
@@ -224,6 +230,7 @@ impl Agent {
         self.session.as_ref().is_some_and(|it| !it.has_lease())
     }
 
+    /// Handles the start or loss of the session, or passes its reports (such as grants) to the desk.
     fn heard(&mut self, news: News) {
         match news {
             News::Joined(joined) => {
@@ -306,6 +313,8 @@ impl Agent {
         self.called(Box::new(call), who, By::Hold(caller));
     }
 
+    /// Passes a program's call to the desk. Answers at once instead if the agent is overloaded, or if the program
+    /// repeats a call whose reply is already in `unclaimed`.
     fn called(&mut self, mut call: Box<Call>, mut caller: Caller, by: By) {
         caller.is_privileged = callers::is_privileged(caller.user);
         // Calls in an open lockspace need no rights, and are too frequent to read /proc for each.
@@ -359,6 +368,7 @@ impl Agent {
         self.desk.step(now(), Input::Call(call, caller));
     }
 
+    /// Sends a reply. If it only accepts a call that also waits for its completion, the call keeps waiting.
     fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply, why: &str) {
         if waiting.describes && self.is_paused() {
             // Report no session during a pause, because it may be dead.
@@ -405,6 +415,8 @@ impl Agent {
         }
     }
 
+    /// Journals the desk's changes, and then sends its events, replies and requests. In this order, a restarted agent
+    /// knows everything that a program or a server has been told.
     fn finish_turn(&mut self) -> Result<(), AgentError> {
         let (mut change, actions) = self.desk.finish();
         for one in &mut change.replies {

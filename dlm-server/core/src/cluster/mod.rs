@@ -98,7 +98,8 @@ pub struct ClusterState {
     /// The length of each session's lease. Sessions admitted by a server of an older version are missing, until a
     /// server of this version has started.
     leases: BTreeMap<SessionId, SessionLease>,
-    /// The servers whose last process announced its leases. Such a server takes each session's lease from the log.
+    /// The servers whose last process was new enough to read each session's lease length from the log. An older server
+    /// applies its own setting to all sessions.
     lease_readers: BTreeSet<ServerId>,
     /// The nonces of the last evicted sessions, oldest first. Unlike ids, they do not recur in another cluster.
     evicted: VecDeque<u128>,
@@ -300,6 +301,8 @@ impl ClusterState {
         }
     }
 
+    /// Recovers from the permanent loss of a Raft majority: marks all servers as down and all sessions as dead. Lost
+    /// log entries may have issued further epochs and ids, so these counters jump far ahead.
     fn force_new_epochs(
         &mut self,
         at: LogIndex,

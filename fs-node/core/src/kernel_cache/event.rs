@@ -1,9 +1,14 @@
 //! The inputs and outputs of [`super::KernelCache`], the state machine that keeps the kernel's page cache of one file
 //! coherent with other nodes. Its *driver* is the FUSE daemon.
 //!
-//! While pages may be cached, the node keeps the file's *glock* (cluster lock): that is the *loan*. A *recall* ends the
-//! loan for another node, after rounds of invalidation called *passes*. A write is *suspect* if a cached page may lack
-//! its bytes, and a *repair* invalidates such pages. A *bypass* is direct I/O that needs no loan.
+//! The kernel uses cached pages without asking the driver. So while pages may be cached, the node keeps the file's
+//! *glock* (cluster lock), which is called the *loan*. If another node wants the file, a *recall* invalidates the pages
+//! and then ends the loan. Programs may refill pages meanwhile, so a recall can take several rounds, called *passes*.
+//!
+//! A cached page can also lack the bytes of one of this node's own writes. Such a write is *suspect*, and a *repair*
+//! invalidates its pages. Until the repair ends, a *patch* replaces the stale bytes in any write-back of those pages.
+//!
+//! A *bypass* is direct I/O that runs while none of its pages is cached, and so needs no loan.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -59,9 +64,11 @@ pub enum Input {
     /// The driver has applied a write, or failed to, and waits for [`Output::Answer`].
     Written {
         id: u64,
-        /// One patch (the stale bytes and the right ones) for each range in which a cached page may now be wrong. That
-        /// is the range of a suspect write, of an append that landed at another offset than the kernel chose for its
-        /// cached copy, and the rest of a page whose write-back ended before the end of the file.
+        /// One patch for each range in which a cached page may now be wrong:
+        ///
+        /// - the range of a suspect write;
+        /// - the range of an append, if the kernel has cached it at another offset than the one at which it landed;
+        /// - the rest of a page, if its write-back ended before the end of the file.
         patches: Vec<Patch>,
     },
     /// The kernel has released a handle that can write.
@@ -98,9 +105,9 @@ pub enum Output {
     /// Take the glock and serve a request. The loan ensures that no other node delays it.
     Serve {
         id: u64,
-        /// For a write: the kernel may have pages that lack it, so read the old bytes for a [`Patch`].
+        /// Whether this is a suspect write. If so, read the bytes that it replaces, to make a [`Patch`].
         suspect: bool,
-        /// For a write-back: apply these to its bytes first.
+        /// If the request is a write-back, apply these patches to its bytes before writing them.
         patches: Vec<Patch>,
     },
     /// Answer a write that was applied.

@@ -1,8 +1,8 @@
-//! Serves the FUSE reads and writes that bypass the kernel's page cache.
+//! Serves the FUSE reads and writes that bypass the kernel's page cache. By default, only reads on a handle with
+//! `O_APPEND` come here. With [`super::MountOptions::async_direct_io`], so does all direct I/O except appends.
 //!
-//! By default these are only the reads of a handle with `O_APPEND`. With [`super::MountOptions::async_direct_io`] they
-//! are all direct I/O except appends, and any number of them run at once. A state machine for each file ensures that
-//! none of their pages is cached meanwhile ([`fs_core::kernel_cache::KernelCache::bypass`]).
+//! Any number of them may run at once. A cached page would keep the old bytes, so a write first waits for a *bypass*: a
+//! period in which none of its pages is cached ([`fs_core::kernel_cache::KernelCache::bypass`]).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Call {
-    /// Reads for a handle that bypasses the cache, or else for `O_DIRECT`. Begins on the `/dev/fuse` reader thread.
+    /// Starts an uncached read. `bypasses_cache` is true for a `FOPEN_DIRECT_IO` handle, false for mere `O_DIRECT`.
     pub(super) fn read_past_cache(
         self,
         bytes: Range<u64>,
@@ -34,7 +34,7 @@ impl Call {
 
     fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
         let (daemon, owner) = (&self.daemon, self.owner);
-        // Before Linux 6.6, the kernel does not write dirty mapped pages back before such a read.
+        // Before Linux 6.6, such a read would miss dirty mapped pages. Waiting for a bypass gets them written back.
         if bypasses_cache && !daemon.abilities().maps_any_handle {
             let (done, dropped) = channel();
             let reply = Box::new(move |it: Result<InService, Errno>| {
@@ -48,7 +48,7 @@ impl Call {
         if let Some((_holder, dinode)) = &look {
             state.see(daemon.now(), dinode);
         }
-        // The data does not depend on the kernel's size, but the program's next calls do.
+        // Wait until the kernel's size is corrected. This read does not need that, but the program's next calls do.
         state.await_size(daemon, (self.caller, Need::Pages), move |_| drop(done));
         daemon.act_on_size(&self.inode, state);
         drop(look);
@@ -75,7 +75,7 @@ impl Call {
 
     fn write_direct(&self, write: &Write, bypass: InService) -> Result<u32, Errno> {
         let (owner, file, bytes) = (self.owner, self.pin()?, write.bytes());
-        // Another node may truncate the file before the kernel takes the write's end for its size.
+        // The kernel may later raise its size to this write's end, even if another node has truncated the file by then.
         (self.daemon).step_size(&self.inode, Input::DirectBegun(bytes.end));
         let landed = self.apply(owner, &file, write);
         self.drop_outdated(&bytes, bypass);

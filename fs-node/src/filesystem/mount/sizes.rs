@@ -1,9 +1,10 @@
-//! Runs each inode's state machine [`fs_core::kernel_size::KernelSize`], which corrects the kernel's size and
-//! permissions after another node has changed them. A FUSE notification can only *raise* the size. Other changes need
-//! an *own call*, a system call of the daemon on its own mount. A *locked* call takes the kernel's inode lock, an
-//! *unlocked* one does not, and a *probe* only reads the kernel's size.
+//! Corrects the size and permissions that the kernel has cached for an inode, after another node has changed them. For
+//! each inode, the state *machine* [`fs_core::kernel_size::KernelSize`] decides what to do, and this file does it in
+//! the thread pool [`Daemon::helpers`]. Meanwhile, requests that need the size wait without occupying a thread.
 //!
-//! A waiting request occupies no thread, and the corrections run in [`Daemon::helpers`]. A *glock* is a cluster lock.
+//! A FUSE notification can only *raise* the size. For other corrections the daemon makes an *own call*: a system call
+//! on its own mount, which comes back as a FUSE request that the daemon answers with the right attributes. A *locked*
+//! call takes the kernel's inode lock, and an *unlocked* one does not. A *probe* only reads the kernel's size.
 
 use std::collections::HashMap;
 use std::io;
@@ -26,25 +27,24 @@ use super::inodes::{Errno, Inode, InodeState, Job, Reply};
 use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
 use super::pages::InService;
 
-/// How long an own call may take to open its file. That needs a kernel lock only without `CAP_DAC_READ_SEARCH`.
+/// How long an own call may take to open its file. Without `CAP_DAC_READ_SEARCH`, opening can block on a kernel lock.
 const REACH_MAX: Duration = Duration::from_secs(10);
 
 /// How long the daemon waits before it repeats an own call for which the host had no memory or thread.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The error for an own call's request that the machine has refused.
+/// The error with which the daemon answers an own call's request if the machine refuses that request.
 pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
-/// The daemon's side of the machine: the outputs to carry out, the waiting requests by id, and the own calls.
+/// The outputs still to carry out, the waiting requests by id, and the own calls, indexed by [`size::Call`].
 #[derive(Default)]
 pub(super) struct SizeWork {
     outputs: Vec<Output>,
     waiters: HashMap<u64, Waiter>,
-    /// Indexed by [`size::Call`].
     calls: [Option<Asked>; 2],
-    /// Whether the machine was last told to delay raises, since cached pages still lack an append or a direct write.
+    /// The last `Input::Hidden`: whether a raise would expose cached pages that lack an append or an uncached write.
     is_hidden: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct SizeWork {
 struct Asked {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
-    /// Keeps the file on this node. Otherwise the kernel's truncation of its cache could zero another node's append.
+    /// Keeps the file's cluster lock here, or the kernel could zero another node's append as it trims its cache.
     _loan: InService,
 }
 
@@ -75,7 +75,7 @@ impl InodeState {
         }
     }
 
-    /// Gives the machine attributes that the caller has read. The caller still holds the glock.
+    /// Gives the machine attributes that were read from the volume. The caller still holds the inode's cluster lock.
     pub(super) fn see(&mut self, now: Tick, dinode: &Dinode) {
         let is_regular = dinode.file_type() == Some(FileType::Regular);
         let attributes = Attributes {
@@ -95,7 +95,7 @@ impl InodeState {
         self.attributes_shown += 1;
     }
 
-    /// Makes the machine call `waiter` with its verdict. `waiter` must not block.
+    /// Makes a request wait until the kernel's size suits its `need`, and then calls `waiter`, which must not block.
     pub(super) fn await_size(
         &mut self,
         daemon: &Daemon,
@@ -154,7 +154,7 @@ impl Daemon {
                 daemon.counters.invalidations.count("size");
                 let since = Instant::now();
                 let changer = || inode.state().size.changer();
-                // A thread that has yet to apply its own change's answer could undo an unlocked call, so let it run.
+                // A program's thread may be about to apply an older answer and so undo an unlocked call. Let it run.
                 let is_starved = || changer().is_some_and(is_running);
                 while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
                     sleep(POLL_INTERVAL);
@@ -194,7 +194,7 @@ impl Daemon {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // Give up only on an unlocked call without a request so far. `arrive` makes a late request harmless.
+                // Give up only on an unlocked call whose request has not come. `arrive` makes a late request harmless.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
                 }
@@ -214,8 +214,8 @@ impl Daemon {
         Some((holder, dinode)).filter(|it| it.1.inum.formal == inode.state().formal)
     }
 
-    /// Calls `then` once the kernel has a file's size, before an answer with a handle or a lock. `look` is from
-    /// [`Self::look_if_outdated`].
+    /// Calls `then` once the kernel has the file's right size. Use it before answering with a handle or a file lock.
+    /// `look` is the result of [`Self::look_if_outdated`].
     pub(super) fn with_size(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
@@ -267,7 +267,7 @@ impl Daemon {
 }
 
 impl Call {
-    /// Hands the request of one of the daemon's own calls to the machine.
+    /// Serves an own call's FUSE request: reads the attributes, and keeps `reply` until the machine decides on it.
     pub(super) fn correct(&self, call: size::Call, reply: Reply<(Dinode, bool)>) {
         let daemon = &self.daemon;
         let kept = daemon.keep(self.inode.number);
@@ -287,8 +287,8 @@ impl Call {
         daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes an answer whose attributes the kernel applies even after an invalidation. The caller still holds the glock
-    /// under which it read them, and the program's thread holds the kernel's inode lock.
+    /// Notes an answer whose attributes the kernel never discards, such as the answer to a truncation. The caller has
+    /// held the cluster lock since it read them, and the program's thread holds the kernel's inode lock.
     pub(super) fn impose(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.step_size(daemon.now(), Input::Locked);
@@ -298,7 +298,7 @@ impl Call {
         daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes a lookup's answer, under the glock. If size or permissions differ, makes the kernel discard them.
+    /// Notes a lookup's attributes, under the cluster lock. Has the kernel discard them if size or rights may differ.
     pub(super) fn offer(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.see(daemon.now(), dinode);

@@ -1,6 +1,8 @@
-//! The state that all threads share in `spool`, a filesystem node for crash tests that reports on standard output. A
-//! `Slot` identifies a file, a *cell* is one page of it, and its data has a *generation*, which grows with every write.
-//! The *board* is a shared file that has each cell's minimum generation.
+//! The state that all threads share in `spool`, a filesystem node for crash tests that reports on standard output.
+//!
+//! A `Slot` identifies a test file, and a *cell* is one page of that file. Every write marks its data with a new,
+//! higher number, the *generation*, so that stale data can be recognized. The *board* is a file outside the volume, in
+//! which writers post the lowest generation that a reader may find in each cell.
 
 use std::io::{Write, stdout};
 use std::path::Path;
@@ -48,6 +50,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
+    /// Sets up node `number`. `life` must exceed that of every earlier process, so that generations keep growing.
     pub(crate) fn new(node: &'a Node, board: &Path, number: usize, life: u64) -> Self {
         let task = node.task("begins");
         let mut context = Self {
@@ -71,7 +74,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns a new, even generation, which marks an atomic write. Add 1 for words that are stored one by one.
+    /// Returns a new, even generation, for a write that readers must see entirely or not at all. A caller that stores
+    /// word by word through a mapping adds 1: an odd generation tells readers that they may see only a part.
     pub(crate) fn next(&self) -> u64 {
         self.generation.fetch_add(2, Ordering::Relaxed) + 2
     }

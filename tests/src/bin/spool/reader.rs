@@ -1,7 +1,11 @@
 //! The reading thread of `spool`, a filesystem node for crash tests. It fails if it sees stale data in any node's file.
-//! A `Slot` identifies a file, a *cell* is one page of it, and its data has a *generation*, which grows with every
-//! write. The *board* is a shared file that has each cell's minimum generation. Its counter `destructions` is odd while
-//! the file loses data or is renamed, and `life` is odd while the writer is dead.
+//!
+//! A `Slot` identifies a test file, and a *cell* is one page of that file. Every write marks its data with a new,
+//! higher number, the *generation*. The writer then posts that number on the *board*, a file outside the volume.
+//!
+//! Data may also vanish legitimately, so the board has two counters for each file. `destructions` grows before and
+//! after each operation that removes data or renames the file, so it is odd during one. `life` is odd while the
+//! writer's node is dead, whose unsynced writes may be lost.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +24,8 @@ const BY_MAPPING: u64 = 1;
 /// For each cell, the file's `destructions` count at the last read, and the newest generation seen under that count.
 type Seen = BTreeMap<(Slot, usize), (u64, u64)>;
 
+/// Reads random cells until `stop` is set. A cell must be at least as new as the board said before the read, and as
+/// this thread has seen it before. Skips the check if the file's `destructions` show that data may have been removed.
 pub(crate) fn read(context: &Context<'_>, seed: u64, stop: &AtomicBool) {
     let task = context.node.task("reader");
     let mut random = Random::new(seed);
@@ -37,7 +43,8 @@ pub(crate) fn read(context: &Context<'_>, seed: u64, stop: &AtomicBool) {
             }
             let lives = after.life == before.life && after.life.is_multiple_of(2);
             let known = seen.get(&(slot, cell));
-            // Another node wrote back any data that this node has read, so that data survives the writer's death.
+            // Before this node could read another node's data, that node had to write it to the volume. So data that
+            // was seen once must survive the writer's death.
             let known = known.filter(|_| slot.node != context.number);
             let known = known.filter(|(destructions, _)| *destructions == before.destructions);
             let known = known.map_or(0, |(_, generation)| *generation);
