@@ -1,7 +1,7 @@
 //! A client session's streams to all lock masters, and the messages that arrive on them.
 //!
 //! A *slot* is a shard of the lock resources, with one server as its master in each *epoch*. If a master is lost, the
-//! session *claims* its locks: it reports them to the new master.
+//! session *claims* its locks: it reports them to the new master. An *incarnation* is one run of a server's process.
 
 use alloc::vec::Vec;
 
@@ -59,6 +59,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Handles the server's first message on a new stream, which names the last message that the server has received.
     fn welcome(
         &mut self,
         now: Tick,
@@ -89,6 +90,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Applies an event from a server, unless it is a duplicate. A gap in the events' numbers breaks the stream.
     fn event(
         &mut self,
         now: Tick,
@@ -111,6 +113,7 @@ impl<T: Tag> SessionMachine<T> {
             Sequence::New => {}
         }
         let number = taken_number(&event, &self.ops);
+        // The server has the message that this event answers, so the stream need not keep it for resending.
         if number.is_some() || matches!(event, Event::Purged { .. } | Event::ClaimsTaken { .. }) {
             stream.has(number, |message| answers(&event, message));
         }
@@ -159,6 +162,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Adds a stream for each new master in the slot map, and breaks the streams to masters that have restarted.
     fn learn_masters(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let masters = self
             .map
@@ -231,6 +235,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Handles the streams that are not open: gives up slow connection attempts, and starts those that are due.
     fn tend_others(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let servers: Vec<ServerId> = self.streams.keys().copied().collect();
         for server in servers {

@@ -1,7 +1,9 @@
-//! A lockspace's table of glocks: steps each glock's state machine under its shard's mutex and executes the outputs.
+//! A lockspace's table of *glocks*, the cluster locks that this node caches. Each glock is a state machine. The table
+//! steps it under the mutex of its shard, and executes its outputs. A *holder* is one task's request for a glock. A
+//! *hook* is a method of `Objects` that writes back, drops or reads in the data that is cached under a glock.
 //!
-//! Messages are queued for the driver (the session's event loop) under that mutex, so they leave in the order of the
-//! steps. Tasks are woken and hooks are started after the mutex is released.
+//! Messages to the servers are queued for the session's event loop under the shard's mutex, so they leave in the order
+//! of the steps. Tasks are woken and hooks are started after the mutex is released.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -40,7 +42,7 @@ pub(super) const SHARDS: usize = 64;
 pub(super) struct Effects {
     answers: Vec<(oneshot::Sender<GrantResult>, GrantResult)>,
     hooks: Vec<(GlockName, Hook)>,
-    /// The result for the holder that this step enqueues.
+    /// The result for the holder that this step enqueues. Its task gets it as a return value, not through `answers`.
     own: Option<GrantResult>,
     recalled: Vec<GlockName>,
     freed: Vec<GlockName>,
@@ -189,7 +191,8 @@ impl GlockTable {
         self.finish(effects);
     }
 
-    /// Applies `change`, which lends the glock to an outside cache or moves its deadlines, and then steps the glock.
+    /// Applies `change` to a glock, and then steps it. The change moves the glock's deadlines, or lends the glock to a
+    /// cache such as the kernel's, so that the glock keeps its state until that cache has been emptied.
     pub(super) fn adjust(self: &Arc<Self>, name: GlockName, change: &dyn Fn(&mut Glock)) {
         let mut effects = Effects::default();
         let mut shard = self.shard(name);
@@ -301,7 +304,7 @@ impl GlockTable {
         self.finish(effects);
     }
 
-    /// Makes reports read the holder's role and pins from `label`.
+    /// Attaches `label` to a holder. The lock graph then reads the holder's role and its count of pinned pages there.
     pub(super) fn label(&self, name: GlockName, id: HolderId, label: Arc<HolderLabel>) {
         let mut shard = self.shard(name);
         let slots = shard.glocks.get_mut(&name).map(|entry| &mut entry.slots);
@@ -310,6 +313,7 @@ impl GlockTable {
         }
     }
 
+    /// Refuses a new holder if the table is closed or full, or if the session accepts no request now.
     fn admit(&self, shard: &Shard, name: GlockName, now: Tick) -> Result<(), GlockError> {
         if self.closed() {
             return Err(GlockError::Closed);
@@ -416,8 +420,8 @@ impl GlockTable {
         }
     }
 
-    /// Aborts the session if the machine got an impossible answer. A glock cannot be dropped alone, because the server
-    /// would keep its lock.
+    /// Aborts the session if a server has given the glock an impossible answer. The table cannot just drop that one
+    /// glock, because the server would keep its lock.
     fn check(&self, entry: &Entry) {
         if cfg!(debug_assertions)
             && let Err(violation) = invariants::check(&entry.glock)
@@ -561,7 +565,7 @@ impl GlockTable {
         self.step(name, Input::HookDone);
     }
 
-    /// Returns the value to send with the glock's next message.
+    /// Returns the value block that this node has set and not yet stored, to send with the glock's next message.
     fn stored(&self, glock: &Glock) -> Option<ValueBlock> {
         let bytes = glock.unstored_value()?;
         Some(ValueBlock::new(bytes).expect("32 bytes are a value"))

@@ -28,15 +28,16 @@ pub(crate) struct MountConfig {
     pub(crate) directory: PathBuf,
     pub(crate) options: MountOptions,
     pub(crate) sharing: Sharing,
-    /// The lease, and how long programs wait without one. Applies only if `is_dedicated`.
+    /// The lease to ask for, and how long programs wait after it has run out. Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
-    /// Whether the node exists only for the mount. It then runs no workloads, and stays after a failure.
+    /// Whether the node exists only for the mount. It then runs no workloads, and its process outlives a failure.
     pub(crate) is_dedicated: bool,
     /// How long the node waits for the lock servers, a journal, or its predecessor's fence.
     pub(crate) patience: Duration,
     /// The process that waits until the mount is ready. `None` in the foreground.
     pub(crate) caller: Option<Caller>,
-    /// Keeps the cluster's nodes from mounting until an `--alone` node has claimed its journal, which then does so.
+    /// For `--alone`: a guard that keeps the cluster's nodes from mounting. It is dropped once this node has claimed a
+    /// journal, because from then on the journal's header keeps them out.
     pub(crate) reservation: Option<Box<dyn Send>>,
     /// Publishes the mount's state to other commands on this machine, such as `fs-node umount`.
     pub(crate) record: Record,
@@ -170,7 +171,7 @@ impl Mounted {
         self.unmounted().await
     }
 
-    /// Makes the mount of a node that has ended answer EIO.
+    /// Makes the mount answer requests with EIO, because its node has ended.
     pub(super) async fn fail(&self, why: &str) {
         let (mount, why) = (self.mount.clone(), why.to_owned());
         let _ = timeout(DETACHING_MAX, spawn_blocking(move || mount.lose(&why))).await;

@@ -1,17 +1,17 @@
-//! Answers the FUSE lookups of files and directories that another node has moved. These can mislead the kernel:
+//! Answers the FUSE lookups of files and directories that another node has moved. Such a move causes two problems:
 //!
-//! - A `rename` looks up its two names one after the other. If another node moves the inode in between, the kernel
-//!   finds it under both, and reports success without a request. An inode to which that may happen is *in doubt*
-//!   ([`fs_core::kernel_names`]). A *sweep* ends the doubt: this notification needs the kernel's lock on the directory,
-//!   so it ends after any rename that is running there.
+//! - A `rename` looks up its two names in turn. If another node moves the inode in between, the kernel finds it under
+//!   both, and reports success without asking the daemon. An inode to which that may happen is *in doubt*
+//!   ([`fs_core::kernel_names`]). The daemon ends the doubt with a *sweep*, a notification that invalidates names. The
+//!   kernel locks the directory to handle it, so a sweep ends only after any rename that is running there.
 //! - If a lookup finds a directory under a new parent, the kernel has to move its dentry, which fails inside a rename
 //!   ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks the new name up on its own mount,
 //!   until the kernel has moved the dentry.
 //!
-//! The lookup waits until the sweep or fetch gets the directory's lock. If the lock stays taken, the daemon assumes
-//! that the lookup's own system call holds it in order to change a name. Such a call needs only the inode's type and
-//! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under a
-//! number that is used once. The kernel takes that for another inode, and drops it at the next lookup.
+//! A program's lookup waits until the sweep or fetch gets the directory's lock. If that lock stays taken, the daemon
+//! assumes that the program's own system call holds it to change a name. Such a call needs only the inode's type and
+//! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under an
+//! inode number that is used once. The kernel takes the stand-in for another inode, and drops it at the next lookup.
 //!
 //! If the assumption is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
 //! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
@@ -33,19 +33,19 @@ use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{Errand, OwnCall, look_up};
 
-/// How long a system call waits for a fetch after `ESTALE`. The wait must end, as the fetch may be waiting for it too.
+/// How long a system call waits for a fetch after `ESTALE`. A limit is needed, as the fetch may wait for that call.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The limit of that wait if the fetch is blocked on a kernel lock. The system call will queue behind the fetch anyway.
+/// Replaces `RETRY_MAX` if the fetch is blocked on a kernel lock. The system call will queue behind the fetch anyway.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
 /// How long the daemon delays a stand-in's `ESTALE` while a directory is locked. The caller may hold that lock itself.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
-/// Marks the number of a stand-in. Its low bits are the inode's number, and those in between are a counter.
+/// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
 const STAND_IN: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 48;
 
-/// Returns the inode that a number stands in for, if it does.
+/// Returns the real inode's number if `number` belongs to a stand-in.
 pub(super) fn behind_stand_in(number: u64) -> Option<u64> {
     (number & STAND_IN != 0).then_some(number % (1 << NUMBER_BITS))
 }
@@ -168,8 +168,8 @@ impl Call {
         daemon.entry(Some(dinode))
     }
 
-    /// Returns the attributes for a stand-in of this inode. A rename needs those of a directory, but with them `chdir`
-    /// would enter the stand-in. So a directory's are refused unless its fetch is still blocked on the caller's lock.
+    /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
+    /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its fetch is blocked on the caller's lock.
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
         let fetch = (self.daemon.inodes.places.lock().fetch_of(self.inode.number)).cloned();
         let dinode = self.daemon.with_times(self.look().map_err(|_| ESTALE)?.1);

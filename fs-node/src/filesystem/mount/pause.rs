@@ -1,17 +1,17 @@
-//! Runs a *pause*: the node's lease is not renewed, and it does not know whether the servers have declared it dead.
+//! Handles a *pause* of the mount: the node's lease is not renewed, so the servers may have declared the node dead.
 //!
-//! Other nodes may then be changing the files, so no cache may answer a program. New requests wait in the *admission
-//! queue*. Requests for pages wait in their file's *machine* instead, the state machine of `pages.rs`, because it has
-//! to know which pages they lock. The kernel has to drop its pages and attributes, and without a directory's attributes
-//! it uses none of the names there. Requests that began earlier go on until they need the device or a server, since
-//! their results were right while the lease ran.
+//! Other nodes may then be changing the files, so the kernel must drop its cached pages and attributes. Without a
+//! directory's attributes, it uses none of the names there. New requests wait in the *admission queue*. A request for
+//! pages waits instead in its file's state machine (*machine*, see `pages.rs`), which has to know the pages that the
+//! kernel has locked for the request. Requests that began before the pause go on until they need the device or a
+//! server, since their results were right while the lease ran.
 //!
-//! The kernel can neither drop a dirty page nor end a killed program before their requests are answered. So the daemon
-//! answers those *early*, before it has carried them out (`fuse/waiters.rs`).
+//! The kernel drops no dirty page before its write-back is answered, and ends no killed program before its request is
+//! answered. So the daemon answers such requests *early*, before it has carried them out (`fuse/waiters.rs`).
 //!
-//! When the lease runs again, a *beat* (heartbeat on the disk, [`fs_core::tenure`]) must first show that the volume is
-//! still this cluster's. The queue then waits for the requests that were answered early, or an `fsync` or an unlock
-//! could overtake them.
+//! When the lease is renewed, a *beat* (heartbeat on the disk, [`fs_core::tenure`]) must first show that the volume
+//! still belongs to this cluster. The queued requests then wait until the daemon has carried out those that it answered
+//! early. Otherwise an `fsync` or an unlock could overtake a write.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +68,7 @@ pub(super) struct Pause {
 #[derive(Default)]
 struct State {
     admission: Admission,
-    /// Bounded by the programs that wait, and by their open files.
+    /// The admission queue. Its length is bounded by the number of waiting programs and their open files.
     held: VecDeque<Held>,
     /// When admission stopped, and when the machines last resumed.
     paused_at: Option<Instant>,
@@ -135,7 +135,7 @@ impl Daemon {
         work(self);
     }
 
-    /// Takes the pause's next step, without a wait. Returns when to call this again at the latest.
+    /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call.
     pub(super) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Duration {
         self.check_lease();
         self.save_if_unrenewed(lease);

@@ -1,5 +1,12 @@
 //! The lowest layer of the filesystem: uncached access to the device that all nodes share ([`Store`]), and the checks
 //! that stop a node from writing once it has lost the right to.
+//!
+//! - `guarded_device` checks each write: against a freeze of the volume (`freeze_barrier`), the session's lease
+//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and `tenure`.
+//! - `tenure` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
+//! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
+//! - `last_words` records on the disk that a leaving node has stopped writing, so that it needs no fence.
+//! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
 
 mod aligned;
 mod duties;

@@ -33,11 +33,14 @@ pub(super) struct Worker {
     pub(super) io: Task,
     pub(super) files: Arc<Files>,
     pub(super) progress: Arc<Progress>,
+    /// Chooses the files for each I/O, so that the nodes wait for each other's locks in a circle.
     pub(super) ring: Ring,
     pub(super) rng: SmallRng,
     pub(super) ledger: ExpectedContents,
+    /// The sequence numbers that this task has read in other tasks' regions, which must never decrease.
     pub(super) witness: Witness,
     pub(super) tally: Tally,
+    /// The state of the workloads that create, rename and remove files.
     pub(super) names: Names,
     /// Ordinary memory (not a file mapping) for I/O, the size of a region.
     pub(super) plain: AlignedBuf,
@@ -77,8 +80,9 @@ impl Worker {
         }
     }
 
-    /// Checks the task's regions against the earlier run's ledger if `known`, then rewrites them so that any task may
-    /// read them. Sequence numbers continue from the largest found.
+    /// Prepares the task's regions for a run. If the ledger comes from an earlier run (`known`), first checks the
+    /// regions against it. Then rewrites them, so that any task may read them. Sequence numbers continue from the
+    /// largest found.
     pub(super) fn prepare(&mut self, known: bool) -> Result<(), Ended> {
         if self.plan.group == Group::Counters {
             return self.prepare_counters();

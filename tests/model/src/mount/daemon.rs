@@ -109,8 +109,8 @@ impl Call {
     }
 }
 
-/// Work that the daemon does under the glock, usually for the request in `sent`. A job that has only a `program`
-/// fetches the file's size for that program. A job without either acquires the glock for the loan.
+/// Work that the daemon does under the glock. There are three kinds. A job with `sent` serves that FUSE request. A job
+/// with only a `program` fetches the file's size for that program. A job with neither acquires the glock for the loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Job {
     id: u64,
@@ -119,7 +119,7 @@ struct Job {
     is_suspect: bool,
     /// Whether the glock has granted or failed its holder.
     is_ready: bool,
-    /// For direct I/O: how the job will request the glock. That is a separate step, so other requests may overtake it.
+    /// For direct I/O: the glock request that the job has yet to make. It is a separate step, so others may overtake.
     unasked: Option<(State, HolderFlags)>,
     /// Whether the request arrived during the current pause.
     is_held_back: bool,
@@ -137,7 +137,7 @@ pub struct Mount {
     pub(super) timer: Option<Tick>,
     /// How many pages the programs use.
     pub(super) pages: usize,
-    /// Whether a program's load goes unchecked while the node repairs a page.
+    /// Whether the checker ignores the value that a program loads during a repair, when stale bytes are allowed.
     pub(super) is_lenient: bool,
     sabotage: Option<Sabotage>,
     is_recall_due: bool,
@@ -211,8 +211,8 @@ impl Mount {
         self.is_recall_due = true;
     }
 
-    /// Cuts the node off from the file. Its unsaved data may never arrive, so the checker accepts the stored values
-    /// again (`forgive`). The state machine learns of the loss in a later step.
+    /// Ends the node's session. Its unsaved data may never reach the volume, so `forgive` makes the checker accept the
+    /// older values on the volume again. The state machine learns of the loss in a later step.
     pub fn lose(&mut self, file: &mut File) {
         if std::mem::replace(&mut self.is_lost, true) {
             return;
@@ -351,8 +351,10 @@ impl Mount {
         })
     }
 
-    /// Checks that a paused node whose driver has nothing left to do has no page cached. The exception is a sweep that
-    /// waits for a write-back which a truncation holds back. Returns that truncation's job, which the driver must fail.
+    /// Checks that a paused node has no page cached once its driver has nothing left to do.
+    ///
+    /// There is one exception: the sweep waits for a write-back, and a truncation holds that write-back up. The driver
+    /// must then fail the truncation, and this function returns the index of its job.
     pub(super) fn check_settled(&self, file: &mut File) -> Option<u8> {
         // A write that has filled a page may wait for the next page before the kernel sends it. The filled page holds
         // only that write's bytes, so it is not stale.
@@ -384,8 +386,8 @@ impl Mount {
         })
     }
 
-    /// Answers a job with an error, and tells the state machine. The program of a failed read retries, and so stands
-    /// for another program that reads the page.
+    /// Answers a job with an error, and tells the state machine. If the job is a read, its program then retries. That
+    /// models a second program that reads the same page.
     pub(super) fn abandon(&mut self, now: Tick, at: usize, file: &mut File) {
         if !self.has(Sabotage::HiddenKill) {
             self.cache.abandon(self.jobs[at].id);
@@ -610,7 +612,8 @@ impl Mount {
         self.calls.push(Call::Hold(HolderId(id), state, flags));
     }
 
-    /// Begins direct I/O that needs no loan. A read skips the state machine if the kernel has written its page back.
+    /// Begins a *bypass*: direct I/O that needs no loan. A read goes straight to the glock, without the state machine,
+    /// if this version of Linux has already written the dirty page back.
     fn bypass(&mut self, sent: Sent, program: usize) -> Input {
         let bytes = offset(sent.cells.start)..offset(sent.cells.end);
         let is_flushed = sent.kind == Kind::Read && self.kernel.linux != Linux::V6_1;

@@ -11,8 +11,8 @@ use glockwork_model::world::World;
 use crate::families::{choices, everything_with_two, single};
 use crate::{assert_clean, findings, named};
 
-/// Checks that the counterexample shows which tasks wait for each other. A property of every world also checks that the
-/// lock manager's deadlock search finds each deadlock.
+/// Checks that `Block` deadlocks, and that the trace shows which tasks wait for each other. No other property may be
+/// broken, and one of those says that the lock manager's deadlock search finds each deadlock.
 #[test]
 fn block_deadlocks() {
     for name in ["cross", "cross-write", "ring", "fan"] {
@@ -59,8 +59,8 @@ fn try_cycle_and_nofault_terminate_with_their_bounds() {
     }
 }
 
-/// Finds the livelock: two nodes fault in their pages, lose them while waiting for their target file, and restart. A
-/// single task does the same if its buffer is mapped from the file that it reads.
+/// Finds the livelock of `Nofault` without a retry limit: two nodes fault in their buffers, lose those pages while they
+/// wait for their target file's lock, and restart. A single task does the same if its buffer maps its target file.
 #[test]
 fn nofault_without_its_bounds_need_not_end() {
     for (name, nodes) in [("own", 1), ("cross", 1), ("cross", 2), ("cross-write", 2)] {
@@ -74,9 +74,9 @@ fn nofault_without_its_bounds_need_not_end() {
     }
 }
 
-/// Finds a livelock only if both I/Os want a lock below their own: each trylock can then fail forever because of the
-/// other. Of two crosswise I/Os, one holds the lower lock and waits in order, so it completes, and then so does the
-/// other.
+/// Finds the livelock of `TryCycle` without a retry limit. An I/O must trylock a buffer's file if that file comes
+/// before its target in the lock order. If both I/Os do that ("meet"), each can make the other's trylock fail forever.
+/// Of two crosswise I/Os, one takes its locks in order and may wait, so it completes, and then so does the other.
 #[test]
 fn try_cycle_without_its_bound_need_not_end() {
     let unbounded = |name, nodes, cached: &[(u8, Lock, Access)]| {
@@ -103,7 +103,7 @@ fn try_cycle_without_its_bound_need_not_end() {
 }
 
 /// Shows that without a minimum hold time, nodes take a page from each other before any has stored to it. After a slow
-/// fault the time counts from the page's arrival, or no store would succeed on a slow volume.
+/// fault, the hold time must count from the page's arrival. Otherwise no store would succeed on a slow volume.
 #[test]
 fn stores_end_only_with_a_minimum_hold_time() {
     for nodes in [2, 3] {

@@ -40,11 +40,12 @@ pub struct Setup {
     pub large: bool,
     /// The coverage counters.
     pub tally: Tally,
-    /// Where the servers listen.
+    /// The new addresses of the servers whose address has changed during the run.
     pub moved: Moved,
     /// A deliberate bug that the checkers must find.
     pub sabotage: Option<Sabotage>,
-    /// A test's caches, one for each session, on top of one of its cached locks.
+    /// Lets a test add a model of a cache, such as a mount's pages, to each session. That model uses one of the
+    /// session's glocks (cached locks), and competes for it with the session's random tasks.
     pub borrowers: Option<Rc<dyn Borrowers>>,
 }
 

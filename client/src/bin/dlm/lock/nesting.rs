@@ -11,7 +11,8 @@ use rustix::process::{Pid, getpid};
 
 use crate::watchdog::{self, processes};
 
-/// Returns the name for this session's task, which refers to the outer session, if there is an outer `dlm lock`.
+/// Returns a task name that identifies the outer session, as in "within session 7 (backup)". This session reports that
+/// name to the wait-for graph. Returns `None` if no outer `dlm lock` waits for this process.
 pub(super) fn within() -> Option<String> {
     let lineage = Vec::from_iter(processes::lineage(getpid()));
     let pairs = lineage.iter().zip(&lineage[1..]);

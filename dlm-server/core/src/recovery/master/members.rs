@@ -1,9 +1,10 @@
 //! The records that a slot's master keeps of client sessions. A slot is a shard of the resources, and its master is the
 //! state machine that owns its lock table.
 //!
-//! A server has up to 256 masters, and most of its thousands of sessions use only a few. So a master records only the
-//! sessions that it encounters. Until it serves, it looks the others up in its initial cluster state, which all masters
-//! created by that log entry share. Later its server [introduces](SlotMaster::introduce) them.
+//! A server has up to 256 masters and thousands of sessions, and most sessions use only a few masters. So a master
+//! records a session only when it first encounters it. Until the master serves its slot, it finds new sessions in its
+//! *initial state*: the cluster's state when the master was created, shared by all masters of the same log entry.
+//! Afterwards the server must [introduce](SlotMaster::introduce) each new session from the current state.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -17,9 +18,12 @@ use crate::recovery::{Begin, Config, SlotInput, SlotOutput};
 use crate::slot::SlotId;
 
 impl SlotMaster {
-    /// Creates the master of a slot that the last entry of `state` has moved. If the previous master was lost, the new
-    /// one waits for claims (the sessions' records of their locks), and otherwise for the previous master's table. It
-    /// needs no [`SlotInput::Joined`], but needs [`SlotMaster::introduce`] before a session's operations and claims.
+    /// Creates the master of a slot. `state` is the cluster's state just after the log entry that has moved the slot
+    /// here. If the previous master was lost, the new one waits for claims (the sessions' records of their locks).
+    /// Otherwise it waits for the previous master's table.
+    ///
+    /// The caller need not send [`SlotInput::Joined`], but must call [`SlotMaster::introduce`] before it passes on a
+    /// session's operations or claims.
     #[must_use]
     pub fn take_over(
         now: Tick,
