@@ -40,13 +40,14 @@ pub(crate) struct Session {
     held: Option<Report>,
 }
 
+/// An event for the agent's main loop: a session is ready, has reported something such as a grant, or is lost.
 pub(crate) enum News {
     Joined(Box<Session>),
     Report(Report),
     Lost(String),
 }
 
-/// Resolves to the new session, or to the reason why an earlier agent's session cannot be continued.
+/// An attempt to get a session. Resolves to `Joined`, or to `Lost` if an earlier agent's session cannot be continued.
 pub(crate) type Joining = Pin<Box<dyn Future<Output = Result<News, ConnectError>>>>;
 
 impl Session {
@@ -75,7 +76,8 @@ impl Session {
         }
     }
 
-    /// Ends a session on which no program relies, and which the journal no longer has.
+    /// Ends the session and vouches for it. No program may rely on its locks any more, and the caller must have removed
+    /// it from the journal, the file from which a restarted agent would continue it.
     pub(crate) async fn leave(self, options: &ConnectOptions) {
         self.record.iter().for_each(Record::end);
         if vouching::leave(self.line.client, options, GOODBYE_MAX).await {
@@ -84,6 +86,7 @@ impl Session {
     }
 }
 
+/// Waits for the next event of the session or, if there is no session yet, for the result of `joining`.
 pub(crate) async fn news(
     session: &mut Option<Session>,
     joining: &mut Option<Joining>,
@@ -95,8 +98,8 @@ pub(crate) async fn news(
     }
 }
 
-/// Waits for `connecting`, vouches for the sessions of earlier boots, and records the new session before it opens a
-/// lockspace.
+/// Waits for `connecting`, which is `join` or `resume`, and vouches for this host's sessions from earlier boots. Then
+/// writes the new session's record, which must exist before the session opens a lockspace.
 pub(crate) fn begin(
     options: ConnectOptions,
     connecting: impl Future<Output = Result<Result<Line, String>, ConnectError>> + 'static,
@@ -121,7 +124,8 @@ pub(crate) fn begin(
     })
 }
 
-/// Continues a session. Gives up after one lease, because no server keeps a silent session for longer.
+/// Continues an earlier agent's session. Gives up after one lease, because no server keeps a silent session for longer.
+/// The inner error says why the session is lost, and the agent then joins anew. The outer error ends the agent.
 pub(crate) async fn resume(
     options: ConnectOptions,
     saved: SavedSession,
@@ -144,7 +148,8 @@ pub(crate) async fn resume(
     timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
 }
 
-/// Joins, however long the servers take. A first start fails on an error that waiting cannot cure.
+/// Starts a new session, however long the servers take. `attests` names a lost session to vouch for. If `is_first`, the
+/// agent is just starting and has no lockspaces, so it fails on an error that waiting cannot cure.
 pub(crate) async fn join(
     options: ConnectOptions,
     mut attests: Option<Attest>,

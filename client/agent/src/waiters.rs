@@ -1,8 +1,9 @@
-//! Polls the servers for the requests that wait for a `Hold` stream's lock. Such a stream holds one lock for a client
-//! of the agent, and tells the client whether others currently want that lock.
+//! Polls the lock servers to learn whether other requests wait for a lock. A client of the agent (this host's lock
+//! daemon) can hold one lock through a `Hold` stream, which tells the client whether others currently want that lock.
 //!
-//! Servers do not report that a waiter has left, and a holder gets no second callback for the same mode. A conversion
-//! would trigger the callbacks again, but it is a new grant, with a new age and an entry in the history.
+//! Blocking callbacks cannot keep that answer current: servers do not report that a waiter has left, and a holder gets
+//! no second callback for the same mode. Converting the lock would trigger the callbacks again, but would count as a
+//! new grant, which resets the lock's age and adds an entry to its history. So the agent reads the lock graph instead.
 
 use std::time::Duration;
 

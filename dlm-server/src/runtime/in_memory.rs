@@ -1,6 +1,8 @@
-//! Starts a lock server without a data directory. It forgets its sessions at a restart, but their clients may still
-//! hold locks. So each *run* (process) leaves files for the next: `LastRun` has the leases to wait for and the epoch
-//! from which fencing tokens continue, and `Guarded` has the sessions to fence.
+//! Starts a lock server without a data directory. Such a server forgets its sessions at a restart, but their clients
+//! may still hold locks. So each *run* (server process) leaves two files for the next run at its address:
+//!
+//! - `LastRun` says how long the old leases may last, and from which epoch the fencing tokens must continue.
+//! - `Guarded` lists the sessions that may write even after their leases expire. The next run must fence them.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,6 +24,7 @@ use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, StorageError}
 /// Founds a cluster of one, which starts granting once the leases of a previous run's clients have expired.
 pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, StorageError> {
     let dirs = last_run::directories();
+    // With port 0 the kernel picks the port, so this run succeeds no earlier one.
     let (guarded, taken_over) = match settings.listen.port() {
         0 => Default::default(),
         _ => Guarded::inherit(&dirs.readable, bound)?,
@@ -30,6 +33,7 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
     let mut state = guarded
         .state(former.epoch)
         .map_err(|source| StorageError::io(format!("cannot take over {taken_over:?}"), source))?;
+    // `Guarded` does not record the leases of its sessions, so assume a length that outlasts the old leases.
     let lease = SessionLease {
         us: former.wait_us.max(settings.timing.session_lease_us),
         is_assumed: true,
@@ -38,6 +42,7 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
         state.restore_lease(session, lease);
     }
     if let Some(run) = &run {
+        // List the inherited sessions in this run's file before removing the old files, so that a crash loses none.
         guarded.write(&run.guarded_path())?;
         for path in taken_over {
             let _ = fs::remove_file(path);

@@ -1,8 +1,8 @@
 //! The page-fault handler: serves the faults that userfaultfd reports for the node's mappings.
 //!
-//! A fault that may wait for a glock or the volume goes to a pool of workers, so that it does not delay others. A
-//! faulting thread holds no glock (an I/O on user memory never lets the kernel fault), so faults do not wait for each
-//! other.
+//! One *reader* thread receives all faults. It passes a fault that may wait for a glock (cluster lock) or the volume to
+//! a pool of workers, so that the fault does not delay others. Faults never wait for each other, because a faulting
+//! thread holds no glock: the node's own reads and writes never let the kernel fault on their buffers.
 //!
 //! If the node has both the page and its glock, the reader thread serves the fault itself, because waking a worker
 //! would take longer than the work.
@@ -113,7 +113,8 @@ impl Shared {
                 .counters
                 .faults
                 .fetch_add(count, Ordering::Relaxed);
-            // On an old kernel a worker waits for this thread under a page lock (`Vma::map_protected`).
+            // Before Linux 6.4, a worker in `Vma::map_protected` holds a page's lock until this thread has read a
+            // userfaultfd message. Serving a fault here could then deadlock, so all faults go to the workers.
             let may_serve = self.filesystem.cache.uffd.maps_protected();
             for &fault in &faults {
                 if !(may_serve && self.serve_at_once(fault)) {
@@ -124,7 +125,7 @@ impl Shared {
         self.end_workers();
     }
 
-    /// Lets the workers finish. Keeps reading userfaultfd messages meanwhile, because a worker may wait for that.
+    /// Lets the workers finish. Keeps reading userfaultfd messages meanwhile, or `Vma::map_protected` could hang.
     fn end_workers(&self) {
         let mut queue = self.queue.lock().expect("the fault queue");
         queue.stopped = true;
@@ -241,7 +242,7 @@ impl Shared {
                 vma.make_inaccessible();
             }
         }
-        // Wake the thread only after the release, so that its next request cannot conflict with this fault's hold.
+        // Wake the thread only now that `map` has released the glock, or its next request could conflict with it.
         let _ = self.filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
         self.filesystem.cache.reclaim(vma.inode());
     }

@@ -63,10 +63,10 @@ use crate::filesystem::vfs::KernelCaches;
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the daemon saves dirty mapped pages. This leaves one of the promised five seconds for the work.
+/// How often the daemon saves dirty mapped pages. A node promises to save changes every 5 s, so saving may take 1 s.
 const SAVE: Duration = Duration::from_secs(4);
 
-/// How long an unmount waits for a pause to end. The default lease and an election fit in twice.
+/// How long an unmount waits for a pause to end: about twice as long as a default lease and an election take together.
 const UNMOUNT_MAX: Duration = Duration::from_secs(10);
 
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
@@ -159,7 +159,7 @@ impl Mount {
         self.daemon().pause.length()
     }
 
-    /// Returns whether the mount has failed only because it was unmounted in a pause, and had saved everything before.
+    /// Returns whether the mount lost no data although it failed: it was unmounted in a pause, with nothing unsaved.
     #[doc(hidden)]
     #[must_use]
     pub fn has_left_whole(&self) -> bool {
@@ -208,7 +208,7 @@ impl Mount {
         daemon.lost_lock().or_else(busy)
     }
 
-    /// Lets another node serve a failed mount that awaits nothing. Its old node must have stopped.
+    /// Lets a new node serve a failed mount. The old node must have stopped, and `awaited` must return `None`.
     ///
     /// # Errors
     /// If the mount may not join again. It then stays failed.
@@ -305,7 +305,7 @@ fn fail(daemon: &Arc<Daemon>, why: &str) {
     let _ = daemon.failure.set(why.to_owned());
     daemon.filesystem.volume.withdraw(why);
     daemon.locks.close();
-    // In a pause, the requests that the kernel's pages wait for end only with the session.
+    // The kernel drops a page only when its requests have ended. In a pause they wait until the session ends.
     if daemon.pause.length().is_some() {
         daemon.filesystem.retirement.client.abandon(why);
     }
@@ -323,7 +323,7 @@ fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
     until(|| {
         inodes.retain(|inode| {
             daemon.step(inode, input.clone());
-            // Without its attributes, the kernel has to ask before it searches a directory.
+            // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.
             daemon.revoke(inode);
             !inode.state().is_idle()
         });

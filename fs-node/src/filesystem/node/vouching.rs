@@ -1,9 +1,9 @@
 //! A node's part in [`dlm_admin::vouching`]. To *vouch* for a session is to tell the cluster that it has stopped
 //! writing, so that its locks are released without a fence.
 //!
-//! A node vouches for its ended predecessors on this host, and for nodes that have left *last words*: a sector on the
-//! volume which attests that they have stopped (`store/last_words.rs`). It keeps a *record* of its own session on this
-//! host, so that a successor can vouch for it.
+//! A node keeps a *record* of its session in a file on its host. After a restart, the next node there reads the record,
+//! and vouches for the old session. A node also vouches for other hosts' nodes that could not reach a lock server when
+//! they stopped. Those have left *last words*, a sector on the volume that says so (`store/last_words.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,24 +19,25 @@ use super::{Cancel, NodeConfig};
 use crate::filesystem::store::last_words;
 use crate::filesystem::volume::Volume;
 
-/// How often the node reads the others' last words. A node writes them with a third of its lease left, so they are read
-/// before its fence begins.
+/// How often the node reads the other nodes' last words. A node writes them while a third of its lease is left, so the
+/// others read them before the cluster begins to fence that node.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// The delay before the node vouches for last words. They are usually followed by the closing of the session, which is
-/// cheaper for the cluster.
+/// The delay between reading a node's last words and vouching for it. That node usually closes its session itself in
+/// this time, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct Vouching {
     options: ConnectOptions,
     record: Option<Record>,
     reader: AbortHandle,
+    /// A lock that shows `dlm_admin` that this node has vouched for a predecessor, which then needs no manual fence.
     _mark: Option<Guard>,
 }
 
 impl Vouching {
-    /// Vouches for ended sessions, and records this one, which must not have opened a lockspace yet. A cancel is
-    /// reported by the caller's next wait.
+    /// Vouches for ended sessions, and records this session, which must not have opened a lockspace yet. If the node's
+    /// start is cancelled, this only stops waiting. The caller notices the cancel the next time that it waits.
     pub(super) fn begin(
         config: &NodeConfig,
         volume: &Arc<Volume>,
@@ -112,6 +113,7 @@ impl Reader {
         }
     }
 
+    /// Reads all last words. If some are new, waits for `wait`, and then vouches for their sessions.
     async fn look(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
         let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.device())).await else {

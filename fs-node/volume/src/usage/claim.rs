@@ -1,9 +1,12 @@
 //! The `O_EXCL` claim on a block device, which makes the kernel refuse mounts, `fsck`, `mkfs` and `wipefs`.
 //!
-//! The kernel grants it to one open file. So the nodes of a machine share that file ([`handover`]), and the claim lasts
-//! until the last of them ends. A node that cannot reach the holders, as from another container, keeps trying to claim
-//! the device itself. Every holder sets a *mark*, a byte-range lock that all processes see in `/proc/locks` (see
-//! [`super`]). That distinguishes a node's claim from another program's.
+//! The kernel grants the claim to only one open file, but a machine may run several nodes. So the nodes that have the
+//! file, the *holders*, share a socket on which a new node asks for a copy of the descriptor ([`handover`]). The claim
+//! lasts until the last holder ends. A node that cannot reach this socket, for example from another container, keeps
+//! trying to claim the device itself.
+//!
+//! If the device is busy, a node must tell another node's claim from another program's. So every holder sets a *mark*,
+//! a byte-range lock that all processes see in `/proc/locks` (see [`super`]).
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -41,8 +44,8 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Claims the block device `volume`, or joins the nodes that have. Sets `mark` in `marks` once this node holds the
-    /// claim; `is_marked` tells whether another node does.
+    /// Claims the block device `volume`, or gets a copy of another node's claim. Once this node is a holder, it locks
+    /// the byte `mark` of the file `marks`. `is_marked` tells whether another node has set its mark.
     pub(super) fn take(
         path: &Path,
         volume: &File,
@@ -63,6 +66,7 @@ impl Claim {
         while !keeper.try_to_hold(&asker)? {
             let is_late = Instant::now() >= until;
             let is_asked = asker.ask(keeper.device).is_ok();
+            // No copy is coming, but another node's claim protects the device. Go on, and let the thread keep trying.
             if (is_late || !is_asked) && is_marked()? {
                 break;
             }

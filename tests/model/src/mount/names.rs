@@ -1,19 +1,20 @@
-//! A model that checks that no system call uses a stale cached name (dentry), in two directories on two FUSE mounts.
+//! A model that checks that no system call uses a stale cached name (a dentry, or *entry*), in two directories on two
+//! FUSE mounts. It runs the real glocks (cluster locks), the real lock table, and [`KernelNames`], the *machine*.
 //!
-//! Before the kernel uses a name, it checks the directory's permissions (a *search*), and again under the directory's
-//! lock before it changes one. A node that gives up a directory's cluster lock (*glock*) drops these permissions from
-//! the kernel, so the next search asks the daemon. That request waits while the daemon finds the stale names (a
-//! *check*) and drops them (a *sweep*). The real [`KernelNames`], here the *machine*, decides all this.
+//! Another node may change a name that the kernel has cached. But before the kernel uses a name, it checks the
+//! directory's permissions (a *search*). So a node that gives up a directory's glock drops those permissions from the
+//! kernel, and the next search has to ask the FUSE daemon (the *driver*). The machine delays the answer until the
+//! daemon has found the stale names (a *check*), and has made the kernel drop them (a *sweep*).
 //!
-//! A rename does nothing if it finds one inode under both names, as it can if another node renames between its lookups.
-//! So a lookup may get a *stand-in*: the inode's attributes under another inode number.
+//! If another node moves a file between the two lookups of a rename, the kernel finds one inode under both names, and
+//! skips the rename. So the second lookup may get a *stand-in*: the inode's attributes under another inode number.
 //!
-//! The daemon, or *driver*, has two threads for requests, and knows a caller only by its requests. A thread applies an
-//! answer at any later step to the entry that it asked about, even if a rename has since moved that entry.
+//! A calling thread *applies* the daemon's answer to the entry that it asked about. It does so at any later step, even
+//! if a rename has since moved that entry. The daemon learns of this only from the thread's next request.
 //!
-//! The glocks and the lock table are real. A name's *lifetime* (entry timeout) is one tick of a clock that may tick at
-//! any moment. Unlike the real driver, this one caches every name that the machine allows. Files have no glock and one
-//! name, no rename is an exchange, and no program changes a name with a mount on it.
+//! The model simplifies. A name's *lifetime* (entry timeout) is one tick of a clock that may tick at any moment. The
+//! driver caches every name that the machine allows. Files have no glock and one name, no rename is an exchange, and no
+//! program changes a name with a mount on it.
 
 use std::mem::take;
 
@@ -58,7 +59,6 @@ pub enum Op {
 pub enum Sabotage {
     /// Answers a lookup with the real inode instead of a stand-in, as if the caller could not be in a rename.
     NoStandIn,
-    /// Treats every cached name as stale.
     DropsAll,
     /// Expires a stale name, but does not drop its entry.
     OnlyExpires,
@@ -123,7 +123,6 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
     search(&masters, pair)
 }
 
-/// A name in the kernel's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Entry {
     name: Name,
@@ -142,7 +141,7 @@ struct Node {
     /// For each directory, whether the kernel has its attributes, which include its permissions.
     has_attributes: [bool; 2],
     machine: KernelNames,
-    /// Per directory, the names that its sweep has yet to drop. A final `None` makes an empty sweep take the lock too.
+    /// The names that each sweep has yet to drop. A final `None` makes even an empty sweep take the directory's lock.
     sweeps: [Option<Vec<Option<Name>>>; 2],
 }
 
@@ -152,7 +151,7 @@ impl Node {
     }
 }
 
-/// The daemon's work for a request, which it does under holders of the directories' glocks.
+/// The daemon's work for a request. The daemon holds the glocks of the directories concerned while it works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Work {
     /// Answers with a directory's attributes. The flag is set once the request has waited for the machine.
@@ -182,6 +181,7 @@ impl Work {
 enum Step {
     /// Begins a call whose result for this name is checked.
     Begin(Name),
+    /// Checks a directory's permissions. An unlink or rename does so again under the directory's lock.
     Search(usize),
     /// Takes the kernel's lock on the directories of this change, for writing.
     Lock(Work),
@@ -219,19 +219,19 @@ struct Thread {
     steps: Vec<Step>,
     /// A bit for each directory that the thread has locked for writing.
     locked: u8,
-    /// The name for which the thread makes a new entry. It has the directory locked at least for reading.
+    /// The uncached name that the thread is looking up. Meanwhile it holds the directory's lock, at least for reading.
     fills: Option<Name>,
-    /// The entry that its last walk found. `source` is the entry that its rename moves.
+    /// The entry that the thread's last `Walk` found, as an index. `source` is the entry that its rename moves.
     entry: Option<usize>,
     source: Option<usize>,
     /// The directory whose attributes the thread has requested, unless they were dropped since.
     asks: Option<usize>,
     /// Whether its request occupies one of the daemon's threads.
     has_thread: bool,
-    /// The name that its call checks, with a bit for each inode that the call may find there. Bit 7 means no inode.
+    /// The name of the thread's `stat`, with a bit for each inode that the call may find. Bit 7 means no inode.
     allowed: Option<(Name, u8)>,
-    /// The names that its change has replaced, with their old inodes. Other calls may see those until the change
-    /// returns, or until the other node has seen it.
+    /// The names that the thread's unlink or rename has changed, with their old inodes. Other calls may still see the
+    /// old inodes until that call returns, or until the other node has seen the change.
     replaced: Vec<(Name, Option<u8>)>,
 }
 
@@ -283,7 +283,6 @@ impl Thread {
         self.steps.extend(steps.iter().rev());
     }
 
-    /// Ends the thread's current call with an error.
     fn fail(&mut self) {
         while self.steps.pop_if(|step| *step != Step::End).is_some() {}
         self.allowed = None;
@@ -294,6 +293,7 @@ impl Thread {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Thread(usize),
+    /// Delivers the lock table's next message to the node's glock.
     Hear(usize, usize),
     EndHoldTime(usize, usize),
     /// Runs the glock's invalidation hook, after which the node gives the glock up.

@@ -1,6 +1,9 @@
 //! The signal handling of `dlm lock`, in the process that holds the lock. It turns the user's signals into orders for
-//! the *watchdog*, the child process that runs the user's command. On a terminal, `dlm lock` is two processes: this one
-//! is the *keeper*, and also gets orders from the *front* (`front.rs`), which belongs to the shell's job.
+//! the *watchdog*, the child process that runs the user's command.
+//!
+//! On a terminal, the user may suspend the shell's job, but a stopped process could not renew the lock. So the process
+//! in the job, the *front* (`front.rs`), leaves the lock to a second process outside the job, the *keeper*. This file
+//! then runs in the keeper, and also receives the orders that the front sends over a socket, the *link*.
 
 use std::future::pending;
 use std::io;
@@ -56,8 +59,8 @@ impl Caller {
             front: None,
         };
         if is_keeper {
-            // bash ignores these signals in `$(...)`, but a command gets the terminal only after one of them has
-            // stopped it.
+            // The front gives the command the terminal when TTIN or TTOU has stopped the command for using it. bash
+            // ignores both signals in `$(...)`, and the command must not inherit that.
             signals::reset_for_children(&[Signal::TTIN, Signal::TTOU])?;
             let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
             let (stdin, _) = link::receive_stdin(&link)?;
@@ -109,8 +112,10 @@ impl Caller {
         }
     }
 
-    /// Handles a front that is stopped while the command runs. Continues the front if only the command was continued.
-    /// Returns an order to stop the command if the front got STOP, which it cannot pass on.
+    /// Handles a front that is stopped although the command is running, which has two causes:
+    ///
+    /// - The front stopped itself along with the command, and only the command was continued. This continues the front.
+    /// - The front got STOP, which it cannot catch and pass on. This returns an order to stop the command too.
     pub(super) fn keep_in_step(&self, command: Pid) -> Option<Order> {
         let front = self.front.as_ref()?;
         if is_stopped(command)? || !is_stopped(front.process)? {
@@ -122,7 +127,7 @@ impl Caller {
         (!front.suspended).then_some(Order::Signal(Signal::STOP))
     }
 
-    /// Reports the command's end to the front, and sends the front CONT until it has closed the link.
+    /// Reports the command's end to the front. The front may be stopped, so it gets CONT until it has closed the link.
     pub(super) async fn finish(self, ending: Option<Ending>) {
         let Some(mut front) = self.front else { return };
         if let Some(ending) = ending {

@@ -1,6 +1,9 @@
-//! Tests of how the lock servers' replicated state records the length of each lease. A server process announces its
-//! lease settings in its nonce. Servers of older versions record no leases, so a length is assumed for their sessions:
-//! the one that was "inherited" (reported by an older server), or else at least 60 s.
+//! Tests of how the lock servers' replicated state records the length of each lease. A starting server process puts a
+//! *nonce*, a number that identifies the process, into the log. The nonce's upper bits carry its lease settings.
+//!
+//! A server of an older version admits sessions without recording their leases, so the state must assume a length. If a
+//! new server has *inherited* its settings, by asking an older server for them, the state assumes that length.
+//! Otherwise it assumes the longest setting of the new servers, but at least 60 s.
 
 use super::*;
 

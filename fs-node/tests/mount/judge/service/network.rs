@@ -89,7 +89,8 @@ impl<'a> Network<'a> {
         self.change(hosts, |port| port.cut = cut);
     }
 
-    /// Blocks the outgoing packets of hosts that are down, because the shared kernel would close their connections.
+    /// Marks hosts as powered on or off. A power cut only kills a host's processes, so the kernel, which all hosts
+    /// share, would close their connections. A real host would fall silent, so the switch drops this one's packets.
     pub(super) fn set_up(&self, hosts: &[usize], is_up: bool) {
         self.change(hosts, |port| port.is_host_up = is_up);
     }
