@@ -1,5 +1,7 @@
-//! The lockspace handle that libdlm gives a C program: a connection to the local `dlm agent`. A call that waits for its
-//! operation runs the callbacks itself in the build without threads, and otherwise leaves them to a callback thread.
+//! The lockspace handle that libdlm gives a C program: a connection to the local `dlm agent`.
+//!
+//! The library is built twice. With the feature `threads`, a separate thread runs the program's callbacks. Without it,
+//! a call that waits for its operation has to run them itself.
 
 use std::ffi::c_int;
 use std::ptr;
@@ -44,9 +46,9 @@ impl Lockspace {
         self.handle.call(call, &mut |_| {}, None).map(|_| 0)
     }
 
-    /// Starts an operation, and waits for it if the call says so. As in the original libraries, if the awaited
-    /// operation fails, the build without threads returns an error, and the one with threads only sets the status
-    /// block.
+    /// Starts a lock operation, and waits for its completion if `call.waits` is set. The result goes into `block`, the
+    /// program's `dlm_lksb`. If an awaited operation fails, the build without threads also returns an error, and the
+    /// build with threads does not. The original libraries differ in the same way.
     ///
     /// # Safety
     /// The block is valid, and so are the addresses of the lockspace's other locks.

@@ -1,4 +1,9 @@
-//! Tests of the client library against a real lock server that runs in the test's own process.
+//! Tests of the client library against a real lock server that runs in the test's own process. `stage` is the fixture.
+//!
+//! - Plain locks: `raw`, `asts` (callbacks as a stream of events), `values` (value blocks, orphans) and `cached`.
+//! - Glocks, gfs2's cached locks: `caching`, `sharing` (contention), `asked_together` (several at once),
+//!   `glock_values`, `wanted` (notice of another node's request) and `pages` (a listing, fetched page by page).
+//! - Failures: `session` (how one ends), `tasks` (a tokio task dies or hangs) and `replays` (a dead node's journal).
 
 mod asked_together;
 mod asts;

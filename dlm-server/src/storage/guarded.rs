@@ -1,13 +1,14 @@
-//! The *guarded* sessions: those that a lock server without a data directory must fence after a restart. A *run* is one
+//! Remembers the sessions that a lock server without a data directory must fence after a restart. A *run* is one
 //! process of that server.
 //!
-//! Lease expiry is not enough to fence a session that has a `fenced` lockspace open, nor, if there is a fence command,
-//! one with a `replayed` lockspace: a filesystem node whose journal another must replay. The next run starts with these
-//! sessions marked dead. It knows none of their locks, so their lockspaces grant nothing until the sessions are fenced
-//! and removed.
+//! A new run has forgotten all sessions, and normally just waits until their leases have expired. That is not enough
+//! for a session that has a `fenced` lockspace open. If a fence command is configured, it is also not enough for a
+//! session with a `replayed` lockspace, which is a filesystem node with a journal. These sessions are *guarded*: the
+//! next run starts with them marked dead. It knows none of their locks, so their lockspaces grant nothing until the
+//! sessions are fenced and removed.
 //!
-//! While a run has such sessions, it keeps a file `guarded-NAME` next to its own file `NAME`. That file holds the run's
-//! network namespace in eight bytes, followed by a snapshot of the next run's initial state.
+//! Every run has a file `NAME` (`last_run.rs`). While it has guarded sessions, it also keeps `guarded-NAME`, which
+//! holds the run's network namespace in eight bytes, followed by a snapshot of the next run's initial state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -61,7 +62,8 @@ impl Guarded {
                 let Some((network, state)) = read(&path).map_err(failed(&path))? else {
                     continue;
                 };
-                // A run that had the same socket address in our namespace is exiting, even if its file is still locked.
+                // Skip the runs that are still alive. A run with our socket address in our network namespace cannot be:
+                // it is exiting, even if its file is still locked.
                 if !runs(&dir.join(run)) || (theirs, network) == (at, our_network()) {
                     guarded.add(&state, |_| true);
                     files.push(path);

@@ -83,9 +83,11 @@ fn a_read_into_a_shared_mapping_of_the_volume_has_its_bytes_or_is_refused() {
     on_two_mounts(|site| read_beside_mapping(site, libc::O_APPEND));
 }
 
-/// Reads through a handle opened with `flags`. The kernel pins the buffer of such a read. If the buffer maps a file
-/// that another node then locks, the daemon would drop those pages with the data. Side 1 reads into a mapping and into
-/// plain memory, first alone, and then while side 0 reads the mapped file.
+/// Checks that a read that bypasses the cache, because of `flags`, either delivers its bytes or fails with `EINVAL`.
+///
+/// The kernel pins the buffer of such a read. If the buffer maps a file that another node then locks, the daemon drops
+/// the pinned pages from that file, and bytes read into them would be lost. Side 1 reads into a mapping and into plain
+/// memory: first alone, and then while side 0 keeps reading the mapped file.
 pub(crate) fn read_beside_mapping(site: &Site<'_>, flags: i32) {
     const LENGTH: usize = 64 * PAGE_BYTES;
     fs::write(site.path(0, "source"), vec![b's'; LENGTH]).unwrap();
@@ -153,9 +155,9 @@ fn a_write_with_rwf_noappend_lands_at_its_offset() {
     });
 }
 
-/// The file position shows where the kernel thinks that the record ended. The kernel raises its cached file size to
-/// that position before the daemon can lower it. That is why the coherence checker lets a concurrent read see zeros up
-/// to there.
+/// Side 1's kernel does not know of the truncation, so it assumes that the append landed at the old end. The file
+/// position shows this. The kernel also raises its cached file size to that position, until the daemon lowers it. That
+/// is why the coherence checker (`checker/versions.rs`) lets a concurrent read see zeros up to that position.
 #[test]
 fn an_append_after_a_truncation_elsewhere_lands_at_the_new_end() {
     on_two_mounts(|site| {

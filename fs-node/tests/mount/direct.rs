@@ -24,7 +24,7 @@ use crate::stage::{Stage, appender, run};
 #[repr(align(4096))]
 struct Aligned([u8; PAGE_BYTES]);
 
-/// Runs a workload beside `file`, which has 2 MiB of zeros and no cached page.
+/// Creates `file`, with 2 MiB of zeros and no cached page, and then runs the workload.
 fn with_a_file(workload: impl FnOnce(&Site<'_>, &Meters)) {
     on_metered_mounts(&["-o", "async-direct-io"], |site, meters| {
         site.sh(
@@ -152,6 +152,8 @@ fn an_asynchronous_read_finds_the_other_nodes_growth_after_fstat() {
 
 #[test]
 fn a_direct_write_survives_mapped_stores_to_the_same_page() {
+    // On one mount, thread 0 writes the middle of a page directly, while thread 1 increments the page's first word
+    // through a mapping. Neither may undo the other's changes.
     let race = |site: &Site<'_>, writes: u64| {
         site.sh(0, "head -c 4K /dev/zero >file");
         let file = open_direct(site, 0);
@@ -177,8 +179,8 @@ fn a_direct_write_survives_mapped_stores_to_the_same_page() {
     on_metered_mounts(&[], |site, _| race(site, 1500));
 }
 
-/// Checks that a direct read sees a store to a mapping, which on old kernels the daemon has to ensure. The page was
-/// cached by a write.
+/// Checks that a read that bypasses the cache, as reads with `O_APPEND` do, sees an earlier store through a mapping.
+/// Before Linux 6.6, the kernel does not write the dirty page back before such a read, so the daemon has to.
 pub(crate) fn read_past_a_store(site: &Site<'_>) {
     let mut options = File::options();
     let path = site.path(0, "stored");
@@ -190,6 +192,7 @@ pub(crate) fn read_past_a_store(site: &Site<'_>) {
         .unwrap();
     let writer = File::options().write(true).open(&path).unwrap();
     writer.write_all_at(&[1; PAGE_BYTES], 0).unwrap();
+    // The write has cached the page.
     let (page, mut found) = (Page::map(&path), [0; 8]);
     page.word().store(7, Ordering::SeqCst);
     file.read_exact(&mut found).unwrap();

@@ -11,8 +11,8 @@ use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
-/// A process that resumes a session starts its stream and operation ids at its own number (`SavedSession::run`),
-/// shifted left by this many bits.
+/// A new client process can *resume* the session of an earlier one. So that it reuses no stream or operation id, it
+/// starts these ids at its own number (`SavedSession::run`), shifted left by this many bits.
 pub(super) const RUN_SHIFT: u32 = 40;
 
 /// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
@@ -36,7 +36,7 @@ pub(super) struct Stream {
     pub(super) failed: u32,
     /// The number of the last message.
     pub(super) number: u64,
-    /// Messages that the server may not have.
+    /// The sent messages that the server may not have received. They are resent after a reconnection.
     pub(super) unanswered: VecDeque<ToServer>,
     /// The sequence number of the last event.
     pub(super) after: u64,
@@ -46,7 +46,8 @@ pub(super) struct Stream {
     pub(super) map_index: LogIndex,
     /// Slots (shards) for which the session has reported its locks to this new master, and awaits the confirmation.
     pub(super) claiming: BTreeSet<SlotId>,
-    /// An earlier process of the session may have received the first events.
+    /// Whether an earlier process of this resumed session may have received events from this server process. The first
+    /// event that arrives here may then follow a gap.
     continues: bool,
 }
 
@@ -176,8 +177,8 @@ impl Stream {
         }
     }
 
-    /// Forgets a message that the server has answered, and all before it. A known number is used as an index, because
-    /// otherwise each of many late replies would scan all unanswered messages.
+    /// Notes that the server has received the message that `is_it` matches, and drops it and all earlier ones from
+    /// `unanswered`. If its `number` is known, it is found by index: otherwise each late reply would scan the queue.
     pub(super) fn has(&mut self, number: Option<u64>, is_it: impl Fn(&ToServer) -> bool) {
         let first = self.number + 1 - self.unanswered.len() as u64;
         let place = match number {

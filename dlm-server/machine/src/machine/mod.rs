@@ -8,8 +8,11 @@
 //!    replica ─► state ─► effects ─► masters ─► streams
 //! ```
 //!
-//! [`ServerMachine::step`] takes one [`Input`] and appends [`Output`]s, which are carried out in their order. It has
+//! [`ServerMachine::step`] takes one [`Input`] and appends [`Output`]s, which the caller carries out in order. It has
 //! no clock, no disk, no network and no randomness: a simulator runs the same code as a server.
+//!
+//! A starting process *announces* itself with a log entry, which gives it a number, its *incarnation*. If the cluster
+//! later declares it lost, the process drops its lock tables and announces itself again, as a new incarnation.
 //!
 //! The files that extend [`ServerMachine`] import each other: each adds the methods for one topic, and defines
 //! the state that the machine keeps for it.
@@ -102,13 +105,13 @@ pub struct ServerMachine {
     ticked: Tick,
     replica: Replica,
     state: ClusterState,
-    /// Identifies this process in its announcement, together with the lease settings.
+    /// The random number by which this process recognizes its own announcement, combined with `lease_settings`.
     nonce: u128,
     lease_settings: LeaseSettings,
     /// The lease that the `Join` of the current step asks for.
     wanted_lease_us: u64,
     nonces: Nonces,
-    /// The number that the log gave this process when it announced itself; `None` until then.
+    /// `None` until the announcement is applied.
     incarnation: Option<Incarnation>,
     /// This server's lease from the leader. Without it, the server grants nothing.
     lease: Lease,
@@ -130,7 +133,7 @@ pub struct ServerMachine {
     /// The last id given to a keepalive that was relayed to the leader. `relayed` has the unanswered ones.
     relays: u64,
     relayed: BTreeMap<CallId, Relayed>,
-    /// A cache: a log index, and as of that index the sessions that must each replay a dead session's journal.
+    /// The journal replays that are due, each with the session that must do it. Cached for one log index.
     replay_orders: (LogIndex, Vec<(SessionId, ReplayOrder)>),
     /// This server's own requests for log entries, which it repeats until the log has them.
     proposals: PendingProposals,
@@ -323,7 +326,7 @@ impl ServerMachine {
         &self.replica
     }
 
-    /// Returns the number that the log gave this process when it announced itself, if it has one yet.
+    /// Returns this process's incarnation, or `None` until its announcement is applied.
     #[must_use]
     pub const fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation

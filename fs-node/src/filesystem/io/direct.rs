@@ -1,9 +1,11 @@
 //! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
 //!
 //! The I/O holds the glock of its *target*, the file that it reads or writes, in DF (the shared state in which no node
-//! caches pages). It walks the buffer, and pins each mapped page under the rules of its policy
-//! ([`fs_core::direct_io`]). The kernel then moves the bytes between the device and the pinned pages. It uses the
-//! node's own mapping of those pages, which never faults.
+//! caches pages). A mapped page of the buffer also needs its own file's glock, and waiting for that could deadlock. So
+//! a *policy* ([`fs_core::direct_io`]) decides how the I/O locks and pins each such page. The kernel then moves the
+//! bytes between the device and the node's own mapping of the pinned pages, which never faults.
+//!
+//! If the policy gives up, the I/O goes on through *bounce memory* (a temporary buffer) or through the page cache.
 
 mod pass;
 
@@ -21,6 +23,7 @@ use pass::{Exit, Pass};
 /// long I/O.
 const PASS_BYTES_MAX: usize = 16 << 20;
 
+/// Reads or writes `bufs` at `offset` of inode `number`, pass by pass. An error after some bytes gives a short count.
 pub(crate) fn direct_io(
     task: &IoContext<'_>,
     direction: Direction,
@@ -70,7 +73,8 @@ pub(crate) fn direct_io(
                     why,
                     &mut outcome,
                 )? {
-                    // A complete failure has returned an error, so the file ends here.
+                    // `leave` returns an error if the I/O fails before its first byte. So a count of 0 means the end of
+                    // the file here, and must not be reported as a fault below.
                     available = available.min(outcome.bytes);
                     break;
                 }
@@ -91,7 +95,7 @@ pub(crate) fn direct_io(
 }
 
 /// Returns the bytes to transfer: the buffers' length, or less if a read reaches the end of the file. The size is valid
-/// in any glock state but UN, so this takes the cached state and drops no pages.
+/// in any glock state but UN. So this accepts the state that the node already has, because a change to DF drops pages.
 fn length(
     task: &IoContext<'_>,
     direction: Direction,

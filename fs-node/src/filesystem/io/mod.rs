@@ -1,4 +1,5 @@
-//! The library's I/O on user memory: buffered and direct transfers, and the page faults of mappings.
+//! File I/O for programs that link the node as a library: buffered and direct reads and writes, and the page faults of
+//! mapped files. A caller's buffer may itself be mapped from a file, and then needs that file's glock (cluster lock).
 
 mod bounce;
 mod buffered;
@@ -32,12 +33,12 @@ pub(crate) struct IoContext<'a> {
 pub struct Outcome {
     /// Bytes transferred, as read(2) and write(2) return them.
     pub bytes: usize,
-    /// Restarts of the walk over the buffer.
+    /// How often a direct I/O had to start over with locking and pinning its buffer's pages.
     pub retries: u32,
     pub trylock_failed: u32,
     /// Times that locks were dropped and taken again.
     pub lock_cycles: u32,
-    /// Whether some of the data went through bounce memory.
+    /// Whether some of the data was copied through bounce memory, a temporary buffer of the node.
     pub bounced: bool,
     /// Whether a direct I/O could not lock its buffer's pages, and finished through bounce memory or the page cache.
     pub fallback: bool,

@@ -1,6 +1,6 @@
-//! Names the programs and files behind the mount's locks, for the servers' *lock graph* of holders and waiters.
+//! Tells the lock servers which programs hold or await the mount's locks, and on which files, for `dlm graph`.
 //!
-//! A request records only numbers and a file's last name. Paths and program names are resolved when a server asks.
+//! A FUSE request records only its thread id and the file's link. Program names and paths are resolved on demand.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
@@ -18,10 +18,10 @@ const DESCRIBED_MAX: usize = 1024;
 /// The maximum depth of a path. Outdated names can form a cycle.
 const DEPTH_MAX: usize = 64;
 
-/// A directory's number, and a name in it.
+/// A file's *link*: the inode number of its directory, and its name there.
 pub(super) type Link = (u64, Box<[u8]>);
 
-/// The program's thread that each of the daemon's tasks is serving.
+/// For each of the daemon's tasks, the thread whose FUSE request it is serving (from `begin` to `end`).
 #[derive(Default)]
 pub(super) struct Users(Mutex<HashMap<Owner, Served>>);
 
@@ -33,7 +33,6 @@ struct Served {
 }
 
 impl Users {
-    /// Notes that a task works for a program's thread, until [`Self::end`].
     pub(super) fn begin(&self, owner: Owner, thread: u32) {
         let found = None;
         locked(&self.0).insert(owner, Served { thread, found });
@@ -61,6 +60,7 @@ impl InodeState {
 }
 
 impl Daemon {
+    /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
     pub(super) fn describe_users(&self, users: &[User], description: &mut Description) {
         let tasks = locked(&self.users.0).clone();
         let mut programs = HashMap::new();

@@ -1,12 +1,14 @@
-//! Asks the lock servers why a volume shows no *beat*, the periodic write of [`fs_core::tenure`]. Its nodes may be
-//! dead, or their writes may be stuck in flight and arrive later. Or the device is a copy, and the nodes write their
-//! beats to the original.
+//! Decides whether a volume that looks unused may be taken over, by asking the lock servers about its nodes.
 //!
-//! | the servers know | the device is |
+//! Every node that uses a volume keeps writing a heartbeat to it, the *beat* ([`fs_core::tenure`]). If the beat has
+//! stopped, the nodes may be dead. But their writes may also be stuck in flight, and arrive later. Or this device is a
+//! copy, and the nodes write their beats to the original. So live nodes are *challenged* to write a beat now.
+//!
+//! | the servers know | this device is |
 //! |---|---|
 //! | no node that is live or awaits its fence | free |
-//! | a node that completes a beat on request, which does not arrive here | a copy, and free |
-//! | only other nodes | in use |
+//! | a node that writes a beat when challenged, while the beat on this device stays the same | a copy, and free |
+//! | nodes that are live or await their fence, but none that writes a beat | in use |
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,8 +32,8 @@ const ANSWERS_NEEDED: u32 = 2;
 /// The interval between two queries to the servers.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The lock servers to ask about a volume without beats, besides those named in its *owner sector*, which records the
-/// cluster that last used the volume.
+/// The settings of this check. Besides the caller's servers, it asks those named in the volume's *owner sector*, which
+/// records the cluster that last used the volume.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
@@ -40,7 +42,7 @@ pub struct Silence {
     /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator says that dead nodes have stopped. Then only a live node without a beat fails the check.
+    /// Whether the operator vouches that dead nodes have stopped. Then only a live node without a beat fails the check.
     pub is_vouched_for: bool,
 }
 
@@ -107,6 +109,7 @@ impl Silence {
         }
     }
 
+    /// Applies the table at the top of this file to `nodes`. Returns why the device is in use, or `None` if it is free.
     async fn judge(
         &self,
         challenge: &mut Challenge<'_>,
@@ -183,7 +186,8 @@ struct Challenge<'a> {
     servers: &'a Servers,
     lockspace: &'a str,
     nodes: Option<Lockspace>,
-    /// Counts by master's epoch, session and lock. A new master forgets callbacks, which must not count as an answer.
+    /// The number of answers by master's epoch, session and lock. A new master forgets which locks had callbacks, which
+    /// would look like an answer. So each epoch counts from zero.
     answers: BTreeMap<(u32, u64, u64), u32>,
 }
 
@@ -197,9 +201,12 @@ impl<'a> Challenge<'a> {
         }
     }
 
-    /// Returns whether a node has completed a beat since the first call. Otherwise asks again.
+    /// Returns whether a node has completed a beat since the first call. If not, sends the callback (again).
+    ///
+    /// The server marks a lock that has had a callback (`told`), and only a conversion clears the mark. So if the
+    /// previous call's trylock marked a lock, and the listing now shows no mark, that lock's node has answered.
     async fn is_met(&mut self) -> anyhow::Result<bool> {
-        // These counts stay valid only if the try below marks their locks again.
+        // The counts are stored again only if the trylock below fails, because only then has it marked the locks.
         let before = std::mem::take(&mut self.answers);
         let beside = nodes_lockspace(self.lockspace);
         let is_wanted = |one: &Resource| one.object.name.as_bytes() == RESOURCE.as_bytes();
@@ -211,7 +218,6 @@ impl<'a> Challenge<'a> {
                 .filter(|one| one.granted == Some(Mode::Pr))
             {
                 let key = (resource.epoch, lock.session, lock.lock);
-                // A callback marks the lock, and only a conversion clears the mark.
                 let has_answered = u32::from(lock.told.is_none());
                 answers.insert(
                     key,

@@ -91,7 +91,7 @@ impl Filesystem {
             ),
             _ => (place.check(&dinode, data.len())?, data.len()),
         };
-        // A store into a mapping keeps the file's capabilities on local filesystems too.
+        // A write removes the file's capabilities. Stores through a mapping do not, as on local filesystems.
         if how != WriteKind::WriteBack && wanted > 0 {
             self.drop_capabilities(owner, &dinode)?;
         }
@@ -132,6 +132,8 @@ impl Filesystem {
         dinode.is_stuffed() && end <= stays || dinode.flags.contains(DinodeFlags::JDATA)
     }
 
+    /// Writes through the journal if the data need that. Otherwise writes into the page cache if `caches` is set, and
+    /// else to the device. The caller holds EX. Returns the bytes written.
     fn write_at(
         &self,
         owner: Owner,
@@ -149,7 +151,7 @@ impl Filesystem {
         if offset > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
-            // The write itself pads its first block.
+            // Zero the gap between the old end and the write's first block. The write itself pads that block.
             let shift = self.block_shift();
             self.zero_tail(owner, cached, dinode, offset >> shift << shift)?;
         }
@@ -159,6 +161,7 @@ impl Filesystem {
             false => self.write_through(owner, cached, offset, data)?,
         };
         if end > dinode.size {
+            // Mapped pages beyond the old end were set to fail on access. Let them fault again.
             cached.clear_refusals();
         }
         Ok(written)
@@ -239,6 +242,7 @@ impl Filesystem {
         Ok((written? - offset) as usize)
     }
 
+    /// Returns whether the bytes `range` can be overwritten in place: their blocks are allocated and not journaled.
     pub(super) fn is_placed(&self, dinode: &Dinode, range: Range<u64>) -> Result<bool, IoError> {
         let there = self.volume.is_writable_in_place(dinode, range);
         there.map_err(|error| self.broken(error))

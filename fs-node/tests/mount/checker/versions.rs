@@ -1,9 +1,9 @@
-//! The model of a file that one program at a time changes, for the coherence checker for two mounts. It keeps the
-//! file's last versions, and decides what a concurrent call may see. Its state is on the *board*, an array of counters
-//! that all programs share. A *side* is the number of a mount, 0 or 1.
+//! The coherence checker's model of a file that programs on two mounts use, but only one at a time changes. Each change
+//! makes a new *version*. The model keeps the last versions, and decides what a concurrent call may see. Its state is
+//! on the *board*, an array of counters that all programs share. A *side* is the number of a mount, 0 or 1.
 //!
-//! A call that overlaps no change must see exactly the newest version. Otherwise each byte may come from any version
-//! that it overlaps, as on ext4.
+//! A call that overlaps no change in time must see exactly the newest version. Otherwise each byte may come from any
+//! version that was current or being made during the call, as on ext4.
 //!
 //! The size is an exception. A mount's kernel caches it, and only a lock, read, `stat`, `open` or page fault refreshes
 //! it. Other calls, such as `sendfile`, may use the size of an older version. So the model tracks for each mount the
@@ -59,8 +59,10 @@ pub(super) struct Written {
     pub(super) appended: usize,
 }
 
-/// The extra zeros that a read may see. They appear if its own mount changes the file meanwhile, and that change began
-/// before the kernel knew the size that the other mount had set.
+/// The extra zeros that a read may see, a limit that `docs/mount-semantics.md` describes.
+///
+/// A kernel begins a change with its cached size, which is stale if the other mount has just resized the file. A read
+/// on the same mount that overlaps this change may then see zeros around the stale end.
 #[derive(Default)]
 struct Leeway {
     /// If the other mount had truncated the file: the size up to which zeros may follow the real end. Otherwise 0.
@@ -123,9 +125,10 @@ impl<'a> Versions<'a> {
         known.fetch_max(before.done as u64, SeqCst);
     }
 
-    /// Notes a successful load from a mapping, whose page fault normally refreshes the size. It does not if the same
-    /// mount is running a change that began with too large a size: the kernel accepts no new size during a change, and
-    /// the change may be waiting for the page. Later loads find that page cached, and so refresh nothing either.
+    /// Notes a successful load from a mapping, whose page fault normally refreshes the size. The exception is a fault
+    /// while the same mount runs a change that began with too large a size. The kernel accepts no new size during a
+    /// change, and the fault cannot wait for the change to end, because the change may be waiting for the page. Later
+    /// loads find that page cached, and so refresh nothing either.
     pub(super) fn note_fault(&self, before: Before) {
         let since_known = Before {
             done: before.known,
@@ -184,8 +187,8 @@ impl<'a> Versions<'a> {
         if parts.iter().any(|part| part == got) {
             return Ok(());
         }
-        // Zeros past the smallest size are allowed for a mapping, which has them past the end, and if the file has
-        // shrunk, because a truncation clears the page under a reader. A file that only grows must show none.
+        // Zeros past the smallest size are allowed in two cases: a mapping shows zeros past the end of the file, and a
+        // truncation clears the page under a reader. Other reads of a file that only grows must show none.
         let shows_zeros = way == Get::Load || !sizes.is_sorted() || leeway.size > 0;
         let is_wrong = |&index: &usize| {
             let (at, byte) = (range.start + index, got[index]);

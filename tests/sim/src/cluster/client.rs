@@ -1,5 +1,6 @@
 //! A client in the cluster simulator. It runs one real [`Session`] after another, and records their events (*facts*)
-//! for the checkers. Its `actor` chooses random operations, `book` tracks them, and `glocks` are its cached locks.
+//! for the checkers. Its `actor` chooses random lock operations, and its `book` tracks the resulting locks and pending
+//! requests. Its `glocks` are cached locks. Its `sabotage` can imitate a bug, to prove that the checkers find it.
 //!
 //! A session may be allowed to *pause*: to outlive its lease and wait for a new one. The session then keeps running.
 //! The actor and the glocks do nothing, and get no events until it resumes.
@@ -138,6 +139,7 @@ impl Client {
         }
     }
 
+    /// Handles one input from the simulator: a timer, a server's message, a closed stream, or the order to finish.
     pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
         self.watch_lease(now, out);
         match input {
@@ -243,6 +245,7 @@ impl Client {
         }
     }
 
+    /// Does the work that is due: starts a session, runs its timers, and lets the actor and the glocks act.
     fn wake(&mut self, now: Tick, out: &mut Out) {
         if self.session.is_none() && self.begins <= now {
             self.begin(now, out);
@@ -320,7 +323,6 @@ impl Client {
         }
     }
 
-    /// Starts a new session.
     fn begin(&mut self, now: Tick, out: &mut Out) {
         self.sessions += 1;
         self.streams.clear();

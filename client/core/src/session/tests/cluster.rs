@@ -1,8 +1,9 @@
 //! A model of the lock servers, against which `random.rs` tests one client session. Servers die, slots (shards of the
 //! lock resources) move, and streams break.
 //!
-//! Each slot has one lock table: that of its current master. If the master dies, the model keeps the table to check the
-//! session's *claims* against it: the locks that the session reports to the new master.
+//! Each slot has one lock table: that of its current *master*, the server that serves it. Each new assignment of the
+//! slot starts a new *epoch*. If the master dies, the session reports its locks to the new master. The model keeps the
+//! old table, to check these *claims* against it.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -122,6 +123,7 @@ impl Cluster {
         self.log.iter().rev().find(|place| place.slot == slot)
     }
 
+    /// Appends a log entry that assigns a slot to the server `to`, in the slot's next epoch.
     fn place(&mut self, slot: SlotId, to: Server, origin: PlaceOrigin) {
         let epoch = self.current(slot).map_or(1, |place| place.epoch.0 + 1);
         let since = LogIndex(JOINED + 1 + self.log.len() as u64);
@@ -368,6 +370,7 @@ impl Cluster {
         }
     }
 
+    /// Returns whether a server is the slot's master in this epoch, according to the log entries that it has applied.
     fn masters(&self, server: Server, slot: SlotId, epoch: Epoch) -> bool {
         let applied = self.servers[&server].applied;
         let mut places = self.log[..applied].iter().rev();
@@ -378,6 +381,7 @@ impl Cluster {
         })
     }
 
+    /// Routes a received operation: refuses it, applies it, or queues it until the table is served in its epoch.
     fn arrived(
         &mut self,
         server: Server,
@@ -420,7 +424,6 @@ impl Cluster {
         self.emit(server, at.0, at.1, event);
     }
 
-    /// Answers an operation, and remembers the answer.
     fn answer(&mut self, server: Server, slot: SlotId, event: Event) {
         let table = self.tables.get_mut(&slot).expect("a table");
         let epoch = table.epoch;
@@ -444,6 +447,7 @@ impl Cluster {
         self.answer(server, slot, done(op.0, lock.0, status, mode, token));
     }
 
+    /// Applies an operation to the table, or repeats its recorded answer. Chance decides whether a request must wait.
     fn operation(&mut self, server: Server, op: OpId, slot: SlotId, kind: OperationKind) {
         let at = (server, slot);
         let lock = kind.lock();
@@ -523,6 +527,7 @@ impl Cluster {
         }
     }
 
+    /// Collects claims. After the last one, checks them against the old table and builds the new table from them.
     fn claimed(
         &mut self,
         server: Server,
