@@ -141,7 +141,7 @@ pub(crate) struct Space {
     /// Whether its locks were lost with a session. Programs can then only release the lockspace.
     #[prost(bool, tag = "11")]
     pub(crate) is_lost: bool,
-    /// Storage may have depended on the lost locks.
+    /// Whether one of the lost locks had `is_guarded` set, so that this host may still write to storage without a lock.
     #[prost(bool, tag = "12")]
     pub(crate) is_alarming: bool,
     /// The user whose limit the lockspace counts against. `None` if a trusted user has joined or created it.
@@ -154,6 +154,7 @@ pub(crate) struct Space {
 pub(crate) struct Handle {
     #[prost(uint64, tag = "1")]
     pub(crate) owner: u64,
+    /// A random number that each call must present, so that other programs cannot use the handle.
     #[prost(fixed64, tag = "2")]
     pub(crate) secret: u64,
     #[prost(uint64, tag = "3")]
@@ -224,7 +225,7 @@ pub(crate) struct Operation {
     pub(crate) mode: u32,
     #[prost(uint32, tag = "4")]
     pub(crate) flags: u32,
-    /// The caller's handle, if the caller is not the process that owns the lock. 0 otherwise.
+    /// The caller's handle, if the caller is a *stranger*: a process other than the lock's owner. 0 otherwise.
     #[prost(uint64, tag = "5")]
     pub(crate) stranger: u64,
     #[prost(message, optional, tag = "6")]
@@ -248,6 +249,7 @@ pub(crate) struct Operation {
 pub(crate) struct Grant {
     #[prost(uint32, tag = "1")]
     pub(crate) mode: u32,
+    /// The mode that `token` was issued for.
     #[prost(uint32, tag = "2")]
     told: u32,
     #[prost(uint64, tag = "3")]
@@ -362,8 +364,9 @@ impl From<&Grant> for session::Grant {
         Self {
             mode: mode(grant.mode).unwrap_or(Mode::Nl),
             told: mode(grant.told).unwrap_or(Mode::Nl),
-            // A request that an earlier agent started has no token yet. Any token will do to report an NL lock to a new
-            // master.
+            // After the agent's restart, a lock whose request was unanswered has no token. The session treats it as
+            // held in NL, and needs a nonzero token to report it to a new master. For NL, the token's value does not
+            // matter.
             token: Token(grant.token.max(1)),
             flags: flags(grant.flags),
             uses_values: grant.uses_values,

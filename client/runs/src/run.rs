@@ -139,6 +139,8 @@ impl Run {
     }
 }
 
+/// Returns the totals of all nodes, each node's statistics, and the length of their time intervals. *Untold* operations
+/// are only counted, because their node was lost before it reported their details.
 fn counted(seen: &[NodeSeen], elapsed_us: u64) -> (Summary, Vec<NodeRun>, u64) {
     let (mut all, mut all_untold) = (Tally::default(), 0);
     for node in seen {

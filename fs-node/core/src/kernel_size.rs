@@ -3,12 +3,14 @@
 //! This is a pure state machine, and its *driver* is the FUSE daemon. The *glock* is the inode's cluster lock, and the
 //! *loan* ([`crate::kernel_cache`]) keeps it on this node while the kernel may cache pages.
 //!
-//! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. An answer to a program cannot
-//! correct it reliably, because the kernel discards the answer if anything has touched the inode since the request. If
-//! it does accept a new size, the program's thread *cuts* the cache there, at any later time: it drops the pages past
-//! the end, and zeroes the rest of the last one. That can destroy a write which the kernel has just copied there. So
-//! requests wait while the driver sets the size itself, and can see when the cut is over. It uses a notification or a
-//! *call*, a system call on its own mount. The *inode lock* is the kernel's `i_rwsem`, which every cached write holds.
+//! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. The answer to a program's request
+//! cannot correct that size safely, for two reasons. The kernel discards the answer if anything has touched the inode
+//! since the request. And if the kernel accepts a new size, the program's thread *cuts* the cache at some later time:
+//! it drops the pages past the end, and zeroes the rest of the last page. That can destroy a write just copied there.
+//!
+//! So requests wait while the driver sets the size itself, because the driver can see when its own cut is over. It uses
+//! a notification or a *call*, which is a system call on its own mount that makes the kernel send a request. The answer
+//! to that request carries the size. The *inode lock* is the kernel's `i_rwsem`, which every cached write holds.
 //!
 //! | means | used if | because |
 //! |---|---|---|
@@ -16,7 +18,7 @@
 //! | [`Call::Locked`] | the size is too large | It holds the inode lock, so no write is in the pages that it cuts. A raise comes first, because the kernel would zero the old last page if the call's answer increased the size. |
 //! | [`Call::Unlocked`] | the inode lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests, so the locked call would wait forever. |
 //!
-//! No rule depends on which thread sent a request. This is `lseek` after another node's truncation:
+//! No rule depends on which thread sent a request. Here `lseek` takes the inode lock after another node's truncation:
 //!
 //! ```text
 //! program                  machine                          driver's threads
@@ -28,11 +30,12 @@
 //! unlocks                                              ◄──  Asked(Locked), which changes nothing more
 //! ```
 //!
-//! The lock's holder can also be a writer that waits for a page which a waiting read has locked. The unlocked call then
-//! lowers the size, and blocks on that page too. So a *probe* reads the kernel's size without a request, and once that
-//! is right, the read goes on. If the cut may then have zeroed the writer's bytes, the write gets [`Verdict::Retry`].
+//! The inode lock's holder can also be a writer that waits for a page, which a waiting read has locked. The unlocked
+//! call then lowers the size, but its cut blocks on that page too, so the call does not return. The driver therefore
+//! reads the kernel's size without a request (a *probe*), and the read goes on once that size is right. If the cut may
+//! then have zeroed the writer's bytes, the write gets [`Verdict::Retry`].
 //!
-//! Two other cases look the same to the state machine:
+//! Two other cases look like such a blocked holder to the state machine, which accepts a wrong size for a while:
 //!
 //! - The kernel discards all answers while a program extends the file. If that program waits for a read's page, the
 //!   read goes on after [`Timing::extension`], and sees the zeros that the extension is about to add.
@@ -52,7 +55,7 @@ use glock_core::Tick;
 pub struct Timing {
     /// The shortest interval between two probes or calls.
     pub look: u64,
-    /// How long requests wait for the holder of the inode lock, before the machine assumes that it waits for them.
+    /// How long the inode lock's holder may make no progress, before the machine assumes that it waits for a request.
     pub holder: u64,
     /// How long a read waits while the kernel discards every answer.
     pub extension: u64,
@@ -128,8 +131,8 @@ pub enum Verdict {
 pub enum Input {
     /// The driver has read these attributes, and still holds the glock.
     Seen(Attributes),
-    /// A lookup's answer has the attributes last seen. Unless [`KernelSize::is_exact`], the driver makes the kernel
-    /// discard them, so they count only if the kernel has just evicted the inode.
+    /// The driver answers a lookup with the attributes last seen. Unless [`KernelSize::is_exact`], it makes the kernel
+    /// discard them. They still take effect if the kernel has just evicted the inode, so either size is possible.
     Offered,
     /// This thread gets an answer that the kernel never discards, as for a truncation, with the attributes last seen.
     Imposed(Thread),
@@ -157,10 +160,10 @@ pub enum Input {
     /// A direct write that needs no loan begins. The kernel may raise its size to this end.
     DirectBegun(u64),
     DirectEnded(Thread, u64),
-    /// A change has ended after its request was failed early. The number is the most that the kernel's size was then.
+    /// A change took effect after its program got an error. The number is the upper bound of the kernel's size then.
     Unanswered(u64),
-    /// Whether a larger size would expose cached pages that lack an append or direct write. If so, waiters get no
-    /// raise.
+    /// Whether cached pages still lack the bytes of an append or direct write. Only the kernel's small size hides those
+    /// stale pages from programs, so the machine starts no raise for waiting requests meanwhile.
     Hidden(bool),
     /// The request with this id has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
     Wait(u64, Thread, Need),
@@ -227,6 +230,7 @@ struct Cut {
 /// A write, truncation or allocation that the driver is making.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Change {
+    /// Whether the kernel's size may have exceeded the file's when the change began.
     was_too_large: bool,
 }
 
@@ -280,8 +284,8 @@ pub struct KernelSize {
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
-    /// Whether [`Input::Overshot`] is still to come. Until then the kernel discards all answers, even with its own
-    /// size.
+    /// Whether [`Input::Overshot`] is still to come. Until then the kernel discards every answer, even one that has the
+    /// size that the kernel already has.
     will_overshoot: bool,
     work: Correction,
 }
@@ -493,7 +497,7 @@ impl KernelSize {
             Need::Pages if self.may_be_too_large() => {
                 self.work.was_discarded && self.has_waited(now, self.timing.extension)
             }
-            // The repair ([`crate::kernel_cache`]) that clears `is_hidden` may be waiting for these pages.
+            // The invalidation that drops the hidden stale pages may be waiting for this read's locked pages.
             Need::Pages => is_raised || self.is_hidden && self.has_waited(now, self.timing.holder),
             Need::Change if self.is_cutting() => {
                 return (self.has_waited(now, self.timing.extension)).then_some(Verdict::Retry);
@@ -549,6 +553,7 @@ impl KernelSize {
         (self.least, self.most) = (self.least.min(size), self.most.max(size));
     }
 
+    /// Notes an answer that will overwrite the kernel's size and permissions as soon as `thread` runs.
     fn impose(&mut self, thread: Thread) {
         let size = self.file.size;
         self.widen(size);

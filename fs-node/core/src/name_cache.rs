@@ -1,6 +1,9 @@
-//! Keeps a directory's cluster lock (its glock) on this node until the kernel's cached names have expired. That is a
-//! *loan*, and a *recall* ends it. This is part of the released API, but no mount uses it: see [`crate::kernel_names`].
-//! It is a pure state machine, and its *driver* is a FUSE daemon.
+//! Keeps the kernel's cached names (dentries) of one directory correct, under a FUSE mount that other nodes share. This
+//! is part of the released API, but no mount uses it: see [`crate::kernel_names`].
+//!
+//! The kernel uses a cached name without a request. So the node keeps the directory's cluster lock (its glock) until
+//! each name has timed out, or the daemon has expired it. That is a *loan*, and a *recall* asks for its end. This is a
+//! pure state machine, and its *driver* is a FUSE daemon.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -36,7 +39,8 @@ pub enum Input {
 pub enum Output {
     /// Begin or end the loan, before the next step.
     Lend(bool),
-    /// Wait until the kernel has applied all replies sent so far that contain a name, in any directory.
+    /// Wait until the kernel has applied all replies sent so far that contain a name, in any directory. A name's
+    /// timeout starts only when the thread that asked applies the reply, which can be at any later time.
     Confirm,
     /// Expire these names, on a thread that serves no request.
     Expire(u32, BTreeSet<Vec<u8>>),
@@ -57,7 +61,7 @@ pub struct NameCache {
     is_confirming: bool,
     /// When the names in all confirmed replies will have timed out.
     ends_at: Tick,
-    /// Whether the loan waits for the expiry `round`. An earlier one may still be stuck.
+    /// Whether the loan waits for the `Output::Expire` with the number `round`. An earlier one may still be stuck.
     is_expiring: bool,
     round: u32,
 }
@@ -138,6 +142,7 @@ impl NameCache {
         }
     }
 
+    /// Takes the next step towards the loan's end: confirms new replies, then awaits the timeout or expires the names.
     fn end_names(&mut self, now: Tick, out: &mut Vec<Output>) {
         if self.is_confirming {
             return;

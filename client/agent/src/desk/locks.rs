@@ -71,6 +71,8 @@ impl Lock {
 }
 
 impl Desk {
+    /// Checks and starts a program's lock, unlock, cancel or purge call. Parks the call while the session or lockspace
+    /// is not ready, the lock's owner is closing, or the lock is being requested anew after a restart or lost session.
     pub(super) fn operate(&mut self, kind: Kind, call: &Call, caller: &Caller) -> Outcome {
         let handle = self.handle_of(call).filter(|handle| !handle.is_closing);
         let space = self.space(handle.ok_or(Errno::NOTCONN)?.space());
@@ -415,6 +417,7 @@ impl Desk {
         self.tell(handle, event);
     }
 
+    /// Handles the master's answer to a request or conversion, and delivers the completion.
     pub(super) fn asked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
@@ -436,6 +439,7 @@ impl Desk {
         self.keep(lock);
     }
 
+    /// Handles the master's answer to an unlock. Also completes a waiting request or conversion that the unlock ended.
     pub(super) fn unlocked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
@@ -467,6 +471,7 @@ impl Desk {
         self.keep(lock);
     }
 
+    /// Handles the master's answer to a call that adopts an orphan (a persistent lock whose owner has ended).
     pub(super) fn adopted(&mut self, call: &Call, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return self.refuse(call.id, Errno::NOTCONN);

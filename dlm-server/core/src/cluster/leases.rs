@@ -5,9 +5,10 @@
 //! - A session's lease is in the entry of its `Join`.
 //! - A server process's lease is in its announcement, the `ServerStarted` entry.
 //!
-//! Older versions recorded neither, and required the same settings on all servers. A session that they admitted is
-//! assumed to have the lease that an older server has reported. If none could be asked, the setting may have been
-//! shortened together with the upgrade, so it gets at least [`ASSUMED_LEASE_US_MIN`].
+//! Older versions recorded neither, and required the same settings on all servers. The lease of a session that they
+//! admitted must therefore be assumed. If an older server has confirmed that it has the same settings as a new one, the
+//! session gets that lease. Otherwise the operator may have shortened the setting during the upgrade, so the session
+//! gets at least [`ASSUMED_LEASE_US_MIN`].
 
 use super::ClusterState;
 use super::timing::Timing;
@@ -36,7 +37,7 @@ pub struct LeaseSettings {
     pub session_us: u64,
     /// The process's own lease.
     pub server_us: u64,
-    /// Whether an older server of the cluster reported these.
+    /// Whether a server of an older version in the cluster is known to have the same settings.
     pub are_inherited: bool,
 }
 
@@ -83,7 +84,8 @@ impl LeaseSettings {
 }
 
 impl ClusterState {
-    /// Returns a session's lease. The caller's own `timing` counts only until a server of this version has started.
+    /// Returns a session's lease. The caller's own `timing` matters only if no lease is stored, which is the case for a
+    /// session of an older server until a server of this version has started.
     #[must_use]
     pub fn lease_of(&self, session: SessionId, timing: &Timing) -> SessionLease {
         self.stored_lease(session)

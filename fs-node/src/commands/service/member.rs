@@ -1,4 +1,5 @@
-//! Makes a node join and leave its cluster. A join retries temporary failures, and reports what it waits for.
+//! Makes a node join and leave its cluster. A join retries temporary failures, and reports what it waits for. A node
+//! with a gRPC service also *announces* itself: it takes locks that reserve its name and publish its address.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -53,7 +54,8 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Joins, and announces the node if it has an address. If `ending` comes first, leaves and returns its result.
+    /// Joins, and announces the node if it has an address. Retries temporary failures for the time `patience`. If the
+    /// future `ending` completes first, leaves again and returns that future's output as the inner `Err`.
     pub(super) async fn join<T>(
         config: &ServiceConfig,
         address: Option<&str>,
@@ -154,8 +156,8 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
     pending().await
 }
 
-/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or the disk
-/// is failing over or still has the key of this machine's former node.
+/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or the disk is
+/// failing over or still has the reservation key of this machine's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
@@ -163,7 +165,7 @@ async fn start(
     show: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
-    // Workloads need a userfaultfd, which only `start_unless` insists on.
+    // A node that only serves a mount needs no userfaultfd. Any other runs workloads, so `start_unless` requires one.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
     loop {
@@ -229,7 +231,8 @@ async fn join(
         };
         match announced {
             Ok(presence) => return Ok(member(node, Some(presence))),
-            // Another name would not help against a dead predecessor, whose locks still block the node.
+            // The error advises another name. That is useless if the name's holder is dead and awaits its fence,
+            // because its other locks block this node too. So keep waiting, or report the fence instead.
             Err(taken @ NodeError::Claimed(_)) => {
                 match awaited_fence(&config.node, |one| one.name == *name).await {
                     Some(_) if is_patient() => {}

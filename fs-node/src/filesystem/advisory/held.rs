@@ -1,8 +1,8 @@
 //! The fcntl(2) byte-range locks of one owner in one file, and how they change.
 //!
-//! A file's bytes form a tree of *blocks*, each with a lock in the lock manager. A *cover* is the set of blocks that an
-//! owner's ranges need. Under a *delegation*, this node has a shared lock on the whole file and grants shared ranges
-//! itself.
+//! The lock manager has no range locks. So a file's bytes are divided into a tree of ranges, the *blocks*, each with an
+//! ordinary lock. A *cover* is the set of block locks that an owner's ranges need. Under a *delegation*, this node has
+//! a shared lock on the whole file, and grants shared ranges without asking the lock manager.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,7 +26,7 @@ pub(crate) struct HeldRanges {
     blocks: Blocks,
     /// The owner's entry in a delegation (`delegation.rs`), which keeps the owner's guards meanwhile.
     member: Option<Member>,
-    /// Keeps the file open, so that it is not freed while it has locks. A mount does that itself.
+    /// Keeps the file open, so that it is not freed while it has locks. `None` under a FUSE mount, which keeps it open.
     _inode: Option<Arc<CachedInode>>,
 }
 
@@ -34,6 +34,7 @@ pub(crate) struct HeldRanges {
 pub(crate) struct Change {
     ranges: Ranges,
     cover: BTreeMap<Block, Access>,
+    /// The block locks that the owner must acquire or strengthen for the new cover.
     missing: Vec<Want>,
     /// The maximum number of block locks that the owner holds during the change.
     pub(crate) blocks: usize,
@@ -116,7 +117,8 @@ impl HeldRanges {
         })
     }
 
-    /// Makes a change. An error leaves the locks unchanged, unless the session is lost and all locks with it.
+    /// Makes a change. Uses a delegation if there is one and all locks are shared. Otherwise acquires the missing block
+    /// locks, then releases the needless ones. An error changes nothing, unless the session and all its locks are lost.
     pub(crate) async fn apply(
         &mut self,
         locks: &Arc<RangeLocks>,

@@ -44,14 +44,14 @@ use crate::filesystem::vfs::Filesystem;
 /// The maximum number of threads in a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
-/// The limit for the pool `helpers`. Its jobs must never queue: one may block on a kernel lock of a waiting program.
+/// The limit for `helpers`. A job there may block on a program's kernel lock, so the job that frees it must not queue.
 const HELPERS_MAX: usize = 1 << 15;
 
-/// How often the daemon polls a thread whose progress causes no request.
+/// How often the daemon checks on a program's thread, if the kernel sends no request to show that thread's progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// How long the daemon holds a loan or delays an answer for a thread that makes no progress in the kernel. That thread
-/// may be waiting for a file that another node holds for the same reason.
+/// How long the daemon holds a loan or delays an answer for a thread that is stuck in the kernel. The thread may need a
+/// file that another node is holding for a stuck thread of its own, so waiting without a limit could deadlock.
 pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Threads that start on demand and end when idle.
@@ -103,19 +103,19 @@ pub(super) struct Daemon {
     pub(super) is_closing: AtomicBool,
     /// Whether a write-back has arrived since the last [`Self::save_stores`].
     pub(super) has_write_backs: AtomicBool,
-    /// For work that may wait for another node's inode.
+    /// Runs ordinary requests, which may wait for a glock that another node holds.
     pub(super) requests: Pool,
-    /// For work under a loan, which an invalidation may wait for.
+    /// Runs I/O on files that already have their loan. It has its own threads, because invalidations wait for it.
     pub(super) transfers: Pool,
     pub(super) invalidations: Pool,
     pub(super) recalls: Pool,
     pub(super) freeing: Pool,
     /// The *helpers* run all work that a request waits for: getting a loan, timers, own calls and their requests.
     pub(super) helpers: Pool,
-    /// Inodes without a name that the kernel has forgotten.
+    /// Unlinked inodes that the kernel has forgotten, for the pool `freeing` to free.
     pub(super) to_free: Mutex<Vec<Inum>>,
     started: Instant,
-    /// Lock owner ids (*tasks*) that no thread uses now.
+    /// Unused lock owner ids. Each job borrows one, which makes it a *task* of its own for the glocks.
     idle_owners: Mutex<Vec<Owner>>,
     busy: AtomicUsize,
     last_id: AtomicU64,
@@ -279,7 +279,7 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// The task that requests its glocks. [`Self::spawn`] and [`Self::by`] assign one.
     pub(super) owner: Owner,
-    /// From the request's last read of the inode. Reading it again could take the glock back from another node.
+    /// Flags from the request's last read of the inode. Reading it again could take the glock back from another node.
     seen: Cell<Option<Seen>>,
 }
 

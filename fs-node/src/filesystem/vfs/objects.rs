@@ -12,11 +12,12 @@ use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::store::Duties;
 use crate::filesystem::volume::Volume;
 
-/// The hooks of the node's glocks.
+/// The callbacks that the glock table runs for this node's inodes and resource groups.
 pub(crate) struct Hooks {
     pub(crate) volume: Arc<Volume>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) retirement: Arc<Retirement>,
+    /// Queues the inodes that another node wants to free. It asks for their *iopen* glock, which marks an open inode.
     pub(crate) wanted: Wanted,
 }
 
@@ -24,6 +25,7 @@ pub(crate) struct Hooks {
 pub(crate) struct Retirement {
     pub(crate) client: Client,
     pub(crate) on_withdraw: OnWithdraw,
+    /// The background jobs in progress, which are tracked to detect a thread that hangs.
     pub(crate) duties: Duties,
     /// Set if the node serves a mount.
     pub(crate) kernel: OnceLock<Weak<dyn KernelCaches>>,
@@ -102,6 +104,7 @@ impl Objects for Hooks {
     }
 
     fn caches(&self, name: GlockName) -> bool {
+        // An iopen glock covers no data. After a withdrawal, `sync` must still run for it, to end the session.
         name.kind != GlockType::Iopen || self.volume.withdrawn().is_some()
     }
 

@@ -11,9 +11,9 @@
 //! | `daemon.rs` | the FUSE daemon around `KernelCache`, and its deliberate bugs |
 //! | `search.rs` | the exhaustive check, and random walks |
 //!
-//! Node 0 can *pause*: its lease has run out, but its session may still resume. Its jobs may then still end from
-//! memory, or wait for access to the volume. The other node gets the lock only once node 0's driver has nothing else
-//! left to do, so no property rests on the length of a lease.
+//! Node 0 can *pause*: its lease has run out, but its session may still resume. The model has no clock for that lease.
+//! Instead, the other node gets the lock only once node 0's daemon has nothing left to do, apart from requests that may
+//! be waiting for the volume. So no checked property depends on the length of a lease.
 //!
 //! [`names`], [`places`] and [`sizes`] are smaller models, of the kernel's cached names, directory parents and file
 //! size. In those, a thread may apply the daemon's answer late. They share `lock.rs` and `faults.rs`.
@@ -38,12 +38,13 @@
 //!
 //! A page has two cells, each of which stands for half of its bytes. Requests arrive in any order that the kernel's own
 //! waits allow. The daemon works directly on the stored file, because the direct-I/O model covers a node's own cache.
-//! The kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply. No write is
-//! killed while a page is dirty, because a failed write makes the kernel forget the stores in its pages.
+//! The model's kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply. The
+//! model kills no writer while a page is dirty, because a failed write makes the kernel forget the stores in its pages.
 //!
-//! On [`Linux::V6_1`] the model's driver empties the kernel's queue after each invalidation. That stands for the real
-//! driver's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds back
-//! (`fs-node/src/filesystem/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows that data is lost without it.
+//! On [`Linux::V6_1`], an invalidation can end before earlier write-backs have reached the daemon. The real driver
+//! waits for those, even if a truncation holds them back (`fs-node/src/filesystem/mount/write_backs.rs`). The model's
+//! driver instead reports an invalidation as done only once the kernel's queue has no write-back.
+//! [`Sabotage::NoBarrier`] shows that data is lost without this wait.
 
 mod daemon;
 mod faults;
