@@ -1,9 +1,9 @@
-//! Decides the name under which the lock server lets a certificate's session join. If a fence command is configured, a
-//! name that may be another machine's gets the prefix `CERTIFICATE~`. A name that the rules forbid is refused.
+//! Decides which name a session gets if its client joins with a TLS certificate.
 //!
-//! The fence command stops the machine that a dead session is named after, so a session must not be able to take
-//! another machine's name. The name is decided once, at the join, and only from the rules. It does not depend on other
-//! sessions or on which server leads later.
+//! The fence command stops the machine that a dead session is named after, so a session must not take another machine's
+//! name. If a fence command is configured, a name that the certificate does not own and that may be a machine's
+//! therefore gets the prefix `CERTIFICATE~`. A name that the access rules forbid is refused. The name is decided once,
+//! at the join, and only from the rules: it depends neither on other sessions nor on later leaders.
 
 use std::net::IpAddr;
 
@@ -27,6 +27,8 @@ impl Access {
         let (Self::ByCertificate { rules, servers }, Some(known)) = (self, &caller.0) else {
             return Ok(wanted.clone());
         };
+        // A name is *reserved* if some rule lists it under `sessions`. A certificate *owns* the names that its rules
+        // list there, its own names, and those with or without a domain unless that form is reserved.
         let is_reserved = |name: &str| {
             let mut given = rules.iter().flat_map(|rule| &rule.grants().sessions);
             given.any(|one| singles_out(&one.text(), name))
@@ -40,7 +42,7 @@ impl Access {
         let keeps_it = if known.admin || is_own(name) || is_offline(name) {
             true
         } else if let Some(host) = host_of_process(name) {
-            // A fence command may strip the process id and stop the host.
+            // A fence command may strip the process id and stop the host, so prefix another machine's known name.
             let mut named = rules.iter().map(|rule| &rule.name).chain(servers);
             let is_named = named.any(|one| singles_out(short(&one.text()), short(host)));
             is_own(host) || !(is_named || is_reserved(host) || is_reserved(short(host)))

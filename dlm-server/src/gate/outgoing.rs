@@ -20,7 +20,9 @@ use super::table::{Faults, Passage};
 #[derive(Debug)]
 pub(super) struct Outgoing<S> {
     socket: WriteHalf<S>,
+    /// Tells how the current faults treat this connection's bytes (a `Passage`).
     link: Arc<Link>,
+    /// The queue of bytes that a fault has delayed or blocked.
     late: Late,
     /// Wakes the task that drains the queue, if there is one.
     pump: Option<Waker>,
@@ -38,7 +40,7 @@ pub(super) struct Outgoing<S> {
 enum Stay {
     /// Until its owner drops it.
     Owned,
-    /// Until the faults let the peer see the close.
+    /// Until no fault would hide the close from the peer. The permit limits the number of such sockets.
     UntilCloseVisible { _leave: OwnedSemaphorePermit },
     /// It can be closed now.
     Done,
@@ -109,7 +111,8 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Records that the owner dropped the socket, and lets it linger if necessary.
+    /// Records that the owner dropped the socket. It stays open while bytes are queued or a fault blocks the link,
+    /// because a real network would not deliver the close either.
     pub(super) fn leave(&mut self) {
         let may_close = self.late.is_empty() && self.is_close_visible();
         let leave = if may_close { None } else { self.link.leave() };

@@ -1,8 +1,9 @@
 //! Continues a client's session with the lock servers in a new process, from what the previous process saved.
 //!
-//! The new process knows neither the message numbers nor the fate of the operations that were under way. It takes the
-//! numbers from each server's welcome, and its caller repeats the operations. The session is live only after a
-//! keepalive is acknowledged: if the cluster has not declared it dead by then, it has given none of its locks away.
+//! The new process does not know the sequence numbers of the session's messages, so it takes them from each server's
+//! *welcome*, the first reply on a stream. Nor does it know which unanswered operations took effect, so the caller
+//! repeats them. The session counts as live only once the cluster acknowledges a keepalive. That proves that the
+//! cluster has not declared the session dead, and so has given none of its locks away.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -1,10 +1,11 @@
 //! The iterations (*turns*) of the driver, a client session's event loop: when it runs, and in which order it handles
 //! its inputs. A *frame* is a batch of messages from a server.
 //!
-//! Load must not cost the lease or starve the process. So each turn starts with all results of calls, which include
-//! keepalives, and a long frame or command queue is handled in pieces.
+//! A heavy load must neither delay the renewal of the session's lease nor starve other tasks. So each turn starts with
+//! the replies to all finished RPCs, which include keepalives. A long frame or a long queue of the program's commands
+//! is spread over several turns.
 //!
-//! While the driver sleeps, the task that has read a frame runs the turn itself. That saves one wakeup per answer.
+//! If the driver's task sleeps, the task that has read a frame runs the turn (`run_inline`), which saves a wakeup.
 
 use std::task::{Context, Poll, ready};
 
@@ -73,6 +74,7 @@ impl Driver {
         Poll::Ready(true)
     }
 
+    /// Sends the operations that are batched for each server. A batch that is not urgent may wait for more operations.
     pub(super) fn flush_streams(&mut self) {
         let (may_delay, mut has_left) = (self.sharing.may_delay(self.now), false);
         for stream in self.streams.values_mut() {
@@ -84,6 +86,7 @@ impl Driver {
         self.sharing.flushed(self.now, has_left);
     }
 
+    /// Runs one turn on the inputs in `self.taken`.
     fn handle_batch(&mut self) {
         self.now = clock::now();
         for answered in std::mem::take(&mut self.taken.answers) {

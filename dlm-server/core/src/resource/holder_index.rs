@@ -18,13 +18,15 @@ const MANY: usize = if cfg!(debug_assertions) { 2 } else { 64 };
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HolderIndex {
-    /// For each mode, the holders beyond the [`FEW_MAX`] that the resource itself counts.
+    /// The overflow of the resource's own count of holders for each mode, which stops at [`FEW_MAX`].
     beyond: ModeCounts,
-    /// The granted locks by held mode, last callback and serial. The highest serial is first in the queue.
+    /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial grows with
+    /// each grant, and the lock with the highest is first in the granted queue.
     told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
 }
 
 impl HolderIndex {
+    /// Returns the map in which a lock belongs, or `None` if the lock is not granted.
     fn kept(&mut self, locks: &Locks, key: LockKey) -> Option<&mut BTreeMap<u64, LockKey>> {
         let lock = &locks[key];
         let held = lock.granted?;
@@ -53,7 +55,8 @@ impl HolderIndex {
         self.select_some(news, u64::MAX, usize::MAX)
     }
 
-    /// Returns up to `max` holders whose mode and last callback satisfy `news`, from the serial `newest` down.
+    /// Returns, in queue order, up to `max` holders with a serial of at most `newest`. `news(held, told)` says whether
+    /// a holder with that mode and that last callback needs another callback.
     pub(super) fn select_some(
         &self,
         news: impl Fn(Mode, Mode) -> bool,

@@ -1,8 +1,8 @@
 //! Reads and stores a resource's lock value block (its *value*): on a grant, where the old and new modes decide the
 //! direction ([`Transfer`](crate::value::Transfer)), and on the release of a PW or EX lock.
 //!
-//! As in fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). An invalid value stays invalid until the next store. A grant
-//! reports it as `VALNOTVALID`, unless the transfer is a write, or a read that finds no value or does not ask for it.
+//! The rules are those of fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). An invalid value stays invalid until the next
+//! store. A grant reports an invalid value with `VALNOTVALID` if it reads a value, or if its modes transfer nothing.
 
 use super::{Lock, LockFlags, LockKey, Resource, ResourceFlags, Step};
 use crate::flags::{RequestFlags, StatusFlags};
@@ -18,7 +18,7 @@ pub(crate) struct Stored {
 }
 
 impl Lock {
-    /// Returns whether the lock's operation may read or store a value.
+    /// Returns whether the lock's operation may read or store a value: it has `VALBLK`, and the lock has a value block.
     const fn carries_value(&self) -> bool {
         self.flags.contains(RequestFlags::VALBLK) && self.marks.contains(LockFlags::VALUE_ATTACHED)
     }
@@ -107,8 +107,8 @@ impl Resource {
 }
 
 impl Step<'_> {
-    /// Keeps a queued conversion's value if its grant may store it. A conversion from PW or EX waits only for a
-    /// stronger mode, but may be granted a weaker alternative.
+    /// Saves the value that came with a queued conversion from PW or EX, because the later grant may store it. Such a
+    /// conversion waits only for a stronger mode, but may be granted a weaker one through `ALTPR` or `ALTCW`.
     pub(super) fn keep_value(&mut self, key: LockKey, given: Option<ValueBlock>) {
         if let (true, Some(value)) = (self.locks[key].granted >= Some(Mode::Pw), given) {
             self.unstored.insert(key, value);

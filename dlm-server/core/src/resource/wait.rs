@@ -80,7 +80,8 @@ impl Request {
 impl Resource {
     /// Grants or queues a new lock. Returns `None` if the request failed.
     ///
-    /// A request that is granted on arrival does not affect the waiters.
+    /// If the request is granted at once, no queued lock changes. If the new lock overtakes queued locks, it gets no
+    /// blocking callback for them, and is marked `PASSED`.
     pub(crate) fn request(
         &mut self,
         step: &mut Step<'_>,
@@ -131,7 +132,8 @@ impl Resource {
         lock.flags = request.flags;
         lock.marks
             .set(LockFlags::ADOPTED, lock.queue == Queue::Converting);
-        // The lock keeps its position, so it stays marked as exempt from FIFO order if its old flags made it so.
+        // `OUT_OF_TURN` marks a queued lock whose flags break FIFO order. The new flags can set the mark but not clear
+        // it, because the lock keeps the place in the queue that its old flags gave it.
         let fits = !lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let (true, Some(queued)) = (fits, self.queued_mut(lock.queue)) {
             let out_of_turn = request.flags.intersects(pending::out_of_turn(lock.queue));

@@ -47,7 +47,8 @@ pub(super) struct Inquiry {
     runtime: Runtime,
 }
 
-/// The session that keeps nodes from mounting. If the session is lost, the process ends, even if it is stopped.
+/// The session that keeps nodes from mounting. If its lease runs out, nodes may mount, so the process must not write
+/// any more. It exits, or a kernel timer kills it, which works even if the process is suspended.
 pub(crate) struct Reservation {
     permit: Option<Permit>,
     client: Client,
@@ -94,8 +95,8 @@ impl Inquiry {
         users.ok()?.ok()?
     }
 
-    /// Checks that the volume is unused, and reserves it. Warns and returns `None` if no server can be reached, but
-    /// fails then if it `is_strict` and a journal names a node.
+    /// Checks that the volume is unused, and reserves it. If no server can be reached, warns and returns `None`. With
+    /// `is_strict`, that case is an error instead if a dirty journal shows that a node has mounted the volume.
     pub(super) fn reserve(self, is_strict: bool) -> anyhow::Result<Option<Reservation>> {
         let reached = self.runtime.block_on(inspect::cluster(&self.servers));
         if let Err(InspectError::Connect(error)) = reached {
@@ -140,6 +141,7 @@ impl Inquiry {
         }))
     }
 
+    /// Opens the writer's session, and only then checks that no other session uses the volume.
     fn join(&self) -> anyhow::Result<Client> {
         let (servers, name) = (self.servers.clone(), self.writer.clone());
         let client = self
@@ -218,8 +220,8 @@ impl Inquiry {
     }
 }
 
-/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. Not
-/// even --no-cluster-check skips this if a journal shows a node, because the operator may have been wrong.
+/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. If a
+/// journal shows a node, this check runs even with --no-cluster-check, because the operator may be mistaken.
 pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
     let Some(device) = find_volume(path) else {
         return Ok(());

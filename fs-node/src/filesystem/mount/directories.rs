@@ -1,7 +1,7 @@
-//! Runs the state machine [`fs_core::kernel_names::KernelNames`], so that the FUSE mount's kernel uses no stale dentry.
-//!
-//! After another node has locked a directory, the kernel's next *search* (a GETATTR to check permission) waits.
-//! Meanwhile a *check* finds the cached names that have changed, and a *sweep* makes the kernel drop them.
+//! Keeps the kernel from using cached names (dentries) that another node has changed, by running the state machine
+//! [`fs_core::kernel_names::KernelNames`]. Before the kernel uses a name, it needs the directory's attributes for a
+//! permission check. That GETATTR is a *search*. If another node has locked the directory, the daemon delays its answer
+//! until a *check* has found the cached names that are stale, and a *sweep* has made the kernel drop them.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -24,10 +24,9 @@ pub(super) const NAME_LIFETIME: Duration = Duration::from_secs(2);
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);
 
-/// How long after a directory's change its lookups are not cached, since the next change is likely to remove that name.
+/// A lookup this soon after a directory's change is not cached, since the next change is likely to remove that name.
 const BUSY: Duration = Duration::from_millis(10);
 
-/// The longest interval between two polls of a sweep that is stuck.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
@@ -62,7 +61,7 @@ impl Daemon {
         }
     }
 
-    /// Makes the machine call `waiter` when a directory is ready. `waiter` must not block.
+    /// Calls `waiter` once the machine lets a request on `directory` go on, or fails it. `waiter` must not block.
     pub(super) fn await_names(
         self: &Arc<Self>,
         (directory, need): (u64, Need),
@@ -132,7 +131,8 @@ impl Daemon {
         self.step_names(Input::Swept(number));
     }
 
-    /// Asks `/proc` which threads have applied their answers, because they may never send another request.
+    /// Asks `/proc` which callers have *applied* their last answer (woken up and updated the dentry). A caller's next
+    /// request would prove that too, but it may never send one.
     pub(super) fn confirm_applied(self: &Arc<Self>) {
         let unapplied = self.names().unapplied();
         for asker in unapplied.into_iter().filter(|it| has_applied(it.thread)) {
@@ -142,7 +142,7 @@ impl Daemon {
 }
 
 impl Call {
-    /// Notes a lookup's answer, and returns its lifetime. The caller holds the directory's glock, and answers next.
+    /// Records a found name, and returns its cache lifetime. The caller holds the directory's glock, and answers next.
     pub(super) fn note_found(&self, name: &[u8], inum: Inum) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);

@@ -1,11 +1,11 @@
 //! Keeps a node from mounting while `mkfs`, `replay` or `quotacheck` writes the volume.
 //!
-//! On one machine, a [`Usage`] does that: a mark on the volume that other processes respect. Across machines, a session
-//! does: the command joins the cluster under [`writer_name`] and then looks for nodes; a node opens the volume's
-//! lockspace and then looks for that name. So at least one sees the other.
+//! On one machine, nodes and commands put a mark on the volume, a [`Usage`], which the other processes respect. Across
+//! machines, they look for each other's sessions at the lock servers. The command joins under [`writer_name`] and then
+//! looks for nodes. A node opens the volume's lockspace and then looks for that name. So at least one sees the other.
 //!
-//! A lock would not work. In the volume's lockspace, dead nodes keep their locks, and the cluster would order the
-//! command to replay their journals. A node may lack access to any other lockspace.
+//! The command cannot simply take a cluster lock. In the volume's lockspace, dead nodes keep their locks, and the
+//! cluster would order the command to replay their journals. In any other lockspace, a node may lack the access rights.
 
 use std::io;
 use std::path::Path;
@@ -54,9 +54,9 @@ pub(crate) fn mark_exclusive(path: &Path, writes: bool) -> Result<Usage, VolumeE
     Usage::begin_alone(path, writes).map_err(|source| refused(path, source))
 }
 
-/// Checks that no command on another machine is writing the volume. The result is final only once the volume's
-/// lockspace is open. But from then on the cluster may assign a replay to the session, which then cannot leave cleanly.
-/// So a node should also check before it opens the lockspace.
+/// Checks that no command on another machine is writing the volume. A node should call this twice. Only a check after
+/// it has opened the volume's lockspace is conclusive. But by then the cluster may have ordered the node to replay a
+/// journal, so that it cannot leave cleanly. A check before opening the lockspace usually avoids that.
 pub(crate) async fn check_no_offline_writer(
     path: &Path,
     superblock: &Superblock,

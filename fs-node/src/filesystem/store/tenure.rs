@@ -1,7 +1,9 @@
 //! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the locks.
-//! A *tenure* is a cluster's exclusive use of the volume, and the *owner* sector names it. Its nodes keep rewriting a
-//! second sector, and each such write is a *beat*. A *bid* is an attempt to start a new tenure: it watches that sector,
-//! and wins if the recorded owner writes no beat for one lease.
+//!
+//! A *tenure* is a cluster's exclusive use of the volume, and the *owner* sector names that cluster. Its nodes keep
+//! rewriting a second sector with a heartbeat, the *beat*. Each beat lets a node write for most of a *lease*. A *bid*
+//! is an attempt to start a new tenure: it watches the second sector, and wins if no beat arrives for one lease. If
+//! beats take over half a lease, a node marks its tenure as *slow* in a third sector, which lengthens the lease.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,8 +76,7 @@ impl Tenure {
 
     /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
-        // A slow beat may have expired by the time it completes. If the next one is slow too, the tenure is marked
-        // slow.
+        // Repeat, because a slow beat may have expired by the time it completes. A second slow one lengthens the lease.
         while self.is_due() {
             let mut beat = self.last();
             if self.is_due() {
@@ -151,7 +152,8 @@ pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
 type FillSector<'a> = &'a dyn Fn(&mut [u8]);
 
 /// Runs a bid, and returns whether the volume is free. Writes nothing if `record`, which fills the owner sector, is
-/// `None`. `pause` sleeps, and cancels the bid by failing. `ask` is [`Silence::check`].
+/// `None`. `pause` sleeps, and cancels the bid by failing. Before the bid replaces an owner whose beats have stopped,
+/// `ask` ([`Silence::check`]) asks the lock servers, and fails if one of that owner's nodes may still write.
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
@@ -189,7 +191,7 @@ pub(crate) fn run_bid(
     }
 }
 
-/// Returns the cluster whose nodes write to the volume at `path`, if any. If they have crashed, this takes a lease.
+/// Returns the cluster whose nodes write to the volume at `path`, if any. Blocks for one lease if they crashed.
 ///
 /// # Errors
 /// If the device cannot be opened or read.

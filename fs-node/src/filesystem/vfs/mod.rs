@@ -3,6 +3,10 @@
 //! The lock order is gfs2's: rename, directories before their children, regular inodes by number, resource groups. An
 //! operation's changes form one transaction ([`change`]). It reads each block under the glock that covers it, from a
 //! cache that is invalidated with the glock ([`objects`]).
+//!
+//! The less obvious modules: `groups` chooses resource groups, `numbers` keeps the `statfs` counts, `orphans` frees
+//! unlinked inodes, `tail` zeroes the space past a file's end, `through` does I/O that bypasses the node's page cache,
+//! and `vital` *withdraws* the node (stops its use of the volume) if an essential thread panics.
 
 mod acl;
 mod attributes;

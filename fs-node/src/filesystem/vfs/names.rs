@@ -27,7 +27,8 @@ const RENAME: GlockName = GlockName {
 /// The maximum number of entries in one batch of a listing.
 const BATCH_MAX: usize = 1024;
 
-/// The inodes that a rename has moved in each direction, and the inode that has lost its last name.
+/// A rename's result: `forth` is the renamed inode, `back` is the other inode of an exchange, and `gone` is a replaced
+/// inode that has lost its last name.
 pub(crate) struct Moved {
     pub(crate) forth: Option<u64>,
     pub(crate) back: Option<u64>,
@@ -165,7 +166,7 @@ impl Filesystem {
     /// Works like [`Self::create`], and applies the parent's default ACL or else `umask`. A file without a name stays
     /// until [`Self::link`] gives it one or the caller passes it to [`Self::orphaned`].
     ///
-    /// Also opens a regular file, before any other node can find its name and free it.
+    /// If the new inode is a regular file, also opens it, before another node can unlink and free it.
     pub(crate) fn make(
         &self,
         owner: Owner,
@@ -189,6 +190,7 @@ impl Filesystem {
                 (new.content == Content::Regular).then(|| self.open_inode(made.inum.address));
             let open = open.transpose()?;
             drop(holder);
+            // A node's search for unlinked inodes may have freed a nameless file already. Then create another.
             if name.is_some() || self.keep_unnamed(owner, made.inum)? {
                 return Ok((made, open));
             }

@@ -1,8 +1,8 @@
-//! Holds the replies to all unanswered FUSE requests. During a *pause*, while the node has no lease, the daemon answers
-//! some of them *early*: a write-back with success before it is applied, and other requests with an error.
-//!
-//! The kernel lets no program exit while the daemon has its request, and drops no dirty page before its write-back is
-//! answered. A request that has begun still runs to its end after an early answer, once the node has its lease again.
+//! Holds the replies to all unanswered FUSE requests, so that the daemon can answer them *early*. During a *pause*,
+//! while the node has no lease, requests cannot finish. But the kernel must then drop its cached pages, and it drops no
+//! dirty page before its write-back is answered. Nor can a killed program exit while the daemon has its request. So the
+//! daemon reports success for a write-back before applying it, and fails requests that block an exit or an
+//! invalidation. A request that has begun still runs to its end, once the node has its lease again.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -21,14 +21,14 @@ use crate::filesystem::mount::inodes::{EIO, Errno};
 
 const EINTR: Errno = Errno(libc::EINTR);
 
-/// What a request does, as far as it matters to an early answer or to a lost change.
+/// The kind of a request. It decides how to answer the request early, and which changes count as unsaved.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     None,
-    /// Fills pages, perhaps ahead of a program that has ended.
+    /// Fills pages. It may be read-ahead for a program that has already ended.
     Read,
     Change,
-    /// The kernel holds the file's write-backs back until the answer.
+    /// The kernel sends no write-back for the file until this request is answered.
     Truncation,
     /// Writes dirty mapped pages, of this length in bytes.
     WriteBack(u32),
@@ -42,7 +42,7 @@ struct Waiter {
     caller: Caller,
     inode: u64,
     effect: Effect,
-    /// The upper bound of the kernel's size of the file at the time of an early answer.
+    /// The largest size (`i_size`) that the kernel may have had for the file when the request was failed early.
     size_max: u64,
 }
 
@@ -153,7 +153,7 @@ impl<R> Drop for Pending<R> {
 }
 
 impl Daemon {
-    /// Answers early, in a pause, the write-backs and the requests that keep a program or an invalidation from ending.
+    /// Gives the early answers: to write-backs in a pause, and to requests that block an exit, unmount or invalidation.
     pub(in crate::filesystem::mount) fn end_waits(self: &Arc<Self>, lease: Lease) {
         let waiters = locked(&self.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
@@ -167,13 +167,13 @@ impl Daemon {
                     continue;
                 }
                 Effect::WriteBack(_) => continue,
-                // The error makes the kernel forget the write's pages, even if another program has stored into them.
+                // An error would make the kernel forget the write's pages, with other programs' stores into them.
                 Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
                 Effect::Read if has_ended(caller.pid) => EINTR,
                 // umount(8) first calls stat on the mount, and goes on if that fails.
                 Effect::None if inode == self.filesystem.root() && caller.is_unmounting() => EIO,
-                // The truncation blocks write-backs, so all pages from the first dirty one on would stay readable.
+                // A waiting truncation blocks write-backs, which leaves the pages from the first dirty one on readable.
                 Effect::Truncation if lease.left().is_zero() && self.has_stuck_pages(inode) => EIO,
                 _ => continue,
             };
@@ -181,7 +181,7 @@ impl Daemon {
         }
     }
 
-    /// Returns whether the pause has yet to drop pages of a file that programs may change through a mapping.
+    /// Returns whether the file may have a writable mapping, and the kernel has not finished dropping its pages.
     fn has_stuck_pages(&self, number: u64) -> bool {
         self.inodes.get(number).is_some_and(|inode| {
             let state = inode.state();

@@ -32,8 +32,10 @@ impl Change<'_> {
         })
     }
 
-    /// Locks another group with free blocks: the goal's, then this node's preferred ones, then any. The first pass uses
-    /// only trylocks, and does not take the goal's group from another node: both may be adding files to one directory.
+    /// Locks another group with free blocks. Tries the goal's group, then the others from this node's *home* group on.
+    /// The first pass uses only trylocks, and the second (`patient`) waits. The first pass does not ask another node to
+    /// release the goal's group, unless that is the home group: two nodes that add files to one directory would keep
+    /// taking it from each other.
     pub(super) fn find_space(&mut self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         let near = filesystem.volume.index().group_of(self.goal);
@@ -66,7 +68,7 @@ impl Change<'_> {
         }
     }
 
-    /// Tries a group. If `is_polite`, it asks no node to release the group, and does not ask the lock server again
+    /// Trylocks a group. If `is_polite`, asks no node to release the group, and does not ask the lock server again
     /// after a recent refusal.
     fn try_group(&self, group: usize, is_polite: bool) -> Result<Option<Holder>, IoError> {
         let groups = &self.filesystem.groups;
@@ -87,8 +89,9 @@ impl Change<'_> {
         }
     }
 
-    /// Flushes the journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if nothing is
-    /// uncommitted or about to be freed.
+    /// Prepares another search after all groups were found full. Looks for newly added groups, or else flushes the
+    /// journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if this is at least the
+    /// second search, and no blocks are uncommitted or about to be freed.
     pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
         if self.finds_new_groups()? {
             return Ok(());
@@ -106,7 +109,8 @@ impl Change<'_> {
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);
         flushed.map_err(|error| self.filesystem.failed(&error))?;
         self.full.clear();
-        // Retry the avoided blocks: their glocks have been requested, and another node may only have prefetched them.
+        // `avoided` has free blocks whose inode glock another node held. That node may only have prefetched the glock,
+        // and has been asked to release it, so try these blocks again.
         self.avoided.clear();
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The work queues of a node's two background threads for unlinked inodes. One thread frees such inodes. The other
-//! evicts from this node's cache the inodes that another node wants to free.
+//! evicts from this node's cache the inodes that another node wants to free. A *search* scans the bitmaps of all
+//! resource groups for unlinked inodes that no node is about to free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,12 +44,13 @@ pub(crate) struct Orphans {
     pub(super) backlog: OnceLock<SyncSender<()>>,
     /// `None` stops the thread.
     pub(super) wanted: Worker<Option<u64>>,
-    /// Unlinked inodes that may leak, because each node that uses them may count on another node to free them. This
-    /// node tries them again when it unmounts.
+    /// Unlinked inodes that may leak: several nodes used them, and each may expect another to free them. This node
+    /// tries again to free them when it unmounts.
     doubtful: Mutex<BTreeSet<u64>>,
     /// Whether there may be unlinked inodes that only a search finds. If this is set when the node leaves, the next
     /// mount searches.
     owes_search: AtomicBool,
+    /// The progress of the freeing, for which an allocation waits if it finds no space.
     pub(crate) awaited: Awaited,
     /// The open files that never had a name, and may still get one.
     unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
@@ -96,9 +98,9 @@ impl<T: Send + 'static> Worker<T> {
 pub(super) enum Work {
     /// This inode may have lost its last name.
     Free(Inum),
-    /// Another node wanted to free this inode while it was in use here.
+    /// This node's last user has closed an unlinked inode, which is now left to this node to free.
     Left(u64),
-    /// Take over a dead node's unpublished statfs changes and unlinked inodes.
+    /// Add a dead node's statfs and quota changes to the volume's totals, and search for its unlinked inodes.
     Inherit,
     /// A crash has interrupted the truncation of this inode.
     Truncate(u64),

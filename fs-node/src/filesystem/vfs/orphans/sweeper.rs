@@ -48,6 +48,7 @@ pub(super) struct Sweeper {
     due: BTreeSet<(Instant, u64)>,
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
+    /// The statfs and quota changes of dead nodes that this node has yet to add to the volume's totals.
     inheritance: Inheritance,
     /// The next resource group of a search for unlinked inodes.
     searched: Option<usize>,
@@ -123,7 +124,7 @@ impl Sweeper {
         if !is_due && self.freed.len() < FREED_MAX {
             return;
         }
-        // Otherwise each release would occupy a thread until this flush ends. A failure withdraws the node.
+        // Flush the journal first, or each release would block a thread on that flush. A failure withdraws the node.
         let _ = filesystem.commit();
         for (_, number) in self.freed.drain(..) {
             filesystem.free_glocks(number);
@@ -193,7 +194,8 @@ impl Sweeper {
             PAUSES_MS.len()
         };
         if orphan.refusals >= pauses && filesystem.cache.is_idle(number) {
-            // If the node that refuses this last attempt dies, a survivor looks for the inode on the device.
+            // This is the last attempt. If the node that holds the inode dies later, a survivor searches the bitmaps on
+            // the device for it. So write this node's changes there now.
             let placed = filesystem.volume.log().place_all(&filesystem.volume);
             let _ = placed.map_err(|error| filesystem.failed(&error));
         }
@@ -235,7 +237,8 @@ impl Sweeper {
         if !filesystem.cache.is_idle(number) {
             return Ok(Attempt::UsedHere);
         }
-        // The block may hold a new file by now, which an attempt would drive out of the other nodes' caches.
+        // Check the bitmap first if this node did not unlink the inode itself, or did so long ago. The block may hold a
+        // new file by now, which an attempt would drive out of the other nodes' caches.
         let is_hearsay = orphan.formal.is_none() && orphan.refusals == 0;
         if (is_hearsay || orphan.refusals > PAUSES_SHORT)
             && !filesystem.is_unlinked(self.owner, number)?
@@ -275,6 +278,7 @@ impl Sweeper {
         }
     }
 
+    /// Makes the last attempts at all remaining inodes, before the node unmounts.
     fn leave(mut self, filesystem: &Filesystem) {
         self.inheritance.finish(filesystem);
         self.is_leaving = true;
@@ -294,7 +298,8 @@ impl Sweeper {
             sleep(pause);
             self.retry(filesystem);
         }
-        // The last user of these inodes may be a task of this node, or a node that leaves them to this one.
+        // Make the next mount search for the inodes that remain. Their last user may be a task of this node, or a node
+        // that expects this one to free them.
         if !filesystem.orphans.take_doubtful().is_empty() {
             filesystem.orphans.owe_search(true);
         }

@@ -1,10 +1,11 @@
-//! The FUSE daemon in the model that checks the kernel's size of a file that two nodes share: the code that steps the
-//! real state machine `KernelSize` (the *machine*), and its deliberate bugs (`Sabotage`).
+//! Models the FUSE daemons of two nodes that share a file, to check that neither kernel uses a stale `i_size`. Each
+//! daemon runs the real state machine `KernelSize` (the *machine*). A `Sabotage` adds a deliberate bug.
 //!
-//! If another node has changed the size, requests wait, *parked*, while the daemon corrects its kernel's. It *raises* a
-//! size that is too small with a notification. It lowers one with a [`Call`] on its own mount, with or without the
-//! kernel's lock on the file. The kernel then *cuts* the page: it zeroes the part beyond the size. That step can block,
-//! so the daemon also reads the kernel's size directly (a *probe*) to learn whether the correction has taken effect.
+//! If another node has changed the size, requests wait (are *parked*) while the daemon corrects its kernel's `i_size`.
+//! The daemon *raises* a size that is too small with a FUSE notification. To lower a size, it makes a system call on
+//! its own mount (a [`Call`]), with or without the kernel's lock on the file, and answers the resulting request with
+//! the true size. The kernel then *cuts* the page: it zeroes the part beyond the size. The cut can block, so the daemon
+//! also reads `i_size` directly (a *probe*) to learn whether the correction has taken effect.
 //!
 //! An append always lands at the file's true end. It is *misplaced* if the kernel assumed another offset. The kernel's
 //! page then has the bytes in the wrong place, so the daemon drops the page (a *repair*) before it answers.
@@ -41,6 +42,7 @@ impl Pair {
         }
     }
 
+    /// Carries out an output of the machine, mostly by queueing steps for one of the daemon's threads.
     fn act_on(&mut self, node: usize, output: Output) {
         let helper = |index: usize| node * HELPERS + index;
         match output {
@@ -249,14 +251,15 @@ impl Pair {
 
     fn write_direct(&mut self, id: usize, at: u8) {
         self.resize(id, self.size.max(at + 1));
-        // A running call that may see a size below this write's end may also see that end. Even if another write has
-        // already extended the file further, the two overlap in time, so this one may count as the earlier.
+        // Bit `n` of `allowed` lets a thread's running system call see size `n`. If the call may see a size below this
+        // write's end, allow that end too. Another write may have extended the file further already, but the two writes
+        // overlap in time, so this one may count as the earlier.
         for thread in &mut self.threads {
             thread.allowed |= u8::from(thread.allowed % (2 << at) != 0) << (at + 1);
         }
     }
 
-    /// Takes a step that needs no call on the cluster lock. Returns `None` if the step is blocked.
+    /// Takes a step that neither acquires nor releases the cluster lock. Returns `None` if the step is blocked.
     pub(super) fn advance_by(&mut self, id: usize, step: Step) -> Option<()> {
         let (node, here) = (self.threads[id].node, self.nodes[self.threads[id].node]);
         match step {
