@@ -1,5 +1,8 @@
-//! The agent's ends of the connections and pipes of libdlm's programs: one connection for each call, and one pipe for
-//! the callbacks of each *handle* (a program's open lockspace). They share one epoll, on which the event loop waits.
+//! The sockets and pipes between the agent (the daemon that takes locks for a host's programs) and the programs that
+//! use libdlm. They share one epoll, on which the agent's event loop waits.
+//!
+//! A program makes each call on a new connection. Its callbacks (*events*) go through one pipe for each *handle*, which
+//! is a lockspace that the program has open. `owner` is the handle's number.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, Permissions};
@@ -70,7 +73,7 @@ pub(crate) struct Sockets {
     descriptors: Quota,
     folder: PathBuf,
     pipes: HashMap<u64, Pipe>,
-    /// The first sequence number of each backlog, with its owner.
+    /// The pipes that are full: maps the sequence number of each one's oldest unsent event to the pipe's owner.
     backlogs: BTreeMap<u64, u64>,
 }
 
@@ -168,6 +171,7 @@ impl Sockets {
         Ok(arrivals)
     }
 
+    /// Reads the call if `fd` is a connection that was silent. Otherwise `fd` is the listener: accepts new connections.
     fn receive(&mut self, fd: RawFd, arrivals: &mut Vec<Arrival>) {
         if let Some((connection, _)) = self.silent.remove(&fd) {
             let _ = epoll::delete(&self.epoll, &connection.socket);
@@ -264,6 +268,7 @@ impl Sockets {
         pipe.is_some_and(|pipe| pipe.backlog.len() >= BACKLOG_MAX)
     }
 
+    /// Writes an event to a handle's pipe, or queues it if the pipe is full.
     pub(crate) fn tell(&mut self, owner: u64, event: Event) {
         if event.blocked_mode.is_some() && self.is_overwhelmed(owner) {
             return;

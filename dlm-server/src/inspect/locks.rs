@@ -1,5 +1,8 @@
-//! Implements `Inspect.Locks`: merges all servers' lock listings, page by page at the client's pace. A `Room` limits
-//! how many listings run at once. The last page's `Coverage` says whether any server's locks are missing.
+//! Implements the gRPC call `Inspect.Locks`: merges all servers' lock listings, page by page at the client's pace. The
+//! last page's `Coverage` says whether any server's locks are missing. `Look` gives access to this server's state.
+//!
+//! A `Room` limits how many requests run at once. A listing starts in the room for short requests. If it has many
+//! locks, it moves to the room for long ones, so that it does not delay cheap requests.
 
 use std::time::{Duration, Instant};
 
@@ -91,6 +94,7 @@ struct Pager {
 }
 
 impl Pager {
+    /// Reads all listings to their end, and sends the merged pages. Source 0 is this server, the rest are `theirs`.
     async fn merge<L: Look>(
         &mut self,
         look: &L,

@@ -2,8 +2,8 @@
 //! counts the durable batches of writes. Each batch also stores a *record*, with that count and the log's digests.
 //!
 //! The engine is configured to tolerate a torn tail, because its stricter mode would refuse to open after an ordinary
-//! crash. It therefore truncates the last file at the first bad checksum, wherever that is. Comparing the record with
-//! the mark detects if it removed too much (see [`storage`](super)).
+//! crash. It therefore truncates the last file at the first bad checksum, even if acknowledged batches follow. Opening
+//! detects that loss, because the last record then counts fewer batches than the mark (see [`storage`](super)).
 
 use std::fs;
 use std::io;
@@ -184,7 +184,8 @@ impl EngineStorage {
         Ok((storage, stored))
     }
 
-    /// Drops entries that the engine still has but our log does not, because the engine allows no gap.
+    /// Drops all of the engine's entries if the log that the record describes is empty or ends at another index. Such
+    /// entries are stale, and would block the next append, because the engine allows no gap between indexes.
     fn drop_leftovers(&self) -> Result<(), StorageError> {
         let log = self.summary.record().log();
         match self.engine.last_index(GROUP) {

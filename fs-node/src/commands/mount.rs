@@ -61,9 +61,10 @@ pub(crate) fn mount(
             cluster.no_cluster_check |= cluster.endpoints.is_none();
             offline::warn_if_used(volume, &cluster);
         }
-        // With reservations, a machine has one node at a time.
+        // A daemon runs on for a while after its unmount. With persistent reservations (SCSI or NVMe), a machine can
+        // have only one node of the volume at a time, so wait for such daemons to end.
         _ if reservations::is_set(volume).unwrap_or(false) => daemons::await_unmounted(volume),
-        // Another node of the cluster does not block this mount, even if it is leaving.
+        // Without reservations, cluster nodes can share a machine, so wait only if the volume has another kind of user.
         _ if matches!(Usage::find(volume), Ok(None | Some(Use::Mount))) => {}
         _ => daemons::await_unmounted(volume),
     }
@@ -131,7 +132,7 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails unless the daemon closes its journal.
+/// Waits for the daemon of an unmounted volume to end. Fails unless the daemon reports that it has closed its journal.
 fn await_end(at: &Path, daemon: Option<Daemon>, was_dead: bool) -> anyhow::Result<()> {
     let died = || "its daemon has died; another node or the next mount replays its journal".into();
     let error = match daemon {

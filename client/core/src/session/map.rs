@@ -22,7 +22,7 @@ pub(super) struct Slot {
     index: LogIndex,
     /// The claims for this epoch.
     pub(super) claims: Claims,
-    /// Events of earlier epochs are ignored, because claims were sent for this one.
+    /// The last epoch for which claims were sent. The claims supersede the events of earlier epochs, which are ignored.
     pub(super) floor: Epoch,
 }
 
@@ -104,9 +104,11 @@ impl Map {
         slot.epoch = place.epoch;
         slot.since = place.since;
         let lost = place.origin == PlaceOrigin::Lost;
-        // A session that joined after the epoch began owes no claims. A planned move leaves claims owed for an earlier
-        // epoch unchanged: a slot moves with its table only while it is served.
-        // If the first map shows the slot served, an earlier process of this session has sent the claims.
+        // The master of a lost table waits for this session's claims, with two exceptions. A session that joined after
+        // the epoch began had no locks in that table. And if the first map already shows the slot as served, an earlier
+        // process of this session has sent the claims.
+        //
+        // A planned move leaves `claims` unchanged: it hands the table over, and happens only while the slot is served.
         let asked = place.since > self.joined && !(is_first && place.serving);
         if lost {
             slot.claims = if asked { Claims::Owed } else { Claims::None };

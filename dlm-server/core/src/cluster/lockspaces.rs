@@ -53,6 +53,8 @@ impl ClusterState {
         from.map_while(move |&(of, lockspace)| (of == session).then_some(lockspace))
     }
 
+    /// Adds a session to the lockspace `name`, and creates the lockspace if necessary. Refuses if `wanted` differs from
+    /// an existing lockspace's options. The reply lists the dead sessions whose journals this session must replay.
     pub(super) fn open_lockspace(
         &mut self,
         session: SessionId,
@@ -86,6 +88,7 @@ impl ClusterState {
                 session,
                 lockspace: id,
             });
+            // Dead sessions' journals may have no replayer yet (`nameless`). The new session can replay them.
             let nameless = self.indexes.nameless.range((id, SessionId(0))..);
             let nameless = nameless.map_while(|&(of, dead)| (of == id).then_some((dead, id)));
             self.name_replayers(nameless.collect(), effects);
@@ -142,7 +145,8 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Removes a session from a lockspace. The lockspace ends with its last session, but its name is remembered.
+    /// Removes a session from a lockspace. The lockspace ends with its last session. `numbers`, the id allocator, then
+    /// remembers the name, so that fencing tokens keep growing if the name is reopened.
     pub(super) fn close_lockspace(
         &mut self,
         session: SessionId,

@@ -1,7 +1,7 @@
 //! Carries out two orders on a lock server: ending a wait that the deadlock search chose, and purging a session's
 //! orphan locks for an operator. A *master* holds the lock table of one *slot*, which is a shard of the resources.
 //!
-//! Without the server's lease, both orders are refused at once. The search then finds a lasting deadlock again.
+//! A server without its lease refuses both orders at once. If the deadlock lasts, the next search finds it again.
 
 use dlm_core::deadlock::Victim;
 use dlm_core::link::Event;
@@ -40,7 +40,7 @@ impl Purge {
 impl ServerMachine {
     /// Ends the victim's wait, if that same wait is still pending. A dead session's waits end with the session.
     pub(super) fn end_wait(&mut self, key: Key, victim: Victim, out: &mut Vec<Output>) -> Ordered {
-        // The slot's pending work may end the deadlock.
+        // Refuse also while the master has queued work, which may resolve the deadlock without a victim.
         if !self.lease.holds(self.now) || !self.is_idle(key) {
             return Ordered::Refused(OrderRefusal::NoLease);
         }
@@ -145,7 +145,8 @@ impl ServerMachine {
             },
             out,
         );
-        // A master gives no reply if it considers the session dead.
+        // A master that considers the session dead ignores the purge. If it is idle without having replied, count 0
+        // locks.
         let idle = self
             .masters
             .all

@@ -10,8 +10,11 @@
 //! [`Action`]s in order. An action that needs an answer ([`Action::Lock`], [`Action::Try`], [`Action::Submit`],
 //! [`Action::Prefault`]) always comes last, and the answer is the next event.
 //!
-//! Locks are ordered by [`Key`](crate::order::Key). A *cycle* drops locks and takes them again in that order. These are
-//! the rules of [`Policy::Ordered`] for a page of mapping M that is needed in state S:
+//! Locks are ordered by [`Key`](crate::order::Key), and a lock is *above* another if its key is greater. A wait is *in
+//! order* if the lock is above all that the task holds. A *cycle* drops locks and takes them again in order.
+//!
+//! The task walks over its buffer page by page. The table has the rules of [`Policy::Ordered`] for a page that needs
+//! the glock M of its mapped file in state S. The *buffered path* finishes the I/O through the page cache instead.
 //!
 //! | case | rule |
 //! |---|---|

@@ -39,8 +39,8 @@ pub(super) type Want = (Block, Access);
 type Answered = (Want, Option<Guard>, Result<(), LockError>);
 
 impl Blocks {
-    /// Acquires the missing locks of the cover, under a delegation. Only locks that are about to be released can
-    /// conflict.
+    /// Acquires the block locks that a delegation let this owner skip. The node still holds the delegation, which keeps
+    /// exclusive owners out, so this waits only for locks that are about to be released.
     pub(super) async fn complete(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         let wants = Vec::from_iter(self.cover.iter().map(|(&block, &access)| (block, access)));
         self.ask_all(asker, &wants, WAIT).await.map(drop)
@@ -145,7 +145,7 @@ impl Blocks {
         if waited.is_err()
             && let (Some(had), Some(guard)) = (had, self.guards.get_mut(&block))
         {
-            // The conversion was cancelled, or granted before that.
+            // The wait was abandoned, but the conversion may have been granted first. Return to the old mode.
             guard.convert(mode(had)).await?;
         }
         waited
@@ -158,7 +158,8 @@ impl Blocks {
         let mut asked = Vec::new();
         for (block, guard) in take(&mut self.guards) {
             let access = self.cover.get(&block).copied();
-            // A lock in CR can be too weak under a delegation, but never too strong.
+            // Keep a lock in CR even if the cover needs another mode, as can happen under a delegation. CR is the
+            // weakest mode that a block uses, so there is nothing to downgrade.
             if access.is_some_and(|access| [mode(access), Mode::Cr].contains(&guard.mode())) {
                 self.guards.insert(block, guard);
             } else {

@@ -8,9 +8,9 @@
 //! Meanwhile each node waits for the first lock again, and thaws when it gets that, or at the freezer's time limit. A
 //! node that is about to mount waits for the same lock.
 //!
-//! The locks prove nothing to the freezer, because a node may be dead or too old to take them. The journals do: a
-//! mounted node's journal is clean only while the node is frozen, and a node writes a new header before anything else
-//! when it thaws.
+//! Getting all locks does not prove that the volume is frozen: a dead node, or one of an older version, holds none. So
+//! the freezer checks the journals too. A mounted node's journal is clean only while the node is frozen, and a node
+//! that thaws writes a new journal header before anything else, so the freezer can detect a thaw.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -239,8 +239,8 @@ impl Member<'_> {
             _ = self.stopped.changed() => return Ok(false),
             asked = self.step_locks.asked() => asked?,
         }
-        // Send this request before the unlock, so that a second freezer cannot mistake the first one's steps for its
-        // own.
+        // Request the first lock again before unlocking it, so that a second freezer queues behind this node. Otherwise
+        // that freezer could find the locks that the node released for the first one, and count those steps as done.
         thawing.granted = poll_once(thawing.request.as_mut()).await;
         if thawing.granted.is_none() {
             self.step_locks.guards.pop();
@@ -284,8 +284,9 @@ impl Member<'_> {
         Some(())
     }
 
-    /// Works on a step, and returns whether it is done. A closed *barrier* blocks one kind of operation, so from then
-    /// on waits for other nodes are bounded.
+    /// Works on a step, and returns whether it is done. A step closes a *barrier*, which blocks one kind of operation.
+    /// A blocked operation may hold a glock that another node's step needs, so from then on every wait has a time
+    /// limit.
     fn attempt(&self, step: Step) -> Result<bool, IoError> {
         let (filesystem, volume) = (self.filesystem, &self.filesystem.volume);
         let barriers = volume.barriers();

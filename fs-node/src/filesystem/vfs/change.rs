@@ -44,7 +44,7 @@ pub(crate) struct Change<'a> {
     spare: Option<u64>,
     /// Whether the operation now waits for groups instead of only trying them.
     patient: bool,
-    /// Whether the current search for space began with all frees committed.
+    /// Whether a search for space has already failed, and the journal was flushed to make freed blocks usable.
     is_last_search: bool,
     /// The progress counter of the background freeing of unlinked inodes, as the operation last saw it.
     freed: u64,
@@ -183,6 +183,8 @@ impl<'a> Change<'a> {
         self.run_after(data_of, operation, |_| Ok(()), then)
     }
 
+    /// Repeats the operation until it has all the glocks that it needs, and then adds its changes to the journal. Calls
+    /// `write` before the journal gets the changes, and `then` atomically with them.
     fn run_after<T>(
         mut self,
         data_of: Option<u64>,
@@ -213,7 +215,7 @@ impl<'a> Change<'a> {
             if !self.hold_quotas(&done.used)? {
                 continue;
             }
-            // Held until the change is made.
+            // The new inodes stay locked until the journal has the change.
             let Some(_new) = self.new_inodes(&done.new)? else {
                 continue;
             };
@@ -323,7 +325,8 @@ impl<'a> Change<'a> {
     /// Waits for the blocks of files that were just unlinked on any node, and returns whether another attempt is
     /// worthwhile.
     fn await_freeing(&mut self) -> Result<bool, IoError> {
-        // Freeing needs these glocks, and also those that a publisher of quotas holds.
+        // The freeing needs the glocks of groups and quotas, so release them. An operation that publishes quotas does
+        // not wait at all: its caller holds further glocks that the freeing needs.
         self.held.clear();
         self.source = None;
         self.quotas.clear();
@@ -345,9 +348,9 @@ impl<'a> Change<'a> {
     /// former inode in the same block may still be held elsewhere. This function never waits: it then marks the block
     /// as avoided and returns `None`.
     ///
-    /// This node may itself have that glock cached and about to be released, as after freeing the former inode. So a
-    /// holder is always needed. Otherwise the glock could be released during the change, leaving stale blocks in this
-    /// node's journal and cache once another node changes them.
+    /// The inode must be locked even if this node has its glock cached, as after freeing the former inode. A cached
+    /// glock without a holder could be released during the change. If another node then changed the inode, this node's
+    /// journal and cache would keep stale blocks.
     fn new_inodes(&mut self, new: &[u64]) -> Result<Option<Vec<Holder>>, IoError> {
         let mut holders = Vec::with_capacity(new.len());
         for &number in new {

@@ -1,16 +1,18 @@
 //! The model checker for page cache coherence: explores every state that programs on one file can reach under the FUSE
 //! mounts of two nodes. A *scene* is one set of programs and settings, and a *cell* is half a page.
 //!
-//! While a kernel may cache pages, its daemon keeps the file's cluster lock (the *glock*, held in a `Site`). That is
-//! the *loan*. If the other node wants the lock, the daemon *recalls* the loan: it invalidates the pages in one or more
-//! passes. The daemon also invalidates a page that may lack a write's bytes, which is called a *repair*.
+//! While a kernel may cache pages, its daemon must keep the file's cluster lock, the *glock*. This hold is the *loan*.
+//! If the other node wants the lock, the daemon *recalls* the loan: it invalidates the kernel's pages, and repeats this
+//! *pass* until no page was filled meanwhile. A `Site` models a node's glock and its messages to the lock table.
+//!
+//! A cached page may also lack the bytes of a write. The daemon then invalidates that page, which is a *repair*.
 //!
 //! Node 0 can have an *outage*: it has no lease, and pauses until its session resumes or is declared dead.
 //!
-//! States must not differ only in the time, so the clock stays at zero, and a timer is either short or long. A short
-//! timer expires at any moment, a long one only if nothing else can happen on its node. `Timing::stall_max` is the
-//! daemon's last resort against deadlocks. Here it never expires, so a deadlock that only it would end is reported. A
-//! glock's write-back and invalidation hooks, and its messages to the lock table, take no time.
+//! A real clock would make the number of states infinite. So the clock stays at zero, and a timer is either short or
+//! long. A short timer expires at any moment, a long one only if nothing else can happen on its node. The daemon's last
+//! resort against deadlocks, `Timing::stall_max`, never expires here, so the search reports deadlocks that only this
+//! timer would end. A glock's write-back and invalidation hooks, and its messages to the lock table, take no time.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -54,7 +56,7 @@ pub struct Scene {
     pub is_remote: bool,
     /// Whether a repair or the rest of an append can take longer than the daemon waits for it.
     pub is_slow: bool,
-    /// Whether a program's load goes unchecked while its node repairs a page.
+    /// Whether a program's load from a mapping may see stale bytes while its node repairs a page.
     pub is_lenient: bool,
     /// Whether node 0 can lose its session.
     pub loses: bool,

@@ -1,6 +1,8 @@
 //! Checks in the cluster simulator that one file's page caches stay coherent on four nodes while servers and sessions
-//! fail. Each node runs the model checker's `Mount`, a kernel with its FUSE daemon. It *borrows* the file's cluster
-//! lock while it caches pages (the *loan*), until another node *recalls* it. Offsets count *cells* (half pages).
+//! fail. Each node runs random programs on the model checker's `Mount`, a model of a kernel with its FUSE daemon.
+//!
+//! While the kernel caches pages, the daemon *borrows* the file's cluster lock. This *loan* lasts until another node
+//! asks for the lock, which *recalls* the loan. Offsets in the file count *cells* (half pages).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -138,6 +140,8 @@ impl Node {
         })
     }
 
+    /// Marks the mounts whose loans conflict with this node's new `loan` as lost. Such a conflict is legal only if
+    /// their sessions are over, so `wake` fails if one of them runs again.
     fn fence_others(&self, loan: State) {
         let volume = &mut *self.volume.borrow_mut();
         for (&number, other) in &mut volume.mounts {
@@ -198,8 +202,8 @@ impl Borrower for Node {
 }
 
 impl Drop for Node {
-    /// Runs the lost mount to its end, with a glock that fails every holder. The final check has removed all mounts, so
-    /// this does nothing after it.
+    /// Ends the node's session: fails all of the mount's lock requests, runs its programs to their end, and checks the
+    /// result. Does nothing after `Mounts::check`, which has removed all mounts.
     fn drop(&mut self) {
         if std::thread::panicking() || self.volume.borrow().mounts.is_empty() {
             return;

@@ -25,7 +25,6 @@ use crate::filesystem::mount::names::{CACHED, Entry};
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
-/// Any of fuser's replies, which can at least carry an error.
 pub(super) trait Refuse: Any + Send {
     fn refuse(self: Box<Self>, errno: Errno);
 }
@@ -45,7 +44,7 @@ refusals! {
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr
 }
 
-/// A reply that is made from a `T`.
+/// A fuser reply that sends a `T`. A row of `answers!` lists the reply's type, `T`, `answer` and perhaps `take_back`.
 pub(super) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
 
@@ -137,6 +136,7 @@ const fn lifetime(may_cache: bool) -> Duration {
     if may_cache { CACHED } else { Duration::ZERO }
 }
 
+/// Returns how long the kernel may cache the attributes and the name, then the attributes and the inode's generation.
 fn parts(entry: &Entry, shift: u32) -> (Duration, Duration, FileAttr, Generation) {
     let (mut found, mut formal) = match &entry.dinode {
         Some(dinode) => (attributes(dinode, shift), dinode.inum.formal),
@@ -145,7 +145,7 @@ fn parts(entry: &Entry, shift: u32) -> (Duration, Duration, FileAttr, Generation
     if entry.is_root {
         (found.ino, formal) = (INodeNo::ROOT, 0);
     }
-    // The kernel keeps 32 bits, and compares them with all 64.
+    // The kernel stores only 32 bits of a generation, but compares them with all 64 bits of a later reply.
     let generation = Generation(formal & u64::from(u32::MAX));
     let kept = lifetime(entry.may_cache_attributes);
     (kept, entry.name_lifetime, found, generation)

@@ -1,7 +1,7 @@
 //! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
 //!
-//! While the node has no lease (a *pause*), requests wait until they are *admitted*. The exception is a request from an
-//! *own call*, a system call that the daemon makes on its own mount. The call's *errand* says what it is for.
+//! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
+//! system call of the daemon on its own mount) does not wait. An own call's purpose is its *errand* (`own_calls.rs`).
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
 
-/// A request on the thread that has read it. Drop it last: that thread then runs the queued work (`readers.rs`).
+/// A decoded request. Drop it last: the drop makes the reading thread run the job queued for it (`readers.rs`).
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
@@ -31,9 +31,8 @@ pub(super) struct Arrival {
     pub(super) number: u64,
     kind: &'static str,
     effect: Effect,
-    /// The error with which the request will fail, if its handle is stale.
     refusal: Option<Errno>,
-    /// Dropped last, so that the thread holds no reference to the daemon while it sleeps as a spare.
+    /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
     _turn: Turn,
 }
 
@@ -81,7 +80,7 @@ impl Arrival {
         Self { effect, ..self }
     }
 
-    /// Makes the request fail if its handle became stale when the mount rejoined the cluster.
+    /// Records a `refusal` if `handle` became stale when the mount rejoined the cluster. The request then fails.
     pub(super) fn through(self, handle: FileHandle) -> Self {
         let refusal = self.check(handle).err();
         Self { refusal, ..self }
@@ -97,7 +96,8 @@ impl Arrival {
         Pending::new(daemon, self.caller, self.number, self.effect, reply)
     }
 
-    /// Returns the function that answers a request. Also notes that its thread has finished with its previous answer.
+    /// Returns the function that answers the request. Also tells the name cache (`kernel_names`) that the calling
+    /// program's thread has sent a new request, which proves that the kernel has applied that thread's last answer.
     pub(super) fn accept<T>(&self, reply: impl Answer<T>) -> Reply<T> {
         let Some(asker) = self.caller.asker() else {
             return self.accept_async(reply);
@@ -110,7 +110,7 @@ impl Arrival {
         })
     }
 
-    /// Works like [`Self::accept`] if the thread may not be waiting, so the request says nothing about its progress.
+    /// Works like [`Self::accept`] for write-backs and asynchronous I/O, which prove nothing about a program's thread.
     pub(super) fn accept_async<T>(&self, reply: impl Answer<T>) -> Reply<T> {
         let pending = self.pending(reply);
         Box::new(move |result| pending.answer(result))
@@ -124,9 +124,10 @@ impl Arrival {
         }
     }
 
-    /// Serves an own call's GETATTR, or its SETATTR if `has_lock`: the kernel holds the inode lock for a SETATTR. A
-    /// request that is to correct the size goes to `sizes.rs`. Any other SETATTR only waited for that lock, and is
-    /// refused. Returns `reply` if the request has to be served like that of a program.
+    /// Serves an own call's GETATTR, or its SETATTR if `has_lock` (the kernel holds the inode lock for a SETATTR). If
+    /// the errand is to correct the kernel's file size, `sizes.rs` gets the request. Any other SETATTR is refused: it
+    /// was made only to wait for the inode lock. Any other GETATTR gets the last known attributes. Returns `reply` if
+    /// the request must be served normally: it is a program's, or an `Errand::LookUp` needs it.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
         let (daemon, number) = (&self.daemon, self.number);
         let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
@@ -166,6 +167,7 @@ impl Arrival {
         self.queue(reply, |call, reply| call.spawn(|call| work(call, reply)));
     }
 
+    /// Works like [`Self::begin`], and answers with the result of `work`.
     pub(super) fn serve<T: 'static>(
         self,
         reply: impl Answer<T>,
@@ -204,7 +206,6 @@ impl Arrival {
         });
     }
 
-    /// Passes a request about file locks on, once it is admitted.
     pub(super) fn lock_with<T: 'static>(
         &self,
         reply: Reply<T>,
@@ -217,7 +218,7 @@ impl Arrival {
         (self.daemon).admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
     }
 
-    /// Works like [`Self::lock_with`] for a lock or unlock. A lock's answer waits until the kernel has the file's size.
+    /// Submits a lock or unlock once it is admitted. A lock's answer waits until the kernel has the file's size.
     pub(super) fn set_lock(
         self,
         lock: LockRequest,
@@ -232,7 +233,6 @@ impl Arrival {
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));
     }
 
-    /// Builds a non-blocking request for the whole file, which the caller then adjusts.
     pub(super) const fn lock(
         &self,
         handle: FileHandle,
