@@ -1,9 +1,11 @@
 //! Tracks which certificate owns each session, to enforce the limit on sessions per certificate.
 //!
-//! The lock servers' replicated state has only a digest of a session's secret nonce and its certificate's name, and its
-//! format must stay readable for older servers. So each server records the owners of the joins and keepalives that it
-//! sees succeed, and asks the other servers about the rest. A live session presents its certificate to some server once
-//! per lease, so a leader waits at most that long for an unknown owner.
+//! The replicated state does not name the owner: it stores only one digest of the session's secret nonce and the
+//! certificate's name. A field cannot be added, because older servers must still read that state. So each server notes
+//! the owner whenever it sees a join or keepalive succeed, and asks the other servers about the remaining sessions.
+//!
+//! If unknown owners decide whether a join is within the limit, the leader waits to learn them. That takes one lease at
+//! most, because a live session presents its certificate to some server once per lease.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -63,7 +65,8 @@ impl Owners {
     }
 
     /// Reserves a place for a join, unless its owner has `max` sessions. Dead sessions count until they are purged. A
-    /// reservation lasts for `patience_us`, and a session with an unknown owner may count as this owner's for as long.
+    /// reservation lasts for `patience_us`. A session with an unknown owner might be this owner's, so it can make the
+    /// answer `InDoubt`, but only for `patience_us` after it was first seen.
     pub(crate) fn reserve(
         &mut self,
         (nonce, owner, max): (u128, &str, usize),

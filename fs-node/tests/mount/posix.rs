@@ -10,14 +10,16 @@ use glockwork_testing::needs::has_installed;
 
 use crate::stage::{Stage, run};
 
-/// The suite's settings, with users of every Debian. The nap, in seconds, separates changes whose times must differ.
+/// The suite's settings. It needs two unprivileged users, and gets two that exist on every Debian system. It sleeps for
+/// `naptime` seconds between changes whose timestamps must differ.
 const SETTINGS: &str = r#"
 features = { posix_fallocate = {}, rename_ctime = {}, utime_now = {}, utimensat = {} }
 dummy_auth.entries = [["daemon", "daemon"], ["bin", "bin"]]
 settings.naptime = 0.02
 "#;
 
-/// Makes a `mount` that leaves a remount to the kernel instead of FUSE's mount program.
+/// Writes a wrapper script for the suite's calls of `mount`. It adds `-i`, so that a remount goes straight to the
+/// kernel and not to FUSE's mount helper.
 const MOUNT: &str =
     r#"printf '#!/bin/sh\nexec %s -i "$@"' $(command -v mount) >mount; chmod +x mount"#;
 

@@ -59,7 +59,9 @@ pub struct Incoming<S: Connected> {
     wrap: Box<dyn Fn(TcpStream) -> S + Send>,
     /// Takes the connections that open a plain link. Without it, they fail as bad HTTP/2.
     links: Option<Links<S::ConnectInfo>>,
+    /// A task for each connection that is still in its handshake or preface.
     opening: JoinSet<Option<Accepted<S::ConnectInfo>>>,
+    /// `openings` throttles new connections, and `reads` the reads of clients, so that other servers can overtake them.
     openings: Turns,
     reads: Turns,
 }
@@ -95,6 +97,7 @@ impl<S: Connected> Incoming<S> {
 }
 
 impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
+    /// Spawns the task that opens a new connection. It yields the connection, unless that fails or is a plain link.
     fn begin(&mut self, arrival: Arrival) {
         let Arrival {
             socket,
@@ -107,7 +110,7 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
         let (openings, reads) = (self.openings.clone(), self.reads.clone());
         let links = self.links.clone();
         self.opening.spawn(async move {
-            // A handshake is expensive, and happens before the caller shows whether it is a server.
+            // Throttle all TLS handshakes: they are expensive, and it is not yet known which callers are servers.
             if tls.is_some() {
                 openings.wait().await;
             }
@@ -218,6 +221,8 @@ async fn open<S: Connected + Io>(
             Ok(bytes) => read.extend(&more[..bytes]),
         }
     }
+    // The caller was over its connection limit, and has only a temporary permit. It may stay if there is room by now,
+    // or if it is another lock server, for which descriptors are reserved.
     if permit.share == Share::Unknown {
         let party = permit.party;
         let freed = port.permit(party).filter(|one| one.share != Share::Unknown);

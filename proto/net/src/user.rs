@@ -1,7 +1,7 @@
 //! Finds the local user at the other end of a TCP connection.
 //!
-//! The kernel reports a socket that no process has open any more as root's, with inode 0. So a caller who sends and
-//! closes must count as unknown.
+//! Once no process has a socket open, the kernel reports it as root's, with inode 0. Any user could pass for root by
+//! sending a request and closing at once, so the user of such a socket counts as unknown.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -33,13 +33,14 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns the owner. If the kernel finds no connection, it answers with a listener at the same port.
+    /// Returns the socket's user, unless the socket is closed or is a listener. If the kernel does not find the
+    /// requested connection, it answers with a listener at the same port, which says nothing about the caller.
     fn user(self) -> Option<u32> {
         (self.inode != 0 && self.state != TCP_LISTEN).then_some(self.user)
     }
 }
 
-/// Returns whether a connection is on loopback. A caller can choose another of the machine's addresses for its end.
+/// Returns whether either end has a loopback address. A local caller can bind its end to any address of the machine.
 #[must_use]
 pub fn is_on_loopback(local: SocketAddr, remote: SocketAddr) -> bool {
     [local, remote]
@@ -77,6 +78,7 @@ pub(crate) fn can_find_quickly(listener: SocketAddr) -> bool {
     ask(listener, nobody).is_some()
 }
 
+/// Asks the kernel over netlink about the socket that is bound to `own` and connected to `peer`.
 fn ask(own: SocketAddr, peer: SocketAddr) -> Option<Entry> {
     let (family, interface) = match own {
         SocketAddr::V6(own) if own.ip().to_ipv4_mapped().is_none() => {

@@ -75,7 +75,7 @@ fn asked(outputs: &[Action<ReplyTo>], is_it: impl Fn(&Call) -> bool) -> CallId {
     calls.next().expect("a call")
 }
 
-/// Builds a frame of a closed stream. The driver reads it, and the machine ignores it.
+/// Builds a frame from a stream that is not open. The driver reads its messages, and the machine ignores them.
 fn frame(messages: usize) -> StreamEvent {
     let message = FromServer::Event {
         sequence: 1,
@@ -200,6 +200,8 @@ async fn a_stream_or_call_that_panics_ends_the_session() {
     assert!(session.shared.lost_error().why.contains("panicked"));
 }
 
+/// A busy session delays a quiet unlock, whose reply no caller awaits, so that it can share a later frame to its
+/// server. The session is busy from the second round on, because urgent messages then come in quick succession.
 #[tokio::test]
 async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
     let (mut driver, _, _session) = driver();

@@ -105,11 +105,12 @@ impl LockTable {
         key
     }
 
-    /// Sets the token for the next grant. `shared` is the token of the PR or CW holders, if any. No holder has a
+    /// Restores a resource's current token. `shared` is the token of the PR or CW holders, if any. No holder has a
     /// token above `top`.
     ///
-    /// Earlier grants are unknown. A grant can share the token of PR or CW holders, which is above that of every
-    /// grant that excludes them. Any other grant needs a new token.
+    /// A grant may reuse the current token only if no conflicting mode was granted under it, but the claims do not list
+    /// past grants. PR or CW holders got their token after every grant that excludes them, so it stays reusable.
+    /// Without such holders, the token is recorded as granted in EX, so that a grant in any mode but NL gets a new one.
     pub(crate) fn restore_token(&mut self, place: ResourceKey, shared: Option<Token>, top: Token) {
         let held = self.resources[place].held;
         let mut modes = ModeSet::default();
@@ -130,8 +131,9 @@ impl LockTable {
 
     /// Gives a lock `token` or a new one, and answers its pending down-conversion, if any.
     ///
-    /// `answer` has the sequence number of the value that the conversion stored. The resource's value may have
-    /// changed since, unless the lock still excludes writers.
+    /// `answer` has that conversion's id, and the sequence number of the value that it stored. If the lock still
+    /// excludes writers, the reply has the resource's sequence number. Otherwise another lock may have stored a value
+    /// since, so the reply has the number from `answer`.
     pub(crate) fn regrant(
         &mut self,
         key: LockKey,

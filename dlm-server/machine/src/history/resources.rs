@@ -11,7 +11,8 @@ use super::Entry;
 use super::entry::Kept;
 use crate::limits::{EVENTS_PER_RESOURCE_MAX, RESOURCES_REMEMBERED_MAX};
 
-/// The base is the part of a lockspace's id that stays the same if it is reopened, so its resources keep their history.
+/// Identifies a resource. A `LockspaceBase` is the part of a lockspace's id that stays the same if the lockspace is
+/// reopened, so its resources keep their history.
 type Key = (LockspaceBase, ResourceName);
 
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ pub(super) struct Resources {
     forgotten: u64,
 }
 
-/// An element of the list from the most to the least recently used.
+/// One resource's last events. `newer` and `older` link it into the LRU list, as indexes into `Resources::all`.
 #[derive(Debug)]
 struct Resource {
     key: Key,
@@ -35,6 +36,7 @@ struct Resource {
     older: Option<usize>,
 }
 
+/// The history of one resource, as a query returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OfResource {
     /// Its events, the oldest first.
@@ -43,10 +45,10 @@ pub struct OfResource {
     pub dropped: u64,
 }
 
+/// How many resources the cache holds, and how many it has evicted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
     pub resources: usize,
-    /// How many resources were dropped.
     pub forgotten: u64,
 }
 

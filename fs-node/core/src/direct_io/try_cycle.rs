@@ -2,15 +2,16 @@
 //! needs the lock of each file from which its buffer is mapped. It only tries a lock that sorts below the target. If
 //! that fails, it *cycles*: it drops the target, waits for the other lock, releases that at once, and retries.
 //!
-//! It differs from bcachefs in three ways. Locks are ordered by key, not by address. A pin needs a lock, so a
-//! mapping stays locked while its pages are pinned, and pinned pages are submitted before any wait. Cycles without
-//! progress are limited.
+//! It differs from bcachefs in three ways. Locks are ordered by volume and inode number, not by address. A buffer page
+//! may be pinned only while its file's lock is held, so the I/O submits its pinned pages to the device before it waits
+//! for another lock. The number of cycles without progress is limited.
 
 use alloc::vec::Vec;
 
 use super::action::{Action, Trial, Why};
 use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
 
+/// Handles the buffer's next page: pins it if its file's lock is held strongly enough, and tries that lock if not held.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     match set.held.get(&page.mapping).copied() {
@@ -30,6 +31,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
+/// Handles a failed try: submits the pinned pages, then waits if the lock sorts above the target, and otherwise cycles.
 pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec<Action>) {
     let next = match trial {
         Trial::Local => Next::Wait,

@@ -13,13 +13,13 @@ use rustix::mount::UnmountFlags;
 pub(crate) struct Entry {
     /// The mount point, with the table's escapes.
     directory: Vec<u8>,
-    /// The device number and the source, if the mount is of our type. Bind mounts share them. The number alone is
-    /// reused at once.
+    /// The device number and the source, if this is a Glockwork mount. Its bind mounts have the same identity. The
+    /// number alone would not do, because the kernel gives it to another mount right after an unmount.
     pub(crate) identity: Option<String>,
     has_dirsync: bool,
 }
 
-/// Reads the mount table of a directory in /proc. A process that has ended has none.
+/// Reads a process's mount table. `process` is its directory in /proc. The table is empty if the process has ended.
 pub(crate) fn table(process: &Path) -> Vec<Entry> {
     let table = fs::read(process.join("mountinfo")).unwrap_or_default();
     let entries = table.split(|&byte| byte == b'\n').filter_map(|line| {
@@ -39,7 +39,7 @@ pub(crate) fn table(process: &Path) -> Vec<Entry> {
     entries.collect()
 }
 
-/// Returns the identity of the topmost mount on a resolved directory, if it is of our type.
+/// Returns the identity of the topmost mount on a directory, if it is Glockwork's. The path must come from `resolve`.
 pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
     topmost(directory)?.identity
 }

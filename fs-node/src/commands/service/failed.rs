@@ -39,8 +39,9 @@ struct Failed<'a> {
     why: &'a str,
 }
 
-/// Keeps the failed mount until `ending`, or rejoins and returns the new node. If it stops the old node, it sets `old`
-/// to `None`.
+/// Keeps the failed mount in place, and rejoins if that is allowed. Returns the new node, or `None` once `ending`
+/// completes, as on a stop signal or an unmount. `why` is the cause of the failure. Before a rejoin, this takes the
+/// failed node out of `old` and stops it.
 pub(super) async fn stay(
     config: &ServiceConfig,
     address: Option<&str>,
@@ -77,6 +78,7 @@ pub(super) async fn stay(
 }
 
 impl Failed<'_> {
+    /// Shows the mount's state to the operator. `until` completes the sentence "it answers EIO until ...".
     fn show(&self, until: &str) {
         let mount = self.config.mount.as_ref();
         let at = mount.map(|mount| mount.directory.display().to_string());
@@ -85,6 +87,7 @@ impl Failed<'_> {
         show_state(mount, Some(&line));
     }
 
+    /// Gives up on rejoining: asks the operator to mount again, and never returns.
     async fn stay_out<T>(&self) -> T {
         self.show("you unmount it and mount it again");
         pending().await
@@ -147,7 +150,7 @@ impl Failed<'_> {
         }
     }
 
-    /// Returns `None` if `ending` comes first.
+    /// Starts one new node and hands the mount over to it. Returns `None` if `ending` completes first.
     async fn try_rejoin(
         &self,
         address: Option<&str>,

@@ -1,6 +1,9 @@
 //! Model-checks one file under the FUSE mounts of two nodes, while node 0 *pauses*: its lease runs out, and it waits
 //! until its session resumes or is declared dead. It must drop its kernel's pages (a *sweep*), and lose no data if it
 //! resumes. A *scene* is the programs to check, and a *sabotage* a deliberate bug. Offsets count *cells* (half pages).
+//!
+//! A node has a *loan* while it keeps the file's cluster lock for its kernel's cached pages. In a scene, `outages` is
+//! the number of pauses. The field `pauses` is unrelated: it turns on delays, such as a loan's minimum duration.
 
 use glock_core::State::Df;
 use glockwork_model::mount::Op::{
@@ -24,10 +27,12 @@ fn after(ops: &[Op], scene: Scene) -> Scene {
     with(scene, |it| it.before.push((0, ops.to_vec())))
 }
 
+/// Lets the search kill one waiting program during a pause.
 fn killing(scene: Scene) -> Scene {
     with(scene, |it| it.kills = 1)
 }
 
+/// Both nodes increment the same cell.
 fn counter() -> Scene {
     paused(2, &[&[Add(0)]], &[Add(0)])
 }

@@ -1,8 +1,9 @@
-//! Checks *pauses* in a simulated run, in which a session has outlived its lease and waits for a new one. Before its
-//! time limit, it may end only if the cluster declares it dead. Also rewrites pauses for the other checkers.
+//! Checks the *pauses* in a simulated run. A session pauses if its lease runs out: it waits for a new lease, up to a
+//! time limit. Before that limit, the session may end only if the cluster has declared it dead.
 //!
-//! A session that resumes has relied on its locks throughout its pause, so none may have been lost or given away. One
-//! that never resumes has relied on none since its lease ended.
+//! The other checkers must know whether a paused session still counts as a holder. If it resumes, it has relied on its
+//! locks throughout, so none may have been lost or given away. If it never resumes, it has relied on none since the
+//! pause began, so `with_losses` rewrites that pause as the loss of the session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::{Fact, History, Violation};
 
 const PROPERTY: &str = "pauses";
 
-/// Returns the history with the loss of the session at the start of each pause that never ends.
+/// Copies the history, with `Lost` in place of each `Paused` from which the session never resumes.
 #[must_use]
 pub fn with_losses(history: &History) -> History {
     let mut open = BTreeMap::new();

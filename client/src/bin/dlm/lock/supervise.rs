@@ -25,8 +25,8 @@ use crate::watchdog::{self, terminal, watch};
 pub(super) const VALUE: &str = "GLOCKWORK_VALUE";
 pub(super) const VALUE_VALID: &str = "GLOCKWORK_VALUE_VALID";
 
-/// How many heartbeats in a row the watchdog may leave unanswered: three seconds' worth. They are counted and not
-/// timed, so that a stop of this process is not blamed on the watchdog.
+/// How many heartbeats in a row the watchdog may leave unanswered: three seconds' worth. A timeout would also expire
+/// while this process is suspended, and the watchdog would wrongly count as hung.
 const UNANSWERED_MAX: u32 = 20;
 
 pub(super) enum CommandOutcome {
@@ -48,6 +48,7 @@ pub(super) struct Supervised<'a> {
     watchdog: Child,
     /// This process adopts the command's processes if the watchdog dies.
     descendants: Descendants,
+    /// The link to the user who started `dlm lock`, from which signals for the command arrive.
     caller: &'a mut Caller,
     /// The command's process group.
     group: Option<Pid>,
@@ -58,6 +59,7 @@ pub(super) struct Supervised<'a> {
     finished: bool,
     /// This process has killed the command, without the watchdog's knowledge.
     killed: bool,
+    /// This flag and the next three record the causes of the `CommandOutcome` variants with the same names.
     lost: bool,
     silent: bool,
     not_renewed: bool,
@@ -155,11 +157,13 @@ impl<'a> Supervised<'a> {
         self.abandoned().await
     }
 
+    /// Sends the watchdog a heartbeat. Also kills the command if the lock is lost and the lease has run out.
     fn beat(&mut self, client: &Client) {
         match client.lease() {
             Ok(lease) => self.lease = lease,
             Err(lost) => {
-                // The session may have detected a pause of the virtual machine, which `CLOCK_BOOTTIME` has missed.
+                // The lease is over even if the watchdog's clock, `CLOCK_BOOTTIME`, disagrees: that clock may have
+                // missed a pause of the virtual machine, which the session has detected.
                 if lost.why == Loss::Lease.to_string() {
                     self.lease.ends = Duration::ZERO;
                 }

@@ -1,5 +1,5 @@
-//! Runs one fcntl(2) or flock(2) request of a mount. The requests of one owner in one file take *turns* at changing its
-//! locks. A new request *displaces* a blocked one, which then retries (`owners.rs`).
+//! Runs one fcntl(2) or flock(2) request of a mount. The requests of one owner (process or open file) in one file take
+//! *turns*. A request that waits for a lock is *displaced* by a new one: it gives up its turn and retries later.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,8 +12,8 @@ use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// The limit on server locks for all programs on a mount: an eighth of a session's default limit, which leaves the rest
-/// for the filesystem's own. A whole file takes one, and a reader of an SQLite database about 40.
+/// How many locks a mount's programs may hold at the lock servers: an eighth of a session's default limit, so the rest
+/// remains for the filesystem. Locking a whole file takes one, and the byte ranges of an SQLite reader take about 40.
 const MOUNT_LOCKS_MAX: usize = 1 << 17;
 
 /// How many times `F_GETLK` looks for a range's holder, which may change meanwhile or be unknown in a recovery.
@@ -22,7 +22,7 @@ const GETLK_ATTEMPTS: usize = 3;
 pub(super) struct Table {
     pub(super) node: Node,
     owners: Mutex<Owners>,
-    room: Arc<Semaphore>,
+    room: Arc<Semaphore>, // One permit for each of `MOUNT_LOCKS_MAX`.
 }
 
 impl Table {
@@ -39,7 +39,7 @@ impl Table {
     }
 }
 
-/// A running request. Its owner stays in the table until this is dropped.
+/// A running request. Its owner stays in the `Table`, the mount's record of all lock owners, until this is dropped.
 pub(super) struct Call {
     table: Arc<Table>,
     inode: u64,
@@ -107,7 +107,7 @@ impl Call {
         }
     }
 
-    /// Finds a conflicting lock. A trial request decides whether there is one, since a listing is slow and not atomic.
+    /// Runs `F_GETLK`. It first tries to lock the range, because listing the servers' locks is slow and not atomic.
     pub(super) async fn test(
         self,
         range: Range<u64>,

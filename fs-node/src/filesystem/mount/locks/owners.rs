@@ -1,5 +1,6 @@
 //! Tracks the *owners* of the mount's file locks: processes and open files. The requests of one owner in one file take
-//! *turns* at changing its locks. A new request *displaces* one that is blocked, and that one retries.
+//! *turns* at changing its locks. A request that waits for another owner's lock must not hold up its owner's other
+//! threads. So a new request *displaces* it: the waiting request gives up its turn, and retries afterwards.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -76,7 +77,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Waits for a turn. A displaced request is `patient`, or two waiters would displace each other nonstop.
+    /// Waits for a turn, and displaces its holder: if `patient`, only after `TURN`, so two waiters do not swap nonstop.
     pub(super) async fn take(&self, mut patient: bool) -> MutexGuard<'_, Held> {
         if let Ok(held) = self.held.try_lock() {
             return held;
@@ -109,11 +110,11 @@ struct Entry {
 #[derive(Default)]
 struct File {
     entries: BTreeMap<Who, Entry>,
-    /// Each release in progress has a receiver.
+    /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left.
     releases: watch::Sender<()>,
 }
 
-/// Has an entry only while its owner has a lock or a request.
+/// The owners of each file, by inode number. An owner has an entry only while it has a lock or a running request.
 #[derive(Default)]
 pub(super) struct Owners(HashMap<u64, File>);
 
@@ -126,7 +127,6 @@ impl Owners {
         (Arc::clone(&entry.turns), file.releases.clone())
     }
 
-    /// Notes the process behind a request that has entered.
     pub(super) fn asks(&mut self, inode: u64, who: Who, pid: u32) {
         if let Some(entry) = self.entry(inode, who) {
             entry.asker = pid;
@@ -149,7 +149,7 @@ impl Owners {
         all(true).chain(all(false)).take(most).collect()
     }
 
-    /// Copies the state at the end of a turn.
+    /// Copies an owner's locks into its entry at the end of a turn.
     pub(super) fn note(&mut self, inode: u64, who: Who, held: &Held) {
         if let Some(entry) = self.entry(inode, who) {
             entry.handle = (held.locks() > 0).then_some(held.handle);
