@@ -18,10 +18,14 @@
 //! ```
 //!
 //! Renames are a second problem. A `rename` holds the kernel's lock on the directory while it looks up its two names.
-//! If another node moves the file in between, it finds one inode under both, and reports success without a request. So
-//! the machine records each lookup as a *find*, which is *in doubt* once the node gives up the glock. A sweep needs the
-//! same kernel lock, so its end proves that earlier renames are over, and ends the doubt. If the sweep is stuck, a
-//! lookup gets a *stand-in*: the inode's attributes under another number, which the kernel takes for another file.
+//! If another node moves the file in between, the kernel finds one inode under both names, and reports success without
+//! sending a request. The driver cannot tell which lookups belong to a rename, so the machine records each lookup as a
+//! *find*. Once the node gives up the glock, the file may move, and its find is *in doubt*.
+//!
+//! A lookup that finds such an inode under another name waits for a sweep. The sweep needs the same kernel lock as a
+//! rename, so its end proves that earlier renames are over, and ends the doubt. If the sweep is stuck on that lock, the
+//! lookup may itself belong to the rename that holds the lock, and must not wait. It gets a *stand-in*: the inode's
+//! attributes under another number. The kernel takes that for another file, and so sends the rename request.
 //!
 //! ```text
 //! other node       rename("a", "b")        machine
@@ -55,7 +59,7 @@ use crate::gfs2::disk::Inum;
 /// The maximum number of cached names in a directory. A check looks each of them up.
 pub const NAMES_MAX: usize = 16_384;
 
-/// If a directory has more finds, a sweep clears them.
+/// If a directory has more finds than this, the machine starts a sweep, after which it can forget them.
 const FINDS_MAX: usize = 4096;
 
 /// The maximum number of threads that may not have applied their last answer yet.
@@ -145,6 +149,7 @@ pub enum Output {
 enum Find {
     /// The name's hash.
     Under(u64),
+    /// More than one name, so a doubt applies to a lookup under any name.
     Several,
 }
 
@@ -169,9 +174,10 @@ struct Sweep {
     stale: Vec<(Name, u64)>,
     /// The inodes whose doubts this sweep ends.
     doubted: BTreeSet<u64>,
-    /// The finds that this sweep ends, unless the node gives up the glock meanwhile.
+    /// The finds from before this sweep. Its end discards them, but they become doubts if the glock is lost first.
     finds: BTreeMap<u64, Find>,
-    /// Whether the sweep began after this node's last change here, so that its end proves that change applied.
+    /// Whether the sweep began after this node last removed or renamed a name here. If so, the sweep's end proves that
+    /// the kernel has applied that change, because the changing thread holds the directory's lock until then.
     ends_change: bool,
     is_stuck: bool,
 }
@@ -239,7 +245,8 @@ pub struct KernelNames {
     doubts: BTreeMap<(u64, u64), Find>,
     /// By inode number (a block address), the generation ([`Inum::formal`]) that the kernel last got for it.
     formals: BTreeMap<u64, u64>,
-    /// By inode, a Bloom filter of the places from which this node has renamed it. A false hit only loses caching.
+    /// By inode, a Bloom filter of its former names: the places from which this node has renamed it. A lookup that
+    /// finds the inode in such a place gets no lifetime (see the table of rules). A false hit only loses caching.
     left: BTreeMap<u64, u64>,
     /// By thread, the last answer, if the thread may not have applied it yet.
     unapplied: BTreeMap<u32, Unapplied>,

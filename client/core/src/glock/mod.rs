@@ -1,4 +1,4 @@
-//! One glock: a cluster lock that the node caches and grants to its own holders.
+//! One glock: a cluster lock that the node caches and grants to its own *holders*, the local tasks that use it.
 //!
 //! [`Glock::step`] takes an [`Input`] and emits [`Output`]s. The rules are gfs2's (`fs/gfs2/glock.c`, `lock_dlm.c`),
 //! with these differences:
@@ -6,24 +6,25 @@
 //! - The minimum hold time protects only page faults ([`demote`]): it delays a demotion so that a faulting thread can
 //!   use its page. gfs2 delays the demotion of every inode glock with queued holders. The deadline is fixed when the
 //!   callback arrives, and releases do not extend it.
-//! - If serving a fault takes longer than the hold time, its thread gets a new hold time. A *demand* (a request to
-//!   demote) that is due still blocks new grants meanwhile.
-//! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`), and longer if they
-//!   stay in use.
-//! - A glock can linger between the operations of a series ([`Glock::linger`]), for a bounded time.
-//! - A holder that yields ([`Release::Yield`]) ends these delays.
-//! - A demotion never waits at the master: between SH and DF it is a try that falls back to UN (`plan.rs`).
-//! - A try waits for hooks and immediate replies, but never for another task. So it also fails while a due demotion
-//!   waits for holders.
+//! - A *demand* is a request to demote, and it is *due* once its delay is over. If serving a fault takes longer than
+//!   the hold time, the faulting thread gets a new hold time. A due demand still blocks new grants meanwhile.
+//! - If an operation needs several glocks at once, their demotions are delayed for a time (`Input::Keep`), and longer
+//!   if they stay in use. Otherwise nodes would take single glocks from each other after every operation.
+//! - If the caller expects another operation to follow, it can delay a demotion briefly ([`Glock::linger`]).
+//! - A holder that backs off to avoid a deadlock ([`Release::Yield`]) ends these delays.
+//! - A demotion never waits at the lock manager. If one between SH and DF cannot be granted at once, the glock goes to
+//!   UN instead (`plan.rs`).
+//! - A trylock waits for the *hooks* that sync, invalidate or read the cached data, and for the lock manager's
+//!   immediate replies, but never for another task. So it also fails while a due demotion waits for holders.
 //! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
 //! - The sync hook runs only on leaving EX. gfs2 always calls it, and finds nothing dirty in other states.
 //! - Other nodes' conversions cannot starve a node's first request (`newcomer.rs`).
 //! - A glock can be lent to a cache outside the process, which suspends the fairness below until the loan is returned
 //!   (`loan.rs`).
 //!
-//! Fairness: a due demand precedes every local waiter. So only the holders at the time it becomes due, and the waiters
-//! whose reply is pending, can use the glock before the demotion. A delayed demand has a fixed deadline (`Due`). Local
-//! holders are served in arrival order.
+//! Fairness: a due demand precedes every local waiter. Only two groups can still use the glock before the demotion:
+//! the holders that were already granted, and the waiters for which a request to the lock manager is already under way.
+//! A delayed demand has a fixed deadline (`Due`). Local holders are served in arrival order.
 //!
 //! This file and those of the state machine's parts import each other: [`Glock`] stores each part's state, such as its
 //! demand or its transition, and each part's file holds that type together with the methods of `Glock` that change it.

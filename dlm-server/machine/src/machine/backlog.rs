@@ -5,12 +5,12 @@
 //! long step, such as releasing a million locks, would let the lease expire. Each step therefore has a budget. **Work
 //! waits in its master's run queue, first in, first out, while the lease does not hold or the budget is used up.**
 //!
-//! A master does a large job in pieces over several steps, and is *busy* meanwhile. Work also waits if the rest of that
-//! job could change its answer, so no client sees a session of whose locks only some are released. Masters with waiting
-//! work get their turn first.
+//! A master does a large job, such as releasing all locks of a session, in pieces over several steps, and is *busy*
+//! meanwhile. Clients must not see such a job half done. So new work also waits if the rest of the job could change its
+//! result. Masters with waiting work get their turn first.
 //!
 //! Session events, such as a death, concern every master. They are stored once, and each master counts how many it has
-//! taken.
+//! handled (*taken*).
 
 use std::collections::VecDeque;
 
@@ -47,10 +47,10 @@ pub(super) struct Backlog {
     until: u64,
 }
 
-/// Work that only waits for the lease or for its turn.
+/// One master's queue of work that waits for the lease, for the budget, or for an unfinished job.
 #[derive(Debug)]
 pub(super) struct RunQueue {
-    /// How many session events the master has taken. Those from before it began count as taken.
+    /// How many session events the master has handled. Events from before its creation count as handled.
     events_taken: usize,
     /// The queued work, each item with the number of session events that came before it.
     pub(super) works: VecDeque<(usize, Work)>,
@@ -61,7 +61,7 @@ impl Backlog {
         self.until = self.done + STEP_WORK;
     }
 
-    /// Charges a master's step to the budget. `touched` is its table's count before the step.
+    /// Charges a master's step to the budget. `touched` is how many locks and resources its table had touched before.
     pub(super) fn charge(&mut self, master: &SlotMaster, touched: u64, out: &MasterOutputs) {
         let outputs = out.table.events.len() + out.slot.len();
         self.done += 1 + master.table().touched() - touched + outputs as u64;

@@ -1,8 +1,9 @@
 //! Adds servers to the cluster of lock servers, and removes them. The Raft leader does this in steps.
 //!
 //! Two lists define the cluster: Raft's members, which decide what is committed, and the replicated state's servers,
-//! which have addresses and slots (shards of the resources). A call changes one list and leaves no other record. The
-//! next step follows from both lists, so any leader can continue the work of a lost one.
+//! which have addresses and slots (shards of the resources). An operator's call changes one list and leaves no other
+//! record. The next step follows from both lists, so any leader can continue the work of a lost one. A server's
+//! *announcement* is the message by which its process tells the leader that it has started, and at which address.
 //!
 //! | role in Raft's members | role in the state | next step |
 //! |---|---|---|
@@ -13,12 +14,12 @@
 //! | either | [`Role::Leaving`] | it hands over the lead and its slots, if it has them; then the leader removes it |
 //! | none | any | the leader drops it from the state |
 //!
-//! A server becomes a member first, because the state drops non-members.
+//! A new server must join Raft's members before the state, or the last row would drop it from the state again.
 //!
-//! **No removal takes the majority away.** If too few of the remaining voters run, the removal waits until a
-//! server returns or is added. It is not refused: the call is answered once the server is marked as leaving, and
-//! a server that runs then may be lost a moment later. A removal also waits if no other server can take the
-//! slots.
+//! **A removal must leave a running majority.** Checking that when the call arrives would not be enough, because a
+//! voter may fail a moment later. So the call is not refused: it succeeds once the server is marked as leaving. The
+//! leader checks just before the removal itself. If too few of the remaining voters run, it waits until a server
+//! returns or is added. A removal also waits if no other server can take the slots.
 
 use dlm_core::ServerId;
 use dlm_core::call::CallAnswer;
@@ -30,8 +31,8 @@ use super::message::{Notice, Output};
 use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
 use crate::replica::{Context, Dropped, Event};
 
-/// The leader logs a server's announcement, and gives it a vote, once it lacks at most this many entries. It can catch
-/// up on so few without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
+/// The most log entries that a server may lack when the leader logs its announcement or gives it a vote. A server can
+/// catch up on so few without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
 pub(super) const LAG_MAX: u64 = 8;
 
 /// A caller's request that waits for a change of Raft's members.
@@ -127,7 +128,7 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
         known.is_some_and(|known| known.role == Role::Leaving)
     }
 
-    /// Returns whether a server masters nothing, and no table is on its way from it.
+    /// Returns whether a server has no slots, and is not still handing a slot's lock table over to another server.
     fn is_empty(&self, server: ServerId) -> bool {
         self.state.slots().all(|(_, slot)| {
             let comes_from = match slot.origin {

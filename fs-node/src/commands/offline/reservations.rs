@@ -20,7 +20,8 @@ use super::cluster::{about, warn};
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     let setting = if is_set(path)? { "on" } else { "off" };
     writeln!(out, "setting      {setting}")?;
-    // The user may be about to run `fsck.gfs2`, and then an earlier version of fs-node.
+    // The volume stores the setting in several places, because `fsck.gfs2` erases the only one that earlier versions of
+    // fs-node read. Restore any missing one now, since the user may run either program next.
     if let Err(error) = repair_in_passing(path) {
         let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because it cannot be \
                    stored again";
@@ -72,7 +73,7 @@ pub(super) fn try_on(path: &Path) -> io::Result<()> {
     let taken = reservations::take(&paths, own).and_then(|()| reservations::try_fence(&paths, own));
     let taken = taken.map_err(to_error).and_then(|()| check_lasting(&paths));
     if taken.as_ref().is_err_and(is_unsupported) && !was_on {
-        // Otherwise a key would keep the other machines from a volume that does not use keys.
+        // The setting stays off, so other machines will register no keys. Remove ours, or it would block their writes.
         reservations::unregister(&paths, own);
     }
     taken?;
@@ -84,7 +85,7 @@ pub(super) fn turn_off(path: &Path) -> io::Result<()> {
     let _usage = Usage::begin(path, Use::Write)?;
     check_volume(path)?;
     if !is_set(path)? {
-        // Any keys are another program's.
+        // The volume does not use reservations, so any keys on the disk belong to another program.
         return Ok(());
     }
     unless_unsupported(drop_keys(path))?;
@@ -104,7 +105,7 @@ pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let _usage = Usage::begin(path, Use::Write)?;
-    // A copy in a file has the setting too.
+    // An image file that was copied from a reserved disk has the setting too, but cannot be reserved.
     unless_unsupported(take(path))?;
     repair(path, &DeviceFile::open(path).map_err(io::Error::other)?)
 }
@@ -128,7 +129,8 @@ fn check_lasting(paths: &Paths) -> io::Result<()> {
     lasts.ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, why))
 }
 
-/// Asks the volume itself, even with `--no-cluster-check`: the keys of nodes with heartbeats on this disk must stay.
+/// Fails if a node is still writing heartbeats to the volume, because removing that node's key would fence it. This
+/// check also runs with `--no-cluster-check`, which only ignores what the lock servers say.
 fn refuse_if_mounted(path: &Path) -> io::Result<()> {
     live_owner(path)?.map_or(Ok(()), |owner| {
         let why = format!("{owner} has it mounted; unmount it there first");

@@ -1,14 +1,14 @@
 //! Keeps other nodes from appending in the middle of a *record*, the data of one write(2) on the FUSE mount.
 //!
-//! The kernel picks an append's offset from its own size, copies the record into its cache there, and sends it in
-//! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
-//! `fcntl` sets later goes through the cache. The daemon then holds the file's *loan*, which keeps the file's cluster
-//! lock on this node, until the last part has arrived.
+//! For a cached append, the kernel takes the offset from its cached file size, copies the record into its cache there,
+//! and sends it in parts. Another node could append in between. To avoid that, a handle that is opened with `O_APPEND`
+//! bypasses the cache, even for reads. But if `fcntl` sets `O_APPEND` later, the writes still use the cache. The daemon
+//! then holds the file's *loan*, which keeps the file's cluster lock on this node, until the last part has arrived.
 //!
 //! No request marks the last part, but the writer holds the kernel's inode lock until then. So the daemon queues for
-//! that lock, with a system call on its own mount. If that takes long, the writer may be waiting for a file that
-//! another node holds for the same reason. The daemon then releases the loan, and refuses a further part that would
-//! follow another node's record. The program sees a short write.
+//! that lock, with a system call on its own mount. A long wait may be a deadlock: the writer may need a file that
+//! another node is holding for a stuck writer of its own. So the daemon then releases the loan. If another node appends
+//! before the next part arrives, the daemon refuses that part, and the program sees a short write.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(super) struct Overdue {
 }
 
 impl Overdue {
-    /// Returns whether a write may be the next part, and would be separated from the last one in a file of this size.
+    /// Returns whether `write` may be the record's next part, although the file no longer ends with the previous part.
     pub(super) fn is_torn_by(&self, write: &Write, size: u64) -> bool {
         let is_part = write.cached && write.offset == self.ends.0 && !self.queued.has_arrived();
         is_part && size != self.ends.1

@@ -1,8 +1,8 @@
 //! Serves the FUSE requests that create, open, sync, resize, seek in and close files.
 //!
-//! Each handle has a *pin*, which keeps all nodes from freeing its inode. An open waits until the kernel has the right
-//! size (`sizes.rs`). An open for writing also waits for a *loan* in EX, which keeps the file's glock (cluster lock) on
-//! this node while the kernel may cache pages (`pages.rs`).
+//! Each handle has a *pin*, which keeps all nodes from freeing its inode. An open waits until the kernel's cached
+//! file size is up to date (`sizes.rs`). An open for writing also waits for a *loan* in EX, which keeps the file's
+//! glock (cluster lock) on this node while the kernel may cache pages. A *job* is a request queued in `pages.rs`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -53,7 +53,8 @@ impl Call {
         });
     }
 
-    /// Tries for the glock in EX if the access time is due, so that the first read does not wait a round trip for that.
+    /// Starts a trylock of the glock in EX if the first read will have to update the access time. That saves the read a
+    /// round trip.
     fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
@@ -65,7 +66,7 @@ impl Call {
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
     }
 
-    /// Checks the inode's flags, which the kernel does not know.
+    /// Refuses an open that the inode's immutable or append-only flag forbids. The kernel does not know these flags.
     fn check_open(&self, flags: i32) -> Result<(), Errno> {
         if !can_write(flags) {
             return Ok(());
@@ -115,7 +116,6 @@ impl Call {
         }
     }
 
-    /// Creates a file in this directory and opens it.
     pub(super) fn create(
         &self,
         name: Option<&[u8]>,
@@ -155,8 +155,8 @@ impl Call {
 
     /// Opens the file that another node has made since the kernel's lookup.
     ///
-    /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode alone
-    /// allows the open, the answer is `ESTALE`, which makes the kernel repeat the lookup.
+    /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode bits
+    /// clearly allow the open, the answer is `ESTALE`, which makes the kernel repeat the lookup and check for itself.
     fn open_existing(
         &self,
         name: &[u8],
@@ -177,7 +177,7 @@ impl Call {
             self.daemon.forget(number, 1);
             return reply(Err(Errno(libc::EISDIR)));
         }
-        // The kernel would take this answer's size without a lock, and truncate the cached pages of other handles.
+        // Refuse an open file too: the kernel would set its size from this answer, unlocked, and cut off cached pages.
         let is_unused = matches!(self.with(number), Ok(it) if it.inode.state().handles == 0);
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
         let is_allowed = is_unused && self.look().is_ok_and(may_open);
@@ -290,7 +290,7 @@ impl Call {
         let pin = self.inode.state().pins.last().cloned();
         match pin {
             Some(pin) => self.resize_pinned(pin, operation, reply),
-            // Pinning may wait for a node that is freeing the inode, and no job may wait for that under the loan.
+            // Pin before the job holds the loan, because pinning may wait for a node that is freeing the inode.
             None => self.spawn(|call| match call.new_pin() {
                 Ok(pin) => call.resize_pinned(pin, operation, reply),
                 Err(errno) => reply(Err(errno)),
@@ -322,7 +322,7 @@ impl Call {
         daemon.submit_for(caller, number, job);
     }
 
-    /// Ends a change after which the kernel raises its size to `end`.
+    /// Reports to `sizes.rs` that a resize is over, and that the kernel will raise its cached size to at least `end`.
     fn note_extension(&self, end: u64) {
         let changed = size::Input::Changed {
             thread: self.caller.thread(),
@@ -349,8 +349,8 @@ impl Call {
         }
     }
 
-    /// Has the dirty mapped pages written back, so that they have blocks, and returns whether there could be any. The
-    /// kernel does not do that before a seek, so `cp` would skip them as holes.
+    /// Makes the kernel write back the pages changed through `mmap`, and returns whether there could be any. Until then
+    /// they may have no blocks, so `SEEK_DATA` would report them as holes, and `cp` would skip them.
     fn collect_stores(&self) -> bool {
         let state = self.inode.state();
         let first_read = state.first_read;

@@ -1,8 +1,7 @@
-//! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET.
-//!
-//! On a shared volume they also inform the state machines of `directories.rs` and `moved.rs`, which decide how long the
-//! kernel may cache a name, and whether a lookup gets a *stand-in*: the inode's attributes under a single-use number. A
-//! *pin* keeps all nodes from freeing an inode.
+//! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET. On a shared volume,
+//! `directories.rs` decides how long the kernel may cache a name. If another node has moved an inode, a lookup may get
+//! a *stand-in*: the inode's attributes under a single-use number, which the kernel takes for another inode (`moved.rs`
+//! says why). A *pin* keeps all nodes from freeing an inode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,15 +27,16 @@ pub(super) struct Entry {
     /// `None` if the directory has no such name.
     pub(super) dinode: Option<Dinode>,
     pub(super) name_lifetime: Duration,
-    /// False on a shared volume: an invalidation misses an inode that the kernel has not set up yet.
+    /// False on a shared volume: an invalidation that overtook this answer would find no inode, and would be lost.
     pub(super) may_cache_attributes: bool,
-    /// The kernel has its own number for the root.
+    /// Whether the inode is the root, which FUSE knows by a fixed number instead of its block address.
     pub(super) is_root: bool,
     /// Keeps a new regular file from being freed until it is opened.
     pub(super) pin: Option<Arc<CachedInode>>,
 }
 
 impl Call {
+    /// Serves LOOKUP. Starts over after prefetching for a scan (`walks.rs`), or waiting for a moved inode (`moved.rs`).
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
             (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
@@ -51,7 +51,7 @@ impl Call {
             };
             let number = found.inum.address;
             if name == b".." {
-                // Parents are locked before their children.
+                // Release this directory first, because parents must be locked before their children.
                 drop(holder);
                 return daemon.look_up_number(self.caller, self.owner, number);
             }
@@ -99,8 +99,8 @@ impl Call {
         (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
     }
 
-    /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' attributes:
-    /// the kernel updates the link count only of the inode it looked up, which may be a stand-in or since replaced.
+    /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' cached
+    /// attributes, because the kernel may adjust the link count of the wrong inode: a stand-in, or a replaced one.
     fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.daemon.is_shared {
             (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
@@ -278,8 +278,8 @@ impl Daemon {
         Ok(self.entry(Some(dinode)))
     }
 
-    /// Frees an inode once the kernel forgets it. Until then it may be a working directory or an open pipe, for which
-    /// the kernel sends no request.
+    /// Frees an inode that has lost its last name, but only once the kernel forgets it. Until then it may be in use as
+    /// a working directory or an open pipe, and the kernel does not tell the daemon about such uses.
     fn lost_last_name(&self, inum: Option<Inum>) {
         let Some(inum) = inum else { return };
         let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
@@ -318,7 +318,7 @@ impl Daemon {
             formal: state.formal,
             address: number,
         });
-        // Under the inode's mutex, so that no new lookup of it comes first.
+        // Report this under the inode's mutex, so that a new lookup of the inode cannot be reported first.
         let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
         self.names().step(self.now(), forgotten, &mut outputs);
         self.step_locked(&inode, state, kernel_cache::Input::Evicted);

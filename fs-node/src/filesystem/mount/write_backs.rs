@@ -21,10 +21,9 @@ const FIRST_PROBE: Duration = Duration::from_millis(2);
 
 impl Daemon {
     /// Waits for the write-backs that an invalidation has left running. Before Linux 6.16, a write-back uses a copy of
-    /// its page, so the kernel can drop the page without waiting for it.
-    ///
-    /// A probe that finds a write-back waits for the kernel's lock on the file, whose holder may wait for this
-    /// invalidation. So further probes follow, and the first one that ends is enough.
+    /// its page, so the kernel can drop the page without waiting for it. A probe takes the kernel's lock on the file
+    /// only if it finds a write-back. It can then hang, because the lock's holder may be waiting for this invalidation.
+    /// A later probe that finds no write-back needs no lock, so the daemon starts more probes until one of them ends.
     pub(super) fn await_overtaken(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
         let (address, formal, bytes) = (inode.number, state.formal, state.size.bounds().1);
@@ -55,7 +54,8 @@ impl Daemon {
             // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
-                // The own call failed. A *recall* (invalidation) works without the mount point, but empties the cache.
+                // The own call failed, so invalidate each file's pages (a *recall*), which also writes them back. That
+                // needs no mount point, but empties the cache. It is over when the file's *loan* (`pages.rs`) changes.
                 let recall = |inode: &Arc<Inode>| {
                     let loans = inode.state().loans;
                     self.step(inode, Input::Recalled);
