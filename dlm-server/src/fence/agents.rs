@@ -4,7 +4,11 @@
 //!
 //! An agent reads `name=value` lines from its standard input, and exits with 0 once it has seen the machine off. It
 //! knows machines, not sessions. So it runs only for a session that may write to storage, which is one with a `fenced`
-//! or `replayed` lockspace open.
+//! or `replayed` lockspace open. Other sessions, and those that match no table, are left to the *fence command*: an
+//! optional program of the operator's, which gets the session's number and name.
+//!
+//! A fenced machine may itself run a lock server, so two fences at once could cost the Raft majority. Such fences take
+//! *turns*, and `majority.rs` decides whether each may run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -68,8 +72,8 @@ impl Machine {
             || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
     }
 
-    /// Asks the agent for its metadata, which does not affect the machine. This also detects an unknown option. Such an
-    /// option fails the fence, so each retry would otherwise reboot the machine again.
+    /// Asks the agent for its metadata, which does not affect the machine, and checks the options. An unknown option
+    /// must be found now: it would fail the fence only after the reboot, so each retry would reboot the machine again.
     async fn check(&self, limit: Duration) -> Result<(Metadata, Checked), String> {
         let ended = self.ask("metadata", &self.options, limit).await?;
         let metadata = Metadata::parse(&ended.output.text());
@@ -86,6 +90,7 @@ impl Machine {
         cause(&ended.tail.text(), &self.options)
     }
 
+    /// Runs the agent with this action and these options. Fails if the agent reports an unknown option.
     async fn ask(
         &self,
         action: &str,
@@ -291,8 +296,8 @@ impl Fencer {
         }
         let mut turn = self.take_turn(at, dead.session, servers).await?;
         let (_, checked) = machine.check(self.time_limit).await?;
-        // During the waits, the restarted machine may have attested that the session is gone, or another server may
-        // have taken the lead.
+        // Check again that the fence is still ours to run. During the waits, the machine may have restarted and
+        // reported that its old session has ended, or another server may have become the leader.
         servers.leader_for(dead.session).await?;
         let began = Instant::now();
         tracing::info!(session = dead.session.0, "{}: {machine:?}", machine.action);

@@ -1,4 +1,8 @@
 //! The limit on open files, and how much of it accepted connections may use.
+//!
+//! A flood of connections must not take the descriptors that the process needs itself. So each kind of connection gets
+//! a *share* of the limit. Within a share, each *party* (a user or a host) has a limit of its own. A party that has
+//! reached that limit can still use small spare shares, so that other servers and monitoring can connect.
 
 use std::sync::LazyLock;
 
@@ -56,6 +60,7 @@ pub(crate) enum Share {
 static USED: LazyLock<[Places; 5]> = LazyLock::new(Default::default);
 
 impl Share {
+    /// Returns this share's number of descriptors. Clients get all but a reserve, from which the other shares come.
     fn size(self, limit: u64) -> u64 {
         let reserve = (limit / 4).clamp(64, 2048).min(limit / 8 * 7);
         match self {
@@ -66,6 +71,7 @@ impl Share {
         }
     }
 
+    /// Takes one descriptor of this share for a connection, unless the party has reached its limit.
     pub(crate) fn take(self, party: Party) -> Option<Permit> {
         let file = USED[self as usize].take(party, self.size(limit()))?;
         Some(Permit {

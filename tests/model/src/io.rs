@@ -1,12 +1,15 @@
 //! Direct I/O in the model checker that looks for deadlocks between the cluster locks of files.
 //!
-//! The I/O's file is the *target*. The pages of its buffer may be mapped from other files, whose locks it then needs
-//! too. The real [`LockSet`] decides how to take them, by a policy such as `ordered`. A *lock cycle* releases the locks
-//! and takes them again. A *pass* is one attempt to go through the buffer with one lock set. If it ends early, the I/O
-//! goes on with a bounce buffer or as buffered I/O. The model tracks only the progress in pages, and no data.
+//! The I/O's file is the *target*. The pages of its buffer may be mapped from other files, whose locks the I/O then
+//! needs too. The real [`LockSet`] decides how to take them, by a policy such as `ordered`. To keep the lock order, it
+//! may release the locks and take them again, which is a *lock cycle*. The model tracks progress in pages, and no data.
 //!
-//! A `Turn` builds the model's next state. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug
-//! that the checker must find.
+//! A *pass* is one attempt to *walk* through the buffer, page by page, with one lock set. If the lock set gives up, the
+//! I/O goes on as buffered I/O, or with another pass in which some pages are *bounced*. Such a page is copied through a
+//! temporary buffer before or after the pass, so the pass does not need its lock.
+//!
+//! A `Turn` builds the model's next state. Each task has a stack of steps, so the steps of a later call to `then` run
+//! first. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug that the checker must find.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;

@@ -3,6 +3,10 @@
 //!
 //! A *handle* is one program's open lockspace, and is the owner of its locks. Programs use libdlm, or a `Hold` stream:
 //! a gRPC stream that holds one lock. A *parked* call cannot be decided yet, and is retried later.
+//!
+//! Root and the agent's own user are *trusted*, unless they call from a container. A lockspace or handle of any other
+//! caller counts against limits, and its `account` names the user. A lockspace's `creations` counts libdlm's create
+//! calls that no release has undone. It is 0 if only `Hold` streams use the lockspace.
 
 use dlm_core::cluster::limits::LOCKSPACES_OF_SESSION_MAX;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
@@ -171,6 +175,7 @@ impl Desk {
         self.submit(Awaited::Open(key), request);
     }
 
+    /// Handles the cluster's answer to `start_opening`. Records a refusal for the parked calls that wait for it.
     pub(super) fn opened(&mut self, key: SpaceKey, outcome: session::Outcome) {
         let (Some(asked), now) = (self.opening.remove(&key), self.now) else {
             return;
@@ -216,6 +221,7 @@ impl Desk {
         self.refused.insert(name, (errno, why));
     }
 
+    /// Serves libdlm's create call: joins the lockspace if necessary, counts the creation, and returns a new handle.
     pub(super) fn create(&mut self, call: &Call, caller: &Caller) -> Outcome {
         let name = name_of(call)?;
         if !self.may_manage(caller, &name) {
@@ -289,6 +295,7 @@ impl Desk {
         }
     }
 
+    /// Returns a `Hold` stream's handle and lock to its client, which has reconnected after the agent's restart.
     fn reattach(&mut self, call: &Call) -> Outcome {
         if self.handle_of(call).is_none() || !self.detached.contains_key(&Owner(call.handle)) {
             return Err(Errno::STALE);
@@ -397,6 +404,7 @@ impl Desk {
         }
     }
 
+    /// Serves libdlm's release call: undoes one creation, or all with `ALL`, and leaves the lockspace after the last.
     pub(super) fn release(&mut self, call: &Call, caller: &Caller) -> Outcome {
         let name = name_of(call)?;
         if !self.may_manage(caller, &name) {

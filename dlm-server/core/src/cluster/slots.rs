@@ -12,7 +12,7 @@
 //! 3. Only a served slot moves with its table. If a recovering slot did, a client that has not sent its claims yet
 //!    would see a planned move and never send them.
 //!
-//! Each move increments the epoch, as does losing the master when no server is running.
+//! A slot's *epoch* is a counter that grows with each move, and if the slot loses its master while no server runs.
 
 use alloc::vec::Vec;
 
@@ -77,9 +77,9 @@ impl Slot {
 pub struct Recovery {
     /// The live sessions that must send claims.
     pub awaited: Vec<SessionId>,
-    /// The unpurged dead sessions, with the lockspaces in which they may hold locks. Resources there stay closed until
-    /// the purge. This does not apply to a session that sent this master its claims before it died: it holds the locks
-    /// that it claimed.
+    /// The dead sessions whose locks are not released (*purged*) yet, with the lockspaces in which they may hold locks.
+    /// The master cannot learn which locks those are, so it keeps these lockspaces *closed*: it grants nothing in them
+    /// until the purge. This does not apply to a session that sent this master its claims before it died.
     pub closed: Vec<(SessionId, Vec<LockspaceId>)>,
 }
 
@@ -298,6 +298,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
+    /// Has the slot rebuilt from the clients' claims, at the server `to` or else at its current master.
     pub(super) fn recover_slot(
         &mut self,
         at: LogIndex,
@@ -315,6 +316,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
+    /// Starts a new epoch for a slot that is running out of fencing tokens. The slot keeps its master and its table.
     pub(super) fn slot_epoch_exhausted(
         &mut self,
         at: LogIndex,
@@ -329,6 +331,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
+    /// Records that the process `by` now serves these slots. Ignores those that have another master or epoch by now.
     pub(super) fn serving(
         &mut self,
         by: Incarnation,

@@ -1,10 +1,13 @@
-//! Moves the lock table of a slot (a shard of the resources) from its old master to a new one on another server. The
-//! serialized table is called an *image*, and each move raises the slot's *epoch*.
+//! Moves the lock table of a slot (a shard of the resources) to another server. A *master* is the state machine that
+//! serves one slot on one server, and a `Key` identifies it by its slot and *epoch*. Each move raises the epoch, and so
+//! creates a new master. The serialized table is called an *image*.
 //!
 //! The old master stops, and sends its table piece by piece as the new one asks: asking for a piece acknowledges
 //! those before it. The new master asks again until it gets a reply, since the old one may not have applied the
-//! move yet, or a message may be lost. If it takes too long the leader has the slot recovered from its clients.
-//! With the first piece comes the slot's [`ReplyCache`], so that nothing is applied twice.
+//! move yet, or a message may be lost. If the move takes too long, the leader orders a recovery from the clients.
+//!
+//! After the move, clients resend their unanswered operations, which the old master may have applied already. So the
+//! first piece also carries the slot's [`ReplyCache`] (the *ledger*), from which the new master answers those.
 //!
 //! A slot that gets a new epoch but stays on its server is moved in the same way, from this server to itself.
 //!
@@ -27,6 +30,7 @@ pub(super) struct Arrival {
     /// The piece that is asked for, and when it is asked for again.
     next: u32,
     ask_at: Tick,
+    /// The reply cache that came with the first piece. It is installed once the whole table has arrived.
     handed: Option<HandedLedger>,
 }
 

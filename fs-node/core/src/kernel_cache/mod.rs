@@ -1,12 +1,16 @@
 //! Keeps the kernel's page cache of one file coherent with other nodes, under a FUSE mount.
 //!
-//! This is a pure state machine (the *machine*), and its *driver* is the FUSE daemon. The kernel does not report reads
-//! of cached pages, or *stores* (writes through a mapping). So while pages may be cached, the node keeps the file's
-//! *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX (exclusive). That is the *loan*. If another node
-//! wants the file, a *recall* ends the loan: it invalidates in rounds (*passes*), and *parks* (delays) requests.
+//! This is a pure state machine (the *machine*). Its *driver* is the FUSE daemon, which gets the kernel's requests.
+//! The kernel sends no request if a program reads a cached page, or *stores* into one through a mapping. So while pages
+//! may be cached, the node keeps the file's *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX
+//! (exclusive). Keeping the glock for the kernel's cache is called a *loan*. A *bypass* is direct I/O that needs none.
 //!
-//! A cached page can also miss one of this node's own writes, which is then *suspect*. A *repair* invalidates the page,
-//! and until it ends, a [`Patch`] corrects the page's write-backs. A *bypass* is direct I/O that needs no loan.
+//! If another node wants the file, a *recall* invalidates the cached pages and then ends the loan. Programs may refill
+//! pages meanwhile. So a recall invalidates in rounds, called *passes*, and it *parks* new requests: it delays them.
+//!
+//! A cached page can also lack the bytes of one of this node's own writes. A write to which that may have happened is
+//! *suspect*, and is followed by a *repair*, which invalidates the write's pages. The kernel may write such a page back
+//! before the repair has ended. A [`Patch`] then replaces the stale bytes in that write-back.
 //!
 //! | rule | reason |
 //! |---|---|
@@ -16,15 +20,14 @@
 //! | A recall repeats its pass until no page was filled or written back during one. | A page that is filled after the pass has gone by stays cached. |
 //! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could refill pages during every pass. |
 //! | A parked request that may block an invalidation is served once write-backs have stopped for a while. | The invalidation waits for the request's locked page, so the two would deadlock. If the request were served sooner, a program could dirty pages as fast as a pass writes them back. |
-//! | A write is suspect if its pages were read since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, it has the old bytes, and its write-back undoes the write. |
-//! | An uncached write is suspect if its pages were read since the last uncached write that ended beyond them. | The kernel drops the pages only once before a direct write, which it may send in parts. A page that is read in between has the old bytes, and a store into it would write them back. |
+//! | A write through the cache is suspect if the kernel has read its pages since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, it has the old bytes, and its write-back undoes the write. |
+//! | A direct write is suspect if the kernel has read its pages, unless another direct write has ended beyond those pages since that read. | The kernel drops the pages only once before a direct write, which it may send in parts. A page that is read in between has the old bytes, and a store into it would write them back. |
 //! | A write-back that ends before the end of both its page and the file gets a repair too. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, including another node's append. |
-//! | While the driver holds the loan with a [`Request::keep`], a recall neither begins nor parks a request. | The driver does so to lower the kernel's size. The kernel then zeroes the rest of the last page, but first waits for any read of it. If that read were parked, another node could append there before the zeroing. |
+//! | While the driver holds the loan with a [`Request::keep`], a recall neither begins nor parks a request. | The driver does so to lower the file size that the kernel has cached. The kernel then zeroes the rest of the last page, but first waits for any read of it. If that read were parked, another node could append there before the zeroing. |
 //! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait for its end. | A cached page would keep the old bytes, and its write-back would undo a direct write. |
 //! | After a bypass, a write is suspect if its pages were read since the last write. | When asynchronous I/O ends, the kernel may drop pages into which it has copied another write. |
 //!
-//! A recall, while one program stores into page 0 and another faults on page 1. [`Timing`] has the delays.
-//!
+//! In this example of a recall, one program stores into page 0 and another faults on page 1. [`Timing`] has the delays.
 //! ```text
 //! glock           machine                         kernel
 //! Recalled   ──►  waits out the hold time
@@ -114,7 +117,6 @@ struct Invalidation {
     patches: Vec<Patch>,
     /// For a repair, the deadline for answering its write. `None` once that is answered.
     answer_at: Option<Tick>,
-    /// Whether the pages are dropped, and only write-backs are awaited.
     is_draining: bool,
 }
 
@@ -140,7 +142,6 @@ struct Bypass {
 }
 
 const NEVER: Tick = Tick(u64::MAX);
-/// The maximum that [`KernelCache::back_off`] adds to a delay, in microseconds.
 const BACK_OFF_MAX: u64 = 2_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -149,7 +150,6 @@ pub struct KernelCache {
     loan: State,
     acquiring: Option<State>,
     is_recalled: bool,
-    /// The end of the hold time.
     held_until: Tick,
     /// Until this time, the rest of a split append may follow.
     appending_until: Tick,
@@ -293,7 +293,7 @@ impl KernelCache {
         }
     }
 
-    /// Notes how long pass number `count` of this recall took, and parks requests for twice that long. On a slow host a
+    /// Notes that this recall's pass `count` took `took` µs, and parks requests for twice that long. On a slow host a
     /// pass outlasts [`Timing`], so parked reads would be served and refill pages during every pass.
     pub fn back_off(&mut self, count: u32, took: u64) {
         self.slowness_max = (2 * took).min(BACK_OFF_MAX);

@@ -1,7 +1,8 @@
 //! Fencing by the persistent reservations of a SCSI or NVMe disk.
 //!
-//! Each *path* from a machine to the disk may have a key, and the reservation lets only paths with a key write. The
-//! functions here decide what to ask of a [`Disk`], and believe only what it shows afterwards.
+//! A machine reaches the disk through one or more *paths*, and can register a number, its *key*, on each. While the
+//! disk is reserved, it refuses writes from paths without a key. So one node fences another by removing its key. The
+//! functions here send such requests to a [`Disk`], and judge the result by reading the disk's keys afterwards.
 //!
 //! | actor | action |
 //! |---|---|
@@ -9,7 +10,7 @@
 //! | a later node | [`register`]s, in place of its machine's former keys |
 //! | a survivor | [`remove`]s the dead node's key before it replays that node's journal |
 //! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
-//! | a node whose write is refused | [`mend`]s its paths, or learns that it is fenced |
+//! | a node whose write is refused | registers on its paths that lack the key ([`mend`]), or learns that it is fenced |
 //!
 //! **A node that leaves keeps its key.** The reservation would end with the last key, and a machine that was fenced
 //! while it was paused could then write again.
@@ -31,7 +32,7 @@ const ROUNDS: usize = 3;
 pub struct Key(pub u64);
 
 impl Key {
-    /// Stands for "no key" in a [`Call`]. As a victim it would mean all keys.
+    /// Stands for "no key" in a [`Call`]. As the `victim` of `PreemptAndAbort`, it would remove all other keys.
     pub const NONE: Self = Self(0);
 
     /// Returns a session's key. The tenure's id is random, so other clusters' sessions of that number have other keys.
@@ -67,7 +68,7 @@ pub struct State {
     pub reservation: Reservation,
 }
 
-/// A request to the disk. It concerns the path that carries it, which must have the key `own`.
+/// A request to the disk. The path through which it is sent must have the key `own`, or the disk reports a *conflict*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// Changes the path's key. Either may be [`Key::NONE`].

@@ -1,13 +1,16 @@
 //! The on-disk setting that turns fencing by SCSI or NVMe persistent reservations on for a gfs2 volume.
 //!
-//! The setting is a sector before the superblock. Earlier versions of Glockwork know only that sector. But `fsck.gfs2`
-//! and `gfs2_edit restoremeta` zero that area and rewrite the superblock. So there is a *copy* in the unused bytes of
-//! the inode `inum`, which those tools keep, and which no node changes or journals. A *seal* before the superblock
-//! distinguishes their erasure from an earlier version's `--off`, which zeroes only the setting's sector.
+//! The setting is a sector before the superblock. But `fsck.gfs2` and `gfs2_edit restoremeta` zero that area and
+//! rewrite the superblock, which would turn fencing off unnoticed. So the setting has a *copy* in the unused bytes of
+//! the system inode `inum`, which those tools keep, and which no node changes or journals.
+//!
+//! The copy alone is ambiguous: earlier versions of Glockwork know only the setting's sector, so their `--off` zeroes
+//! that sector and leaves the copy. The *seal*, another sector before the superblock, tells the two cases apart. The
+//! tools erase the seal too, and `--off` does not. So the copy counts only if the seal is missing.
 
 use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
 
-/// The byte offset of the sector that turns reservations on for a volume. It lies before the record of the owner.
+/// The byte offset of the setting's sector. It lies just before the sector that records the volume's owner.
 pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
 /// The start of that sector, and the content of the copy, if reservations are on.
 pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";
@@ -35,7 +38,7 @@ impl Marks {
         self.setting || !self.seal && (self.copy || is_reserved())
     }
 
-    /// Returns whether all versions read the marks as `on`, and the value would survive an erasure.
+    /// Returns whether all versions of Glockwork read these marks as `on`, and that value would survive the gfs2 tools.
     #[must_use]
     pub const fn are_complete(self, on: bool) -> bool {
         self.setting == on && self.copy == on && (self.seal || !on)

@@ -1,7 +1,8 @@
 //! Reads from the journals whether a volume is frozen, and whether it has stayed frozen throughout.
 //!
-//! `fs-node freeze` uses each journal's newest header, its *mark*. A frozen node leaves a clean header, and any later
-//! commit adds a new one.
+//! A journal's *mark* is its newest header. A node that freezes writes a clean header, and any later commit adds a new
+//! one. So the volume is frozen if all marks are clean. `fs-node freeze` reads the marks again before it thaws the
+//! volume: if they are unchanged, no node has committed anything in between.
 
 use std::path::{Path, PathBuf};
 
@@ -35,13 +36,14 @@ impl Marks {
         Self { path, all }.follow()
     }
 
-    /// Reads only the headers written since these marks, which keeps the freeze short. The runtime's only thread stays
-    /// free to renew this command's lease.
+    /// Returns the current marks. Reads only the headers written since `self`, which keeps the freeze short. The reads
+    /// run on another thread, because the async runtime's only thread has to renew this command's lease meanwhile.
     pub(super) async fn again(&self) -> anyhow::Result<Self> {
         let known = self.clone();
         spawn_blocking(move || known.follow()).await?
     }
 
+    /// Finds each journal's newest header, starting at its mark in `self`. Without a mark, searches the whole journal.
     fn follow(&self) -> anyhow::Result<Self> {
         let device = Device::find(&self.path, Access::Read)?;
         let journals = device.system()?.journals;

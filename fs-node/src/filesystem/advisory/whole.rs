@@ -1,7 +1,9 @@
-//! The flock(2) lock of a file that is open in a mount: an uncached lock on the resource of the file's flock glock.
+//! flock(2) for files that programs have open in a FUSE mount.
 //!
-//! It excludes the glock's holders, but unlike them it follows Linux's rules, as programs expect: the lock is free on
-//! all nodes when an unlock returns, a waiter blocks no other request, and a downgrade is atomic.
+//! `flock.rs` implements flock(2) with a glock, a cluster lock that the node caches after an unlock. But programs
+//! expect Linux's rules: the lock is free on all nodes when an unlock returns, a waiter blocks no other request, and a
+//! downgrade is atomic. So a mount takes a plain, uncached lock from the lock manager instead. That lock has the same
+//! resource name as the glock, so the two kinds exclude each other.
 
 use std::time::Duration;
 

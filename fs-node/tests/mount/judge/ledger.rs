@@ -2,8 +2,10 @@
 //! were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
 //!
 //! A file consists of sectors, each filled with a *stamp*, a number that no other sector has ever had. So a wrong
-//! sector tells which write it came from. The stamp 0 is that of a hole. Files come in pairs of names (*slots*), so
-//! that a rename stays within one record. A parameter `name` is 0 or 1, and selects one of the two.
+//! sector tells which write it came from. The stamp 0 is that of a hole.
+//!
+//! A *slot* is a pair of file names, with the expected contents under each. A file is renamed only to its slot's other
+//! name, so each slot can be checked by itself. A parameter `name` is 0 or 1, and selects one of the two names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -30,7 +32,7 @@ const GARBAGE: u64 = u64::MAX;
 const DIRECTORIES: usize = 3;
 /// Enough for the directories to outgrow their inodes.
 const SLOTS: usize = 240;
-/// This and the next three are the numbers of entries in the `Ledger`'s fields of the same names.
+// The lengths of the `Ledger`'s fields `batch`, `ends`, `logs` and `databases`.
 const BATCH: usize = 16;
 const ENDS: usize = 10;
 const LOGS: usize = 2;
@@ -55,8 +57,8 @@ pub(super) struct Ledger {
     slots: Vec<Mutex<Slot>>,
     /// Small files that [`Self::rewrite_batch`] dirties all at once, to cause a long write-back.
     batch: Vec<Mutex<Slot>>,
-    /// Files for this check: if a crash loses an append's new size but not its bytes, those bytes must not reappear
-    /// when the file is extended later. See [`Self::append_to_ends`] and [`Self::extend_ends`].
+    /// Files whose ends are checked. A crash may keep an append's bytes but lose its new size. Those bytes must not
+    /// reappear when the file is extended later. See [`Self::append_to_ends`] and [`Self::extend_ends`].
     ends: Vec<Mutex<Slot>>,
     /// Files that only [`Self::overwrite_database`] changes.
     databases: Vec<Mutex<Slot>>,
@@ -279,7 +281,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Compares a slot with the volume, and settles the outcome of a call that failed.
+    /// Compares a slot with the volume. After a failed call, the files' actual state becomes the expected one.
     fn check(&self, root: &Path, slot: &mut Slot) -> io::Result<()> {
         let paths = slot.names.each_ref().map(|name| root.join(name));
         let found = [read(&paths[0])?, read(&paths[1])?];
@@ -321,6 +323,7 @@ impl Ledger {
         result
     }
 
+    /// Checks a slot, and then writes, resizes, renames or removes one of its files at random.
     fn change(
         &self,
         root: &Path,
