@@ -9,15 +9,17 @@
 //!
 //! - `sendfile`, `splice`, `copy_file_range`, `RWF_APPEND` and mappings send no request to the FUSE daemon. They may
 //!   use an old size until a lock, read, `stat`, `open` or page fault of that file on their mount.
-//! - If none of those calls came first, a change of a file may begin before its kernel knows the size that another node
-//!   has set. Until the change returns, a read on its mount may see zeros. After a truncation, the zeros lie past the
-//!   end, and a concurrent page fault does not refresh the size. After growth, if the change is a write past the old
-//!   end, they lie in the old last page and the first page written.
+//! - A change of a file also begins with the cached size. If another node has resized the file and nothing has
+//!   refreshed that size, a read on the same mount may see zeros until the change returns:
+//!   - If the other node has truncated the file, the zeros lie past the new end. A concurrent page fault does not
+//!     refresh the size.
+//!   - If it has extended the file and the change is a write past the old end, the zeros lie in the old last page and
+//!     in the first page written.
 //! - A write that begins before its kernel knows of another node's truncation may fail with `EINTR`, or be short. It
 //!   can be retried.
 //! - The file position after an append may be wrong.
-//! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
-//!   after the other. It changes nothing.
+//! - A rename may fail because of its target although its source is gone by then, since the kernel looks the two up one
+//!   after the other. Such a rename changes nothing.
 //!
 //! | variable | effect |
 //! |---|---|

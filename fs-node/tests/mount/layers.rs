@@ -10,8 +10,9 @@ use rustix::io::Errno;
 use crate::sizes::on_two_mounts;
 use crate::stage::{Stage, run};
 
-/// Drops the copies of other tests' mounts, which would keep their daemons from ending, and defines `disturb`. That
-/// function has the node `other` read and change each of the given directories, and the node `one` see it.
+/// The start of every script. A new mount namespace inherits other tests' mounts, which would keep their daemons from
+/// exiting, so it unmounts those. It also defines `disturb`, which changes each given directory through the mount
+/// `other`, and checks that the mount `one` sees the change.
 const PRELUDE: &str = r#"
 grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | grep -vF "$PWD/" | xargs -r umount -cinl || true
 disturb() {

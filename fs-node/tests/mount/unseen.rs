@@ -1,5 +1,6 @@
-//! Tests FUSE daemons that lack a privilege, or run in their own PID namespace. There they get no thread IDs for their
-//! callers, whose calls are then *unseen*. A *site* is a directory on two mounts, and a *side* selects the mount.
+//! Tests FUSE daemons that lack a privilege, or run in their own PID namespace. In such a namespace, requests carry no
+//! thread ID, so the daemon cannot look the caller up in `/proc`. The tests call such a caller or call *unseen*. A
+//! *site* is a directory that is visible through two mounts, and a *side* (0 or 1) selects the mount.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -78,7 +79,8 @@ fn a_daemon_without_file_handles_keeps_sizes_right() {
     });
 }
 
-/// To lower the kernel's size, such a daemon opens the file by a name of its own. That must not pin the inode.
+/// To lower the size that its kernel has cached, a daemon opens the file on its own mount. Without file handles it uses
+/// a name in a hidden directory. That name must not keep the file alive after its removal.
 #[test]
 fn a_daemon_without_file_handles_frees_a_file_whose_size_it_has_lowered() {
     on_mounts(without_handles, |site| {
@@ -98,7 +100,7 @@ fn a_daemon_without_file_handles_frees_a_file_whose_size_it_has_lowered() {
     });
 }
 
-/// The daemon cannot reach its own mount to correct the kernel's size while another mount covers it.
+/// The daemon corrects the kernel's cached size through its own mount, which it cannot reach under another mount.
 #[test]
 fn an_open_file_of_a_covered_mount_fails_after_a_truncation_elsewhere() {
     let Some(stage) = has_root("only root may mount").then(Stage::new).flatten() else {

@@ -1,4 +1,8 @@
 //! Test helpers for all packages. This crate imports none of our packages; the test clusters, which do, are in `tests`.
+//!
+//! `effort` and `seeds` choose how many and which cases a random test tries. `needs` skips a test that lacks a tool or
+//! a privilege. `programs` builds our binaries, `machine` fakes a host's identity, and `emulator` runs a script under
+//! an old kernel. `recorded` unpacks volume images that Linux's gfs2 wrote.
 
 pub mod child;
 pub mod effort;

@@ -1,10 +1,10 @@
-//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16. It avoids deadlock between the glock (cluster
-//! lock) of the I/O's file, the target, and those of files from which the buffer is mapped. DF is the glock state in
-//! which the I/O holds the target.
+//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16. A direct I/O holds the glock (cluster lock) of
+//! its file, the *target*, in the state DF. If its buffer is mapped from a file, a page fault needs that file's glock
+//! too, and waiting for it could deadlock.
 //!
-//! No page is faulted in while the target is held. A resident page is pinned under the node's cached glock. At a
-//! missing page the I/O submits the pinned pages, drops all locks, faults in a window of the buffer, and retries. Pages
-//! are pinned only under DF, and no pin survives the release of the target.
+//! So no page is faulted in while the target is held. The I/O pins a resident page only if the node already has the
+//! page's glock. At any other page it submits the pinned pages, drops all locks, faults in the next part of the buffer
+//! (a *window*), and retries. Pages are pinned only under DF, and no pin survives the release of the target.
 
 use alloc::vec::Vec;
 
@@ -14,6 +14,7 @@ use super::action::{Action, Direction, InodeLock, Trial, Why};
 use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
 use crate::limits::{NOFAULT_WINDOW_BYTES, PAGE_BYTES};
 
+/// Handles the buffer's next page: pins it, tries to hold its glock without waiting, or prepares to fault it in.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     if !page.resident {
@@ -21,8 +22,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
         return;
     }
     match set.held.get(&page.mapping).copied() {
-        // A resident page of the target itself: the node has the glock cached in EX and holds it in
-        // DF, and that hold keeps the page.
+        // The page belongs to the target itself, so the node has that glock cached in EX. The I/O's hold in DF keeps
+        // the node from giving the glock up, and thus from dropping the page.
         Some(_) if page.mapping == set.target => set.pin(out),
         Some(state) if state.covers(needed.state) => set.pin(out),
         Some(_) => set.submit(page, Next::FaultIn, out),
@@ -36,6 +37,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
+/// Treats a page as missing because its glock was not available without waiting.
 pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     set.submit(page, Next::FaultIn, out);
 }
@@ -67,6 +69,7 @@ pub(super) fn fault_in(set: &mut LockSet, out: &mut Vec<Action>) {
     out.push(Action::Prefault { bytes });
 }
 
+/// Locks the target again after `bytes` of the window were faulted in. Stops the I/O if none were.
 pub(super) fn prefaulted(set: &mut LockSet, bytes: usize, out: &mut Vec<Action>) {
     if bytes == 0 {
         set.phase = IoPhase::Over;

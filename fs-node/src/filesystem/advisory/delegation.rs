@@ -1,11 +1,15 @@
 //! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
 //!
-//! A *delegation* is two ordinary locks in PR: the file's serialization lock ([`Asker::serialize`]), and the root of
-//! its tree of byte ranges, the *blocks* ([`fs_core::ranges`]). The root keeps every exclusive lock out. The
-//! serialization lock makes even a *try* (a non-blocking request) wait, because a try may fail only while it holds that
-//! lock. On a blocking callback the node *publishes*: it takes the block locks that its owners would have had. Only
-//! then does it release the two locks. So a try still fails only for a real holder, and other nodes need not know of
-//! this.
+//! Normally each range lock costs requests to the lock manager: a file's bytes form a tree of ranges (*blocks*), and an
+//! owner locks the blocks that its ranges need (its *cover*, see [`fs_core::ranges`]). A *delegation* saves those
+//! requests. It consists of two ordinary locks in PR:
+//!
+//! - The tree's root, which keeps every exclusive lock out.
+//! - The file's serialization lock ([`Asker::serialize`]). A non-blocking request may fail only while it holds this
+//!   lock, so even such a request waits for the delegation to end.
+//!
+//! On a blocking callback the node *publishes*: it takes the block locks that its owners have skipped. Only then does
+//! it release the two locks. So a request fails only for a real holder, and other nodes need not know of delegations.
 //!
 //! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has all delegations.
 
@@ -51,8 +55,8 @@ enum Delegation {
 /// An owner whose locks a delegation covers. Dropping it unlocks them.
 pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
 
-/// A member's locks. No task waits for the serialization lock while it holds their mutex, so it cannot keep a
-/// delegation from ending.
+/// A member's locks. No task waits for the serialization lock while it holds the mutex around them, because ending a
+/// delegation needs that mutex.
 struct Delegated {
     owner: Owner,
     blocks: Blocks,
@@ -209,7 +213,7 @@ async fn publish(
         return Ok(());
     };
     let mut delegated = member.lock().await;
-    // The owner's locks are lost too, and the delegation must not grant it any more.
+    // If the delegation is lost, so are the owner's locks, and the node must not grant that owner further ones.
     if whole.is_lost() {
         delegated.is_published = true;
     }

@@ -1,8 +1,8 @@
 //! Serves the requests about an inode's attributes and extended attributes, and the ioctls.
 //!
-//! GETATTR is also the kernel's *search* of a directory: the permission check before it uses a name there. So it waits
-//! until stale names are dropped (`directories.rs`), and until the kernel's size is right (`sizes.rs`). A file's *loan*
-//! keeps its glock (cluster lock) on this node while the kernel may cache its pages, for at least the *hold time*.
+//! Another node's change can leave stale data in the kernel, so GETATTR may wait for two things. The kernel sends it
+//! to check a directory's permissions before it uses a name there (a *search*), so it waits until the stale names are
+//! dropped (`directories.rs`). It also waits until the kernel's cached size and permissions are corrected (`sizes.rs`).
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
@@ -29,7 +29,7 @@ const FSXATTR_BYTES: usize = 28;
 const XFLAGS: [(u32, u32); 4] = [(0x8, 0x20), (0x10, 0x8), (0x20, 0x10), (0x80, 0x40)];
 
 impl Daemon {
-    /// Adds the modification time that is not written yet. The caller holds the glock.
+    /// Adds the modification time that is not written yet. The caller holds the inode's glock (cluster lock).
     pub(super) fn with_times(&self, mut dinode: Dinode) -> Dinode {
         if let Some(cached) = self.filesystem.cache.cached(dinode.inum.address) {
             cached.refresh(&mut dinode);
@@ -43,12 +43,12 @@ enum Progress {
     Ready(Dinode, bool),
     /// The kernel may have stale names of this directory.
     NeedsNames,
-    /// These attributes would change the kernel's size or permissions.
+    /// The size or permissions that the kernel has cached must be corrected before these attributes are sent.
     NeedsSize(Dinode),
 }
 
 impl Call {
-    /// Answers with the attributes, and whether the kernel may cache them.
+    /// Serves GETATTR. `reply` gets the attributes, and whether the kernel may cache them.
     pub(super) fn attributes(self, has_searched: bool, reply: Reply<(Dinode, bool)>) {
         let read = self.read_attributes(has_searched);
         resume();
@@ -113,8 +113,8 @@ impl Call {
         Ok(progress)
     }
 
-    /// Builds the answer to a request that has waited for the kernel's size. The attributes may be outdated by now, so
-    /// they are only for the program, and the kernel must not cache them.
+    /// Builds the answer to a GETATTR that has waited for a correction of the cached size. The attributes may be
+    /// outdated by now, so they are only for the program, and the kernel must not cache them.
     fn after_correction(&self, verdict: Verdict, dinode: Dinode) -> Result<(Dinode, bool), Errno> {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.show(&dinode);
@@ -128,7 +128,8 @@ impl Call {
         result_of(verdict).map(|()| (dinode, false))
     }
 
-    /// Starts the loan of an open file that another node changes, so that the file stays here from `stat` to `read`.
+    /// If another node may have changed an open file, keeps the file's glock on this node for a short time (a *loan*,
+    /// see `pages.rs`). A program's `stat` and its following `read` then find the file in the same state.
     fn begin_turn(&self) -> Result<(), Errno> {
         let state = self.inode.state();
         if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
@@ -138,7 +139,8 @@ impl Call {
         self.daemon.keep(self.inode.number).map(drop)
     }
 
-    /// Reads the attributes for the answer to a change. The kernel applies that answer even after an invalidation.
+    /// Reads the attributes for the answer to a change, such as a truncation. The kernel caches those even if they were
+    /// invalidated meanwhile, so `impose` records them for the size tracking in `sizes.rs`.
     pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
         let (_holder, dinode) = self.look_at_any()?;
         let dinode = self.daemon.with_times(dinode);
@@ -197,7 +199,6 @@ impl Call {
         Ok(value.map_err(|error| self.filesystem().broken(error))?)
     }
 
-    /// Lists the names of the extended attributes, each ended by a zero.
     pub(super) fn list_extended(&self) -> Result<Vec<u8>, Errno> {
         let mut names =
             self.read(|filesystem, owner, number| filesystem.list_attributes(owner, number))?;
@@ -206,7 +207,6 @@ impl Call {
         Ok(names.concat())
     }
 
-    /// Sets an extended attribute, or removes it if `value` is `None`.
     pub(super) fn set_extended(
         &self,
         name: &[u8],

@@ -1,8 +1,8 @@
 //! Identifies the thread that sent a FUSE request, and reads hints about its state from `/proc`.
 //!
-//! A hint may save time or avoid an error. Correct answers and the end of a wait never depend on one, because a thread
-//! outside the daemon's PID namespace has no entry. This file reads only `status` and `comm` of other programs, for
-//! which the kernel takes no lock that those programs can hold.
+//! `/proc` has no entry for a thread outside the daemon's PID namespace. So a hint may save time or avoid an error, but
+//! neither a correct answer nor the end of a wait depends on one. For other programs, this file reads only `status`
+//! and `comm`, because reading those takes no kernel lock that such a program can hold.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use fs_core::kernel_names::Asker;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
-/// How long a daemon's thread must wait before it counts as stuck: if `/proc` shows it blocked, and if it has no entry.
+/// How long a daemon's thread must wait to count as stuck. `STUCK_UNSEEN` applies if `/proc` does not show the thread.
 const STUCK_MIN: Duration = Duration::from_millis(1);
 const STUCK_UNSEEN: Duration = Duration::from_millis(20);
 
@@ -97,8 +97,8 @@ pub(super) fn is_running(thread: u32) -> bool {
     state_of(thread) == Some('R')
 }
 
-/// Returns whether a thread is known to have applied its last answer. It has if it has ended or sleeps interruptibly,
-/// because the kernel has no such sleep between waking it and applying the answer.
+/// Returns whether a thread is known to have *applied* the daemon's last answer: woken up and updated the kernel's
+/// caches. That is certain if the thread has ended or sleeps interruptibly, since it never sleeps so in between.
 pub(super) fn has_applied(thread: u32) -> bool {
     state_of(thread).map_or_else(|| has_ended(thread), |state| !"RD".contains(state))
 }

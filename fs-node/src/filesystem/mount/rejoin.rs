@@ -1,8 +1,8 @@
-//! Hands a mount whose session has expired to a new node. The kernel keeps its inodes and open files. The handles of a
-//! file that has lost a change or a file lock become *stale*: their calls go on failing.
+//! After a mount's session has expired, moves the mount to a new `Node` with a new session. The kernel keeps its inodes
+//! and open files. If a file has lost a change or a file lock, its open handles become *stale*: their calls get `EIO`.
 //!
-//! The daemon cannot tell which changes were lost with the old node. So a file counts as having lost some unless it was
-//! synced, or the node has saved everything, since its last change.
+//! The daemon cannot tell which changes were lost with the old `Node`. So it assumes that a file has lost some, unless
+//! a sync of that file or `save_changes` has succeeded since the file's last change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ impl Daemon {
         }
     }
 
-    /// Notes a write-back that has failed. If it `was_answered` with success already, only the daemon can report that.
+    /// Notes a failed write-back. If the kernel `was_answered` with success already, keeps the error for `fsync`.
     pub(super) fn note_lost(&self, number: u64, errno: Errno, was_answered: bool) {
         if let Some(inode) = self.inodes.get(number) {
             let mut state = inode.state();
@@ -52,7 +52,7 @@ impl Daemon {
         }
     }
 
-    /// Makes all answered changes durable. A failure withdraws the node.
+    /// Makes all changes durable that the daemon has acknowledged to the kernel. A failure withdraws the node.
     pub(super) fn save_changes(&self) {
         let last = self.changes.count();
         if self.filesystem.commit_with_data().is_ok() {
@@ -68,7 +68,7 @@ impl Daemon {
         }
     }
 
-    /// Describes a lock that a program has not released since it was lost, if there is one.
+    /// Describes a file lock that was lost with the session and that its program has not released yet, if there is one.
     pub(super) fn lost_lock(&self) -> Option<String> {
         let (number, process) = self.locks.believed().any()?;
         let program = program_of(process).unwrap_or_else(|| "a program".into());
@@ -77,7 +77,7 @@ impl Daemon {
         Some(format!("{program} to release its lost lock on {file}"))
     }
 
-    /// Takes over the inodes of a daemon that has failed and is idle. Meanwhile `old` still counts the kernel's closes.
+    /// Takes over the inodes of the failed and idle daemon `old`, which meanwhile still records the closing of files.
     pub(super) fn adopt_inodes(self: &Arc<Self>, old: &Self) {
         let owner = self.filesystem.glocks.task("rejoin");
         let saved = old.changes.saved.load(Ordering::SeqCst);

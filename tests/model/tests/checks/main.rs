@@ -1,5 +1,11 @@
 //! Model-checks the locking of direct I/O, and the kernel's caches above a FUSE mount. A *world* is one scenario of
 //! nodes, tasks and locks. `GLOCKWORK_LONG=1` checks many more scenarios, which takes about an hour.
+//!
+//! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `sabotage` that the checker finds
+//! deliberate bugs. `families` generates their worlds.
+//!
+//! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
+//! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail.
 
 mod families;
 mod mount;

@@ -1,7 +1,9 @@
-//! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. Names 0 to 2 are in one
-//! directory, 3 to 5 in another. A *scene* is the programs to check, and a *sabotage* a deliberate bug in the daemon. A
-//! name's *lifetime* is its entry timeout. Before the kernel uses a name, it asks for the directory's attributes (a
-//! *search*), and that request waits while the daemon drops the stale names (a *sweep*).
+//! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. A *scene* is the programs
+//! to check, and a *sabotage* is a deliberate bug in the daemon that the checker must find. Names are numbers: 0 to 2
+//! are in one directory, and 3 to 5 in another.
+//!
+//! The kernel caches a name for its *lifetime*, the FUSE entry timeout. Before it uses the name, it asks for the
+//! directory's attributes (a *search*). The daemon delays its answer while it drops the stale names (a *sweep*).
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
@@ -89,8 +91,9 @@ fn a_search_ends_although_its_thread_blocks_the_sweep() {
     assert_found(search_under_lock(), Sabotage::NoLifetime, Fault::Deadlock);
 }
 
-/// A rename does nothing if both its lookups find one inode, so the daemon answers with a *stand-in* inode number. The
-/// sabotage does that only for the callers that it can identify by thread ID.
+/// If another node moves a file between a rename's two lookups, the kernel finds one inode under both names and skips
+/// the rename. So the daemon answers the second lookup with a *stand-in*, another number for that inode. The sabotage
+/// answers with the real number.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
     for (to, has_id) in [(2, false), (2, true), (3, false), (3, true)] {
@@ -135,8 +138,8 @@ fn a_cached_name_keeps_its_lifetime_through_a_rename() {
     }
 }
 
-/// The file has its old name again when the daemon answers, and the kernel would give that lifetime to the
-/// entry that the first rename has moved.
+/// While a lookup of name 0 is under way, this node renames 0 to 2, and the other node renames it back. If the daemon's
+/// answer had a lifetime, the kernel would give it to the dentry that the first rename has moved to the stale name 2.
 #[test]
 fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
     let scene = scene(&[&[Rename(0, 2), Stat(2)], &[Stat(0)]], &[Rename(2, 0)]);

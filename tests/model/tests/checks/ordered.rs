@@ -1,6 +1,7 @@
 //! Model-checks `ordered`, Glockwork's locking policy for direct I/O whose buffer is mapped from other files: no task
 //! deadlocks, every I/O ends within its bound on retries, and no page outlives its lock. A *world* is one scenario.
-//! `choices` checks every combination of operations, given a policy and the numbers of nodes and files.
+//! It is *clean* if no execution violates a property or runs for ever. `choices((policy, nodes, files), works, n, f)`
+//! calls `f` with a world for every combination of `n` operations from `works`.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
@@ -15,13 +16,15 @@ use crate::{assert_clean, findings, named};
 
 const ORDERED: Policy = Policy::Ordered;
 
-/// Asserts that all properties hold and no state recurs, so that every task ends even under an unfair scheduler.
+/// Asserts that the world is clean and never returns to an earlier state. Every task then ends, even under an unfair
+/// scheduler.
 ///
-/// Tasks that request several locks at once weaken this guarantee:
-/// - One such task may time out repeatedly while the others are not scheduled.
-/// - Two can starve a third node's first request for a lock, unless that node is `impatient` (see the last test).
+/// Some renames request all their locks at once, and back off after a timeout. The guarantee depends on their number:
+/// - One may time out repeatedly while the other tasks are not scheduled, so states may recur.
+/// - Two can starve a third node's first request for a lock. So the check makes that node `impatient`: its wait may
+///   time out, and it then joins the conversion queue (see the last test).
 /// - Three can each hold a lock that the next needs, for as long as they all back off equally. That is why the backoff
-///   is random.
+///   is random. The check then allows executions that never end.
 #[track_caller]
 fn assert_ends(world: &World) {
     let at_once = |plan: &&Plan| match &plan.work {

@@ -1,7 +1,9 @@
 //! The writing threads of `spool`, a filesystem node that tests kill to check that no synced data is lost. A *clerk*
-//! runs random operations on its own files, and the *build* makes and removes directories. A `Slot` identifies a file,
-//! a *cell* is one page of it, and its data has a *generation*, which grows with every write. The *board* is a shared
-//! file that has each cell's minimum generation.
+//! is a thread that runs random operations on its own files. The thread `build` makes and removes directories.
+//!
+//! A `Slot` identifies a test file, and a *cell* is one page of that file. Every write marks its data with a new,
+//! higher number, the *generation*. The clerk then posts that number on the *board*, a file outside the volume. A
+//! reader that finds a lower generation in the cell has seen stale data.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -107,6 +109,7 @@ impl CurrentFile<'_> {
         done
     }
 
+    /// Posts the generations of all cells on the board again, after `destructive` has cleared them.
     fn announce(&self, file: &File) {
         for (cell, found) in file.cells.iter().enumerate() {
             self.context.board.publish(self.slot, cell, found.oldest);

@@ -43,7 +43,8 @@ pub(super) enum Kind {
     SlowDisk,
 }
 
-/// Each kind, its minimum and maximum duration in ms, and the ways of fencing whose test always includes it.
+/// Each kind of fault, with its minimum and maximum duration in ms. There is one test for each fencing method, and the
+/// last column says which of those tests inject the fault by default.
 #[rustfmt::skip]
 const KINDS: [(Kind, u64, u64, &[Fence]); 13] = [
     (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
@@ -84,7 +85,7 @@ impl Fault {
         )
     }
 
-    /// Returns whether it may cost this host its session.
+    /// Returns whether the fault may cost this host its session.
     pub(super) fn may_kill(&self, host: usize) -> bool {
         match self.kind {
             Kind::PowerCutOfAll | Kind::ShutdownOfAll => true,
@@ -93,14 +94,14 @@ impl Fault {
         }
     }
 
-    /// Returns whether it runs a command that needs a working mount, so that it must be the first of its round.
+    /// Returns whether the fault runs a command that needs a working mount. Such a fault must be first in its round.
     const fn needs_working_mounts(&self) -> bool {
         use Kind::{Freeze, Growth, OutageWithHungDisk, SlowDisk};
         matches!(self.kind, Freeze | Growth | SlowDisk | OutageWithHungDisk)
     }
 }
 
-/// Converts a lease or a fault's length, and multiplies it by `GLOCKWORK_STRETCH`.
+/// Returns `ms` milliseconds, multiplied by the environment variable `GLOCKWORK_STRETCH` if that is set.
 fn stretched(ms: u64) -> Duration {
     let given = std::env::var("GLOCKWORK_STRETCH").ok();
     let factor = given.map(|text| text.parse().expect("GLOCKWORK_STRETCH is a number"));
@@ -145,6 +146,7 @@ pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> V
     rounds
 }
 
+/// Injects faults into the cluster, while each host runs its `programs` on the volume.
 pub(super) struct Striker<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) programs: &'a [Programs; 3],
@@ -267,6 +269,7 @@ impl Striker<'_> {
         })
     }
 
+    /// Runs `work` while the database program on each host writes all the time.
     fn under_load<T>(&self, work: impl FnOnce() -> T) -> T {
         let hurry = |on| {
             self.programs
