@@ -173,14 +173,15 @@ type Question = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
 struct Hold {
     desk: mpsc::Sender<HoldCall>,
     peer: Peer,
-    /// When the stream began, in boot time. The client began its call earlier, so if it counts the same duration from
-    /// its own start, it errs on the safe side.
+    /// When the stream began, in boot time. The stream reports the lease's end as a duration since then. The client
+    /// adds that duration to the start of its call, which was earlier, so it stops using the lock in time.
     began: Duration,
     task: u64,
     requests: Requests,
     replies: mpsc::Sender<Result<HoldReply, Status>>,
     /// The handle, and the lock's number once it has one.
     opened: Reply,
+    /// The lock's state for the client. `sent` is the last version that the client was sent.
     state: HoldReply,
     sent: Option<HoldReply>,
     value: Option<prost::bytes::Bytes>,
@@ -316,6 +317,7 @@ impl Hold {
         mut events: mpsc::UnboundedReceiver<Event>,
     ) -> Result<(), Status> {
         self.value.clone_from(&first.value);
+        // Whether a failed try is still to be followed by a request that queues.
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
             // Any blocking callbacks went to the earlier agent, so query the waiters.
@@ -326,6 +328,7 @@ impl Hold {
         }
         let mut renewals = interval(RENEWAL_PERIOD);
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The client gets no state before the first completion has shown whether it has the lock or must wait.
         let mut is_known = self.state.granted;
         loop {
             if is_known {
@@ -427,6 +430,7 @@ impl Hold {
         Ok(())
     }
 
+    /// Applies a blocking callback or the request's completion to `state`. Fails if the lock was refused.
     fn hear(&mut self, event: Event) -> Result<(), Status> {
         if let Some(mode) = event.blocked_mode {
             let mode = mode.cast_signed() + 1;
@@ -470,6 +474,7 @@ impl Hold {
         Ok(())
     }
 
+    /// Releases the lock if it was granted, and stores the client's last value in the lock's value block.
     async fn give_back(&mut self) -> Result<(), Status> {
         if !self.state.granted {
             return Ok(());

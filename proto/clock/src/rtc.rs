@@ -49,7 +49,7 @@ fn watch() -> Option<()> {
     started.ok().map(drop)
 }
 
-/// The real-time clock and the system's date, between two readings of [`grantor_us`], which may miss a pause.
+/// One reading of the RTC and of the system's date. [`grantor_us`], which may miss a pause, is read before and after.
 #[derive(Clone, Copy)]
 struct Reading {
     before_us: u64,
@@ -71,11 +71,13 @@ impl Reading {
         })
     }
 
+    /// Returns how much further the RTC has advanced than `grantor_us`, or 0 if that does not indicate a pause.
     fn paused_us_since(self, earlier: Self) -> u64 {
         let seen_us = self.after_us.saturating_sub(earlier.before_us);
         let passed_s = self.rtc_s.saturating_sub(earlier.rtc_s);
         let missed_us = passed_s.saturating_mul(US_PER_S).saturating_sub(seen_us);
-        // A clock that now shows the date, in any time zone, was set to it: by hwclock, or by the kernel under NTP.
+        // The RTC also jumps if hwclock, or the kernel under NTP, sets it to the system's date. So a jump is no pause
+        // if the RTC now matches that date in some time zone.
         let apart_s = self.rtc_s.abs_diff(self.date_s) % ZONE_S;
         let was_set = apart_s.min(ZONE_S - apart_s) < PAUSE_S_MIN;
         match was_set || missed_us < PAUSE_S_MIN * US_PER_S + seen_us / 4 {

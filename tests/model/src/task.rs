@@ -1,5 +1,6 @@
 //! A task (thread) in the model checker for direct I/O: its held locks and remaining steps. A direct I/O *walks* the
-//! pages of its buffer to pin them, and its *lock set* is the real state machine that decides which locks it takes.
+//! pages of its buffer to pin them. Its *lock set* decides which locks it takes. The model does not imitate the lock
+//! set, but runs the filesystem's own `LockSet` state machine.
 
 use fs_core::direct_io::{Access, Action, Event, LockSet, Why};
 use glock_core::{HolderFlags, Release, State};
@@ -51,8 +52,8 @@ pub(crate) enum Step {
         lock: Lock,
         access: Access,
     },
-    /// Allocates a block for the file's page and caches the page. The file's and the group's locks are held, and a
-    /// transaction is open.
+    /// Allocates a block for the file's page and caches the page. The locks of the file and of the resource group are
+    /// held, and a transaction is open.
     Fill {
         /// The file.
         lock: Lock,
@@ -94,7 +95,8 @@ pub(crate) struct Task {
     pub(crate) in_transaction: bool,
     /// Whether its last trylock failed.
     pub(crate) refused: bool,
-    /// How many more of its waits for several locks may time out prematurely.
+    /// A wait for several locks at once (in a rename) normally times out only if nothing else can happen. This is how
+    /// many more times it may time out sooner.
     pub(crate) early: u8,
     /// The direct I/O in progress.
     pub(crate) io: Option<Box<Io>>,

@@ -1,5 +1,9 @@
 //! Tests `dlm agent`, the daemon that holds locks for a host's programs, with its users: C programs on our libdlm,
 //! lvmlockd, Python and Go.
+//!
+//! `stage` is the fixture. `conformance` and `recordings` compare with the kernel's DLM, and `holds` tests the `Hold`
+//! stream. `loss` and `pause` test a lost session and a server outage, and `guest` runs fencing tests in qemu.
+//! `strangers` tests what containers and unprivileged users may do.
 
 mod conformance;
 mod guest;

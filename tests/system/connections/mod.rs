@@ -1,5 +1,8 @@
 //! Tests the programs' network connections, with real processes: certificates, access rights, wrong ports, limits on
 //! open files, addresses, health checks, restarts, and what the systemd units allow.
+//!
+//! `site` is the fixture. `looking` tests which lockspaces a certificate may list, `silent` floods of idle connections,
+//! `plain_link` the lock protocol without gRPC, and `zones` IPv6 link-local addresses.
 
 mod certificates;
 mod expiry;

@@ -1,8 +1,9 @@
 //! The state machine for the glocks (gfs2's cached cluster locks) that a task holds during one direct I/O.
 //!
-//! The I/O locks its file, the *target*, and walks its buffer page by page. A page that is mapped from another file
-//! needs that file's glock too, which could deadlock. A policy (`block`, `nofault`, `try-cycle` or `ordered`) decides
-//! how to get it; to *cycle* is to drop locks and retake them in lock order.
+//! The I/O locks its file, the *target*. It then *walks* its buffer: it pins page after page, and *submits* the pinned
+//! pages for the transfer. A page that is mapped from another file needs that file's glock too, which could deadlock. A
+//! policy (`block`, `nofault`, `try-cycle` or `ordered`) decides how to get that glock; to *cycle* is to drop locks and
+//! retake them in lock order.
 //!
 //! This file, the four policies and `invariants.rs` import each other because they are one state machine: `step` hands
 //! each page to a policy, which calls the methods defined here. Each policy has a file so that it can be read alone.
@@ -45,11 +46,11 @@ pub(super) enum IoPhase {
     Taking { rest: Vec<InodeLock>, then: Then },
     /// The answer to a trylock for this page.
     Trying { page: Page, trial: Trial },
-    /// The result of a submission. Then `next` deals with this page.
+    /// The result of submitting the pages pinned so far. Then `next` deals with `page`, which could not be pinned.
     Submitting { page: Page, next: Next },
     /// The answer to a fault-in with no lock held.
     Prefaulting,
-    /// None: all locks are released.
+    /// No event: the lock set has released all its locks.
     Over,
 }
 
@@ -310,6 +311,7 @@ impl LockSet {
         out.push(Action::Rewalk);
     }
 
+    /// Submits the pinned pages, if there are any, and then continues with `next` for `page`.
     pub(super) fn submit(&mut self, page: Page, next: Next, out: &mut Vec<Action>) {
         if self.pinned {
             self.phase = IoPhase::Submitting { page, next };
@@ -356,6 +358,7 @@ impl LockSet {
         }
     }
 
+    /// Releases all locks, and tells the driver to finish the I/O with a bounce buffer or through the page cache.
     pub(super) fn leave(&mut self, why: Why, out: &mut Vec<Action>) {
         self.release_all(false, out);
         self.phase = IoPhase::Over;

@@ -13,14 +13,15 @@ pub(crate) struct Caller<'a> {
     pub(crate) owner: Owner,
     /// Ends every wait while it is true.
     pub(crate) interrupted: &'a watch::Sender<bool>,
-    /// Ends a wait for another owner, because another thread of this owner needs its locks.
+    /// Only one request at a time may change an owner's locks in a file. If another thread of the owner has a request,
+    /// this ends the current request's wait for a conflicting lock. The displaced request is repeated later.
     pub(crate) displaced: Option<&'a Notify>,
-    /// Tells whether the owner may hold a range in any file. If not, it cannot be part of a deadlock.
+    /// Tells whether the owner may hold a byte-range lock in any file. If not, it cannot be part of a deadlock.
     pub(crate) may_hold: &'a (dyn Fn() -> bool + Sync),
 }
 
 impl Caller<'_> {
-    /// Waits for an answer, and heeds interrupts only after `grace`.
+    /// Waits for the lock servers' answer to `asking`. An interrupt ends the wait, but not before `grace` has passed.
     pub(super) async fn unless_interrupted<T>(
         &self,
         grace: Duration,
@@ -38,7 +39,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Waits for another owner's lock. A displaced wait also ends with [`IoError::Interrupted`].
+    /// Waits for a lock that another owner holds. Fails with [`IoError::Interrupted`] if interrupted or displaced.
     pub(super) async fn wait<T>(
         &self,
         asking: impl Future<Output = Result<T, LockError>>,

@@ -33,10 +33,10 @@ use crate::filesystem::locked;
 /// The handle of a file that the daemon has opened itself. The handles of programs' files are greater than 0.
 pub(super) const OWN_HANDLE: u64 = 0;
 
-/// A name that is too long to exist. It is never cached, so using it always takes the kernel's lock on the directory.
+/// A name that is too long to exist. It is never cached, so a lookup or invalidation of it always locks the directory.
 pub(super) const NO_NAME: [u8; NAME_BYTES_MAX + 1] = [b'x'; NAME_BYTES_MAX + 1];
 
-/// A directory in the root that only the daemon sees, with a name for each file that it is opening.
+/// The name of a fictitious directory in the root. Only own calls see it, and they open files in it by inode number.
 const OWN_NAME: [u8; NAME_BYTES_MAX + 1] = [b'y'; NAME_BYTES_MAX + 1];
 const OWN_DIRECTORY: u64 = 1 << 62;
 
@@ -70,7 +70,6 @@ pub(super) struct OwnCall {
     has_ended: AtomicBool,
 }
 
-/// Each call equals only itself.
 impl PartialEq for OwnCall {
     fn eq(&self, other: &Self) -> bool {
         ptr::eq(self, other)
@@ -175,8 +174,8 @@ impl Daemon {
         result
     }
 
-    /// Returns an inode's last attributes for an own call's request, and makes the kernel discard them. The root's are
-    /// not discarded, because the kernel would then deny all access to the mount.
+    /// Returns an inode's last known attributes, to answer an own call without a glock. They may be stale, so it makes
+    /// the kernel discard them, except for the root's: the kernel would then deny all access to the mount.
     pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
         let shown = self.inodes.get(number)?.state().shown.clone();
         if number != self.filesystem.root() {
@@ -185,7 +184,7 @@ impl Daemon {
         shown
     }
 
-    /// Answers a lookup of [`open_by_name`]. Returns `None` for any other.
+    /// Answers a lookup by [`open_by_name`]: of `OWN_NAME`, or of "INODE THREAD" in it. Returns `None` for any other.
     pub(super) fn look_up_own(&self, caller: Caller, directory: u64, name: &[u8]) -> Option<Entry> {
         let (call, root) = (self.own_calls.of(caller)?, self.filesystem.root());
         if (directory, name) == (root, &OWN_NAME) {
@@ -237,7 +236,7 @@ fn leave_descriptors() -> io::Result<()> {
     checked(status).map(drop)
 }
 
-/// Opens an inode that the kernel has, whatever its names are.
+/// Opens an inode that the kernel has cached. It uses the inode's number, because the inode's names may have changed.
 fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
     /// FUSE's type of handle: the node's number in two halves, and its generation.
     const INO64_GEN: u32 = 0x81;
@@ -264,7 +263,7 @@ fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<O
     let name = format!("{} {}", inum.address, own_thread());
     let open = |flags| openat(&directory, &name, flags | OFlags::NOFOLLOW, Mode::empty());
     let file = open(flags);
-    // The second lookup finds nothing, so the kernel drops the name, which would keep a removed file alive.
+    // The daemon answers a second lookup with no inode. The kernel drops the name, which would pin a removed file.
     let _ = open(OFlags::PATH);
     Ok(file?)
 }
@@ -272,7 +271,7 @@ fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<O
 /// Makes `statx` send no request.
 const KNOWN: AtFlags = AtFlags::EMPTY_PATH.union(AtFlags::STATX_DONT_SYNC);
 
-/// Makes the kernel lock a file and send a request for it. The daemon ignores the times that this sets.
+/// Sets a file's times, only to make the kernel lock the file and send a SETATTR. The daemon ignores the times.
 pub(super) fn touch(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
     let file = open(root, inum, OFlags::PATH)?;
     let [last_access, last_modification] =
@@ -298,7 +297,8 @@ pub(super) fn read_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     Ok(statx(&file, "", KNOWN, StatxFlags::SIZE)?.stx_size)
 }
 
-/// Repeats a lookup until the kernel accepts the answer, and no rename that `renames` counts may have undone it.
+/// Looks up a moved directory until the kernel has moved its dentry. Repeats if the count `renames` changed meanwhile,
+/// as a rename may undo the move. Looking up `NO_NAME` first shows the daemon that this thread got the parent's lock.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,
@@ -323,8 +323,8 @@ pub(super) fn look_up(
     }
 }
 
-/// Waits until no write-back of a file's first `bytes` is under way. It uses a direct read, which waits for them before
-/// it touches its buffer, and takes the kernel's lock on the file only if there is a write-back.
+/// Waits until no write-back of a file's first `bytes` is under way, by a direct read into a null buffer. The kernel
+/// waits for the write-backs before it fails on the buffer, and locks the file only if there is a write-back.
 pub(super) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) -> io::Result<()> {
     let file = open(root, inum, OFlags::RDONLY)?;
     for offset in (0..bytes).step_by(PROBE_BYTES as usize) {

@@ -50,9 +50,11 @@ impl Orphans {
     }
 }
 
-/// Evicts inodes that other nodes want to free. If one is still in use here, this node frees it after the last use.
+/// Evicts inodes that other nodes want to free. An inode that is still in use here goes into `used`, which is rechecked
+/// periodically. After the last use, this node frees that inode itself.
 fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
     let mut used = BTreeSet::new();
+    // `next` returns this on a timeout. No inode is in block 0, so that number only triggers the recheck.
     let look = Some(0);
     while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), look) {
         let Some(filesystem) = filesystem.upgrade() else {
@@ -69,17 +71,17 @@ fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
             }
             is_used
         });
-        // No inode is in block 0.
         if number == 0 {
             continue;
         }
         if filesystem.cache.is_idle(number) {
-            // The glock is then unlocked with one message, without a conversion to UN first.
+            // Freeing the glock before the eviction unlocks it with one message, without a conversion to UN first.
             filesystem.glocks.free(iopen(number));
         }
         if filesystem.evict_idle(number) {
             filesystem.free_glocks(number);
         } else {
+            // Each node may expect another to free the inode, so this node tries again when it unmounts.
             filesystem.orphans.doubt(number);
             used.insert(number);
         }

@@ -24,7 +24,8 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     fs::write(dir.join(NAME), [0; 8 * WORDS])
 }
 
-/// Runs one program, with stores to a mapping alone, or with writes and truncations too.
+/// Runs one of the six programs. With `only_stores`, it accesses the words only through a mapping. Otherwise it also
+/// uses system calls. `rule` and `some` make random choices that all programs share, and `pick` a private one.
 pub(super) fn play(program: &Program, only_stores: bool) -> Checked {
     let (puts, gets) = match only_stores {
         true => (vec![Put::Store], vec![Get::Load]),
@@ -60,6 +61,7 @@ pub(super) fn play(program: &Program, only_stores: bool) -> Checked {
     })
 }
 
+/// Checks the final counts as the mount at `dir` shows them, after the programs have ended.
 pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
     check(board, || fs::read(dir.join(NAME)))
 }
@@ -77,7 +79,8 @@ fn count_in_common(program: &Program, opened: &Opened) -> Checked {
     })
 }
 
-/// Checks that each word has a count that it had during `read`. A copy may take each byte at another moment.
+/// Checks that `read` returns for each word a count that the word had during the call. A read need not copy a word
+/// atomically, so each byte may also come from another of those counts.
 fn check(board: &Board, read: impl FnOnce() -> io::Result<Vec<u8>>) -> Checked {
     let least: [usize; WORDS] = std::array::from_fn(|word| board.get(DONE + word));
     let bytes = read().map_err(|error| format!("reading the words failed: {error}"))?;

@@ -1,8 +1,8 @@
-//! Lets the thread that has read a request serve it, which saves waking another.
+//! Lets the thread that has read a FUSE request from `/dev/fuse` also serve it, which saves waking another thread.
 //!
-//! Only one thread reads at a time, so that requests keep their order. Before it serves a request, it adds `/dev/fuse`
-//! to an epoll set. If the next request arrives meanwhile, that wakes a *spare* thread, which reads from then on. So
-//! the first thread may block on anything. A thread's *turn* is its run of one request's handler.
+//! Only one thread, the *reader*, reads at a time, so that requests keep their order. Serving may block, so the reader
+//! first adds the device to an epoll set. If the next request arrives meanwhile, that wakes a *spare* thread, which
+//! becomes the reader. A thread's *turn* is its run of one request's handler.
 //!
 //! ```text
 //! first thread                      spare thread
@@ -12,9 +12,9 @@
 //! answers, and is the spare now     reads and queues that request
 //! ```
 //!
-//! fuser owns the threads, and each of them reads when its handler returns. So a spare thread sleeps in its last
-//! handler. At the start no thread has been in a handler, so all read at once, and the first [`THREADS`] requests of a
-//! mount have no order. That does no harm, because it is too early for a race on an open file.
+//! fuser owns the threads, and each reads as soon as its handler returns. So a spare thread has to sleep inside its
+//! last handler. Before their first handler, all threads read at once, so a mount's first [`THREADS`] requests have no
+//! order. That does no harm, because it is too early for a race on an open file.
 
 use std::cell::RefCell;
 use std::io;
@@ -33,7 +33,7 @@ use tokio::runtime::Handle;
 use crate::filesystem::locked;
 use crate::filesystem::mount::caller::is_asleep_in;
 
-/// The number of fuser's threads. If all but one are serving, that one passes requests to the pools.
+/// The number of fuser's threads. If no spare thread is left, the reader passes requests to a thread pool.
 pub(super) const THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -56,7 +56,7 @@ struct State {
 struct Thread {
     readers: Arc<Readers>,
     id: u32,
-    /// Whether it may still take a `job` in this turn, which needs a spare thread. The job comes with a fallback pool.
+    /// Whether it may still accept a `job` in this turn, which needs a spare. The job's pool is used if handover fails.
     may_serve: bool,
     job: Option<(Job, Handle)>,
 }
@@ -157,8 +157,8 @@ pub(crate) fn run(job: Job, pool: &Handle) {
     });
 }
 
-/// Takes the reading back before an answer, so that the program's next request wakes no spare thread. The caller's job
-/// must not wait after this.
+/// Makes this thread the reader again, if there is none. A job calls this just before it answers, so that the program's
+/// next request wakes no spare thread. The job must not block afterwards, because nobody else reads.
 pub(crate) fn resume() {
     THREAD.with_borrow(|thread| {
         thread

@@ -1,8 +1,9 @@
-//! Implements fuser's handlers: each decodes a request and passes it on through `dispatch.rs`. An *own call* is the
-//! daemon's system call on its own mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
+//! Implements fuser's handlers. Each wraps its request with `take`, or with `change` if it modifies the volume, and
+//! passes it on with `serve`, `begin` or `queue` (`dispatch.rs`). An *own call* is the daemon's system call on its own
+//! mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
 //!
-//! After `ENOSYS`, the kernel does three things itself. It serves `statx` from GETATTR, which has all that gfs2 stores,
-//! and `copy_file_range` through its pages. If there are no other nodes, it also opens directories and caches listings.
+//! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
+//! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
 
 use std::ffi::OsStr;
 use std::io;
@@ -34,8 +35,8 @@ use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
-/// Required features, all in Linux 6.1. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO`
-/// is an option, because the kernel then takes the empty answer to a direct read for the end of the file.
+/// Required features, all in Linux 6.1. `WRITEBACK_CACHE` is left out, as the kernel would ignore other nodes' sizes.
+/// `ASYNC_DIO` needs a mount option: `read` answers direct reads with no data, which the kernel would take for EOF.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPLICIT_INVAL_DATA)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
@@ -47,8 +48,7 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPORT_SUPPORT)
     .union(InitFlags::FUSE_HAS_IOCTL_DIR);
 
-/// The maximum size of a WRITE request: the kernel's default limit.
-const WRITE_BYTES_MAX: u32 = 1 << 20;
+const WRITE_BYTES_MAX: u32 = 1 << 20; // The kernel's default limit for a WRITE request.
 /// The size of the smallest entry in a READDIR reply.
 const LISTED_BYTES_MIN: usize = 32;
 
@@ -68,7 +68,7 @@ impl fuser::Filesystem for Requests {
             awaits_write_backs: config.kernel_abi() >= Version(7, 44),
             prunes: config.kernel_abi() >= Version(7, 45),
         });
-        // Read-ahead that waits for a glock shares this quota with the write-back that an invalidation waits for.
+        // Read-ahead that waits for a glock must not use up this limit, or it blocks an invalidation's write-back.
         config.set_max_background(u16::MAX).expect("not 0");
         config.set_max_write(WRITE_BYTES_MAX).expect("in range");
         Ok(())
@@ -158,7 +158,7 @@ impl fuser::Filesystem for Requests {
             accessed,
             modified,
         };
-        // The kernel applies this answer even after an invalidation, so it must not be cached on a shared volume.
+        // The kernel applies these attributes even after an invalidation, so on a shared volume they are not cached.
         let work = move |call: &Call| {
             let _pin = call.pin()?;
             call.set_attributes(&set, names_a_time, drops_privileges)?;
@@ -356,8 +356,8 @@ impl fuser::Filesystem for Requests {
             });
         }
         if direct.is_some() {
-            // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
-            // After an empty answer the kernel unpins them, and copies from its cache with ordinary page faults.
+            // The buffer may be pinned pages of another file. If that file is invalidated, the data in them is lost. An
+            // empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults.
             it.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
@@ -392,7 +392,7 @@ impl fuser::Filesystem for Requests {
             ("write", WriteKind::Buffered)
         };
         let it = self.change(request, name, node);
-        // A write-back runs in the background, so it says nothing about the thread that began it.
+        // A write-back runs in the background, so it is not attributed to the thread that the request names.
         let (caller, it) = match (kind, it.check(handle)) {
             (WriteKind::WriteBack, _) => {
                 it.daemon.note_write_back(node.0, it.caller.request);
@@ -435,7 +435,7 @@ impl fuser::Filesystem for Requests {
         let it = self.take(request, "flush", node);
         let (stale, reply) = (it.check(handle), it.accept(reply));
         let done = Box::new(move |result| reply(stale.and(result)));
-        // A close without locks need not wait for the lease. Without an id, a killed program's close still unlocks.
+        // Only a close that unlocks waits for the lease. It is queued without its id, so a kill cannot cancel it.
         let needs = match it.daemon.locks.holds(node.0, owner.0) {
             true => Admission::All,
             false => Admission::None,

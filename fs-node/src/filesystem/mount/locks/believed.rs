@@ -1,5 +1,5 @@
-//! Records the file locks that programs believe they hold: granted, and not yet released. The real locks end with the
-//! node's session, and a failed mount may rejoin (`rejoin.rs`) only once the programs have released all of these.
+//! Records the file locks that programs believe they hold: granted, and not yet released. If the node's session ends,
+//! the cluster drops those locks. So the mount may rejoin (`rejoin.rs`) only after the programs have released them all.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -9,7 +9,7 @@ use fs_core::ranges::Ranges;
 use super::owners::Who;
 use crate::filesystem::advisory::LockKind;
 
-/// An owner's locks in a file, with the open file and the process of the last one.
+/// The ranges that one owner has locked in one file. `by` is the file handle and the pid of the owner's last lock.
 #[derive(Default)]
 struct Belief {
     ranges: Ranges,
@@ -19,7 +19,7 @@ struct Belief {
 #[derive(Default)]
 pub(in crate::filesystem::mount) struct Believed {
     beliefs: BTreeMap<(u64, Who), Belief>,
-    /// The files that have had a lock since the session ended. `None` while it lives.
+    /// The inodes that had a lock when the session ended (`lose`), or got one later. `None` while the session lives.
     lost: Option<HashSet<u64>>,
 }
 
@@ -57,7 +57,7 @@ impl Believed {
         self.lost.get_or_insert_default().extend(files);
     }
 
-    /// Returns the file and the process of some lock.
+    /// Returns the inode and the pid of any one lock that is not released yet.
     pub(in crate::filesystem::mount) fn any(&self) -> Option<(u64, u32)> {
         let (&(inode, _), belief) = self.beliefs.first_key_value()?;
         Some((inode, belief.by.1))

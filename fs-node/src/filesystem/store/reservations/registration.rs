@@ -47,11 +47,11 @@ pub(crate) struct Registration {
     key: Key,
     nodes: Lockspace,
     _held: Guard,
-    /// Writes lock this shared, and `mend` exclusively. Holds the state of an unfinished `mend`; no write begins while
-    /// there is one.
+    /// Each write holds this lock shared. `mend`, which registers the key on a new path to the disk, holds it
+    /// exclusively. The value is the state of an unfinished `mend`; no write begins while there is one.
     writing: RwLock<Option<Mending>>,
-    /// Set once the reservation protects the node. `Watch` schedules the periodic checks that the reservation still
-    /// exists, and its clock starts at the instant.
+    /// Schedules the periodic checks that the reservation still exists. It is set once the reservation protects the
+    /// node, and `Watch` counts time from that `Instant`.
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
@@ -74,8 +74,8 @@ impl Registration {
         })
     }
 
-    /// Replaces this machine's former keys with the node's, without fencing any node. The volume must have no live
-    /// node.
+    /// Registers the node's key before its bid, because the bid is a write. The key replaces this machine's former
+    /// keys, and no node is fenced. The volume must have no live node.
     pub(crate) async fn enter(&self) -> io::Result<()> {
         self.register(async |_| Ok(())).await
     }
@@ -266,7 +266,7 @@ impl Registration {
     }
 }
 
-/// Repeats a request while the session is busy, because a survivor whose fence fails has to withdraw.
+/// Repeats a lock request while the session is busy. Giving up would fail a fence, and force this node to withdraw.
 async fn retry_while_busy<F>(request: impl Fn() -> F) -> Result<Guard, LockError>
 where
     F: Future<Output = Result<Guard, LockError>>,
