@@ -1,13 +1,17 @@
 //! Decides whether the lock servers' Raft leader may fence (switch off) a machine, which may itself run a lock server.
-//! **No server switches off its own machine, and no fence costs the majority that has to record it.**
+//! **No server switches off its own machine, and no fence takes down the majority that must record it in the log.**
+//!
+//! A fence is *exclusive* if no other fence that may take down a server runs at the same time.
 //!
 //! | the machine runs | then |
 //! |---|---|
 //! | no voter | it is fenced concurrently with other machines |
-//! | a voter, and the other running voters are no majority | the fence waits |
-//! | the leader | another voter takes the lead, and fences it |
+//! | a voter, without which the running voters are no majority | the fence waits |
+//! | the leader | another voter takes the lead, and fences the machine |
 //! | another voter | it is fenced exclusively |
-//! | perhaps a voter whose machine is unknown | it is fenced exclusively, once servers lost to a fence are back |
+//! | perhaps a voter, since some voter's machine is unknown | it is fenced exclusively |
+//!
+//! In the last case, if the majority is at risk, the fence first waits for servers that an earlier fence took down.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,8 +22,8 @@ use dlm_core::{ServerId, SessionId};
 /// the server may have failed for another reason.
 const BOOT_MAX: Duration = Duration::from_secs(600);
 
-/// How long after handing over the lead for a session a server refuses to do so again. Each election restarts all
-/// leases, so the lead must not keep rotating while agents fail.
+/// After a server has handed over the lead to get a session fenced, it does not do so again for this long. Each
+/// election restarts all leases, so the lead must not keep rotating while the fence agents fail.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +50,8 @@ pub(super) enum Verdict {
 /// What this server remembers of its earlier fences.
 #[derive(Debug, Default)]
 pub(super) struct Majority {
-    /// Servers with an unknown machine that were down after a fence: the fenced machine, and when the wait ends.
+    /// The servers with an unknown machine that were down after a fence, and so may run on the fenced machine. Each has
+    /// that machine's index, and the time until which other fences wait for the server (`None`: no limit).
     missed: BTreeMap<ServerId, (usize, Option<Instant>)>,
     handed_over: BTreeMap<SessionId, Instant>,
 }
@@ -112,8 +117,8 @@ impl Majority {
         })
     }
 
-    /// Records the servers that are down after an agent has run. A server that was already down may also be on that
-    /// machine, so it gets `patience` to come back.
+    /// Records the servers that are down after the fence agent of `machine` has run. A server that was already down
+    /// before may also be on that machine, so after a reboot it gets the time `patience` to come back.
     pub(super) fn fenced(
         &mut self,
         now: Instant,

@@ -93,7 +93,7 @@ impl Server {
 
     /// Starts a server on an existing listener.
     ///
-    /// The box keeps the server's code in this crate. Every crate that awaits an `async fn` compiles it again.
+    /// The future is boxed to save compile time: every crate that awaits an `async fn` compiles its code again.
     pub(super) fn start_on(
         listener: TcpListener,
         settings: &Settings,
@@ -102,6 +102,8 @@ impl Server {
         Box::pin(Self::assemble(listener, settings, lease_us_max))
     }
 
+    /// Builds the services, and spawns the tasks that serve the port and run the server. Waits for a standalone server
+    /// to announce itself.
     async fn assemble(
         listener: TcpListener,
         settings: &Settings,
@@ -343,8 +345,8 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Polls the future in its own stack frame. The startup code needs a frame of several pages, which would otherwise all
-/// be touched for every lock.
+/// Polls the event loop in a stack frame of its own. If the loop were inlined, it would share the startup code's frame
+/// of several pages, and every lock request would touch all of those pages.
 #[inline(never)]
 fn poll_apart<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
     future.poll(context)
@@ -364,6 +366,8 @@ struct Life {
 }
 
 impl Life {
+    /// Opens or creates the storage, starts the background tasks, and runs the event loop. Returns when `stopped`
+    /// fires, the loop fails, or one of the `vital` tasks (which must run as long as the server) ends.
     async fn live(
         mut self,
         mut stopped: oneshot::Receiver<()>,

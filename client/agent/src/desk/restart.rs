@@ -12,8 +12,8 @@
 //!
 //! A waiting lock loses its place in the queue that way.
 //!
-//! A lock in NL blocks no other lock, so it outlives its session. Before the lock's next operation, the desk unlocks it
-//! and requests it again, as in the first row.
+//! If the session is lost, a program may keep a lock in NL, because that mode blocks no other lock. Before the lock's
+//! next operation, the desk *revives* it in the new session: it unlocks it and requests it again, as in the first row.
 
 use dlm_core::cluster::Attest;
 use dlm_core::recovery::surely_held;
@@ -27,9 +27,10 @@ use crate::options::Policy;
 use crate::records::{self, Grant, Handle, Lock, Machine, Operation, ReplyTo, Session};
 
 impl Lock {
-    /// Prepares to repeat a conversion whose owner was ending. The master may have applied both the conversion and the
-    /// owner's end. In that case the conversion's flags have decided whether the lock is an orphan, and ending the
-    /// owner again would not cancel a wait.
+    /// Prepares to repeat a conversion whose owner (a program's handle) was closing. The master may have applied both
+    /// the conversion and the owner's end. The conversion's flags have then decided whether the lock is an orphan, and
+    /// ending the owner again would not cancel a wait. So the desk repeats a conversion with `PERSISTENT` as a try,
+    /// which cannot wait. Without that flag, it unlocks the lock instead.
     fn outlive_owner(&mut self) {
         let Some(op) = self.asking.as_mut().filter(|_| self.grant.is_some()) else {
             return;
@@ -133,6 +134,7 @@ impl Desk {
         })
     }
 
+    /// Describes a lock for the continued session, with the mode from the middle column of the table above.
     fn saved_lock(&self, lock: &Lock) -> Option<SavedLock> {
         let mut grant = session::Grant::from(&lock.grant.clone().unwrap_or_default());
         let held = grant.mode;
@@ -152,7 +154,8 @@ impl Desk {
         if goes {
             grant.mode = Mode::Nl;
         }
-        // If the master is lost before the operation is repeated, the value becomes invalid instead of stale.
+        // The operation may have stored a value block. Count that store, so that if the master is lost before the
+        // operation is repeated, the value becomes invalid instead of stale.
         grant.value_sequence += u64::from(may_store && held >= Mode::Pw);
         Some(SavedLock {
             lock: lock.id(),
@@ -164,6 +167,8 @@ impl Desk {
         })
     }
 
+    /// Repeats the unfinished work once the session has joined: lock operations, closing handles, and opening or
+    /// leaving lockspaces.
     pub(super) fn joined(&mut self, identity: Identity) {
         self.is_joined = true;
         self.machine
@@ -203,6 +208,7 @@ impl Desk {
         self.submit_unlock(lock, 0, Awaited::Undo(lock.id()));
     }
 
+    /// Requests the lock again after the unlock of `undo` was answered. Drops the lock instead if its owner has ended.
     pub(super) fn undone(&mut self, id: LockId) {
         self.undoing.remove(&id);
         let Some(lock) = self.table.take(id) else {
@@ -234,6 +240,7 @@ impl Desk {
         self.keep(lock);
     }
 
+    /// Handles the answer to the request that revives an NL lock of a lost session.
     pub(super) fn revived(&mut self, id: LockId, grant: Option<Grant>) {
         self.undoing.remove(&id);
         if grant.is_some()

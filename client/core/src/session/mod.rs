@@ -30,17 +30,19 @@
 //! Its caller must not act on any lock until the lease is renewed. The leader renews only a session that was never
 //! declared dead, so none of its locks was given away in between.
 //!
-//! **Sending to a master.** The session sends only to the process that the slot map names, and only after that process
-//! is known to have the log entry that names it. [`link::Event::NotMaster`] then always means that the slot has moved
-//! on, so it never causes a resend. A newer epoch of the slot does:
+//! **Sending to a master.** The session sends only to the server process that the slot map names as master, and only
+//! after that process is known to have the log entry that made it master. So [`link::Event::NotMaster`] always means
+//! that the slot has moved on, and the session does not resend because of that event. It resends when it learns of a
+//! newer epoch of the slot. How it does so depends on what happened to the slot's lock table:
 //!
 //! - *The table moved* (planned): unanswered operations go to the new master under the same [`OpId`]. Each either moved
 //!   with the table or was never applied.
 //! - *The table was lost*: unanswered operations are claimed or resent, according to the table at
 //!   [`Claim`](dlm_core::recovery::Claim).
 //!
-//! **Blocking callbacks.** A new master sends its own. One may overtake an answer on the old master's slower stream.
-//! The session repeats it after that answer, because the lock may have had no listener before.
+//! **Blocking callbacks.** After a move, the new master sends blocking callbacks itself. Such a callback may overtake
+//! the lock's grant, which is still on the old master's slower stream. A lock gets its *listener* (the receiver of its
+//! callbacks) only with the grant, so the session repeats the callback after the grant.
 
 mod bulk;
 mod by_slot;
@@ -116,7 +118,7 @@ struct Space {
     leaving: bool,
 }
 
-/// A session whose requests carry tags of type `T`.
+/// A session. Each request carries a *tag* of type `T`, which the caller chooses and gets back with the answer.
 #[derive(Clone, Debug)]
 pub struct SessionMachine<T: Tag> {
     config: Config,

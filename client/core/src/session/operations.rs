@@ -89,8 +89,10 @@ impl<T: Tag> SessionMachine<T> {
         self.book.get(lock).is_some_and(|lock| lock.wanted)
     }
 
+    /// Starts an operation: records it, and sends it now or once its slot's master is ready. If the session refuses the
+    /// operation, it answers at once.
     pub(super) fn operate(&mut self, tag: T, mut kind: OperationKind, out: &mut Vec<Action<T>>) {
-        // With invalid flags it stays an unlock, so that the master refuses it.
+        // An unlock with `CANCEL` is a cancel. If its flags are invalid, it stays an unlock, which the master refuses.
         if let OperationKind::Unlock { lock, flags, .. } = kind
             && flags.contains(RequestFlags::CANCEL)
             && flags.fit_unlock()
@@ -260,7 +262,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Applies an answer and returns it with its tag. Ignores one that the previous master has already given.
+    /// Applies a master's answer and passes it to the caller. Ignores it if the previous master has already answered.
     pub(super) fn done(&mut self, done: Done, out: &mut Vec<Action<T>>) {
         let Some(op) = self.ops.remove(&done.op) else {
             return;
@@ -341,6 +343,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
+    /// Passes a blocking callback on. If the lock's operation has moved to a new master, `done` repeats the callback.
     pub(super) fn blocking(&mut self, lock: LockId, mode: Mode, out: &mut Vec<Action<T>>) {
         let Some(entry) = self.book.get_mut(lock) else {
             return;

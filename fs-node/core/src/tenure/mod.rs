@@ -8,8 +8,8 @@
 //! |---|---|
 //! | of the tenure | writes a beat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the beat |
 //! | whose beats take most of a lease | marks the tenure as slow, in a third sector. Its later beats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the beat, and watches for that long too |
-//! | first in its lockspace | makes a [`Bid`] for a new tenure |
-//! | later in its lockspace | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
+//! | that is the first in its lockspace | makes a [`Bid`] for a new tenure |
+//! | that is not the first | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
 //!
 //! A bidder writes the owner and then reads the beat; a node of the tenure writes the beat and then reads the owner. So
 //! however long either is delayed, one of them sees the other's write. The same holds for two bidders.
@@ -24,8 +24,8 @@ mod tests;
 
 pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES, SLOW_OFFSET};
 
-/// How many times longer the lease of a slow tenure is. With the usual lease, it allows for 12 s for each request, and a
-/// crashed volume can still be mounted within a minute.
+/// How many times longer the lease of a slow tenure is. With the usual lease, each disk request may then take 12 s, and
+/// a crashed volume can still be mounted within a minute.
 pub const SLOW_FACTOR: u64 = 8;
 
 /// What the bidder has to do next.
@@ -93,7 +93,7 @@ impl Bid {
             }
             (Input::Owner(None), _) => Output::WriteOwner,
             (Input::Owner(Some(lease_us)), _) => {
-                // An eighth covers the drift of clocks, and writes in flight.
+                // Watch for an extra eighth of the lease, to cover the drift of clocks and writes in flight.
                 let until_us = self.since_us + lease_us + lease_us / 8;
                 self.phase = Phase::Watching { until_us };
                 Output::WatchBeat

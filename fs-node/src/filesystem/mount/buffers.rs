@@ -42,15 +42,15 @@ pub(super) struct Buffers {
     copying: RwLock<()>,
 }
 
-/// Tracks a file's dirty pages by the request ids of its last write-back, and of the last whose pages may be gone.
+/// The request ids of a file's last write-back, and of the last write-back whose pages may have been dropped since.
 #[derive(Default)]
 pub(super) struct DirtyPages {
     last_written_back: u64,
     last_dropped: u64,
-    /// The invalidations under way.
+    /// How many invalidations of the file's pages are under way.
     dropping: u32,
-    /// Threads that were answered after a write-back had cleaned their buffer, and when. An invalidation waits until
-    /// they have marked those pages dirty again, or it would drop the answer.
+    /// Threads whose read was answered into pages that a write-back had cleaned, each with the time of the answer. An
+    /// invalidation waits until they have marked those pages dirty again, or it would drop the data just read.
     readers: Vec<(Caller, Instant)>,
 }
 
@@ -61,7 +61,7 @@ impl Daemon {
         }
     }
 
-    /// Runs `work`, which drops pages of a file.
+    /// Runs `work`, which drops pages of a file, after it has waited for the threads in the file's `readers`.
     pub(super) fn dropping_pages(&self, inode: &Inode, work: impl FnOnce()) {
         let copying = self.buffers.copying.write();
         let readers = {
@@ -83,7 +83,7 @@ impl Daemon {
 }
 
 impl Call {
-    /// Notes an uncached read, in the order of arrival. Returns the id of a request from before its buffer was pinned.
+    /// Notes an uncached read as it arrives. Returns the id of a request sent before the read's buffer was pinned.
     pub(super) fn request_before_pin(&self) -> u64 {
         let opened = self.inode.state().opened;
         let mut readers = locked(&self.daemon.buffers.readers);
@@ -181,7 +181,7 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
     };
     let maps = read(thread, "maps")?;
     let mut mappings = Vec::from_iter(maps.lines().filter_map(mapping));
-    // The present call of a thread with asynchronous I/O says nothing about this read.
+    // With asynchronous I/O, the thread's current system call need not be this read, so it does not show the buffer.
     let is_async = maps.contains("/[aio]") || maps.contains("[io_uring]");
     if !mappings.is_empty()
         && !is_async

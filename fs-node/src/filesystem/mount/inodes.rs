@@ -30,7 +30,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::WriteKind;
 
-/// How long a lookup's pin *lingers* after the answer, at least and at most, and how many pins may linger.
+/// The least and most time for which a lookup's pin *lingers* (stays after the answer), and how many pins may linger.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_MAX: Duration = Duration::from_secs(10);
 const LINGERING_MAX: usize = 1024;
@@ -60,9 +60,9 @@ pub(super) enum Job {
     Open(Reply<()>),
     /// Truncates or allocates. The function does that work as the given task, and answers.
     Resize(Reply<Owner>),
-    /// The daemon itself holds the loan, so that no recall begins.
+    /// A request of the daemon itself to hold the loan, so that no recall begins.
     Keep(Reply<InService>),
-    /// Direct I/O without a loan. While it is in service, the kernel caches no page of these bytes.
+    /// Direct I/O without a loan. Until that I/O ends, the kernel caches no page of these bytes.
     Bypass(Range<u64>, Reply<InService>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
@@ -136,7 +136,7 @@ pub(super) struct Inode {
 #[derive(Default)]
 pub(super) struct InodeState {
     pub(super) formal: u64,
-    /// For lock listings: the name under which the mount last saw it, and the thread of the last request.
+    /// For lock listings: the name under which the mount last saw the inode, and the thread of the last request.
     pub(super) link: Option<Link>,
     pub(super) thread: u32,
     /// The kernel's id of the last request.
@@ -145,7 +145,7 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// The single-use inode numbers that stand in for it (`moved.rs`), and that the kernel has not forgotten.
+    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), until the kernel forgets them.
     pub(super) stand_ins: Vec<u64>,
     /// The number of open files, and of those that allow a writable shared mapping.
     pub(super) handles: u32,
@@ -156,9 +156,9 @@ pub(super) struct InodeState {
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
     pub(super) is_nameless: bool,
-    /// Whether an answer has had attributes or an access list since they were last dropped.
+    /// Whether the kernel has got the inode's attributes or access list since the daemon last invalidated them.
     pub(super) has_attributes: bool,
-    /// The number of answers with attributes, and its value when a direct write last made the kernel drop them.
+    /// A count of the answers with attributes, and that count when a direct write last invalidated the attributes.
     pub(super) attributes_shown: u64,
     pub(super) attributes_dropped: u64,
     /// The attributes of the last answer.
@@ -179,9 +179,9 @@ pub(super) struct InodeState {
     pub(super) append: Option<u64>,
     pub(super) overdue: Option<Overdue>,
     pub(super) changed_at: Option<Instant>,
-    /// The number (`rejoin.rs`) of the last change that no `fsync` has covered, or 0.
+    /// The sequence number (see `rejoin.rs`) of the last change that no `fsync` has covered, or 0.
     pub(super) unsynced: u64,
-    /// Whether a write-back has failed because the node did.
+    /// Whether a write-back has failed because the node had lost its lease, or the mount had failed.
     pub(super) has_lost_stores: bool,
     /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
@@ -191,7 +191,7 @@ pub(super) struct InodeState {
     pub(super) revoked_at: Option<Instant>,
     /// Whether the node has given up the glock since the last loan in EX.
     pub(super) is_revoked: bool,
-    /// The job of the first read under the present loan. Without one, the kernel caches no page of a hole.
+    /// The job id of the first read under the present loan. If there was no read, the kernel caches no page of a hole.
     pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
@@ -236,7 +236,7 @@ impl Inode {
     }
 }
 
-/// Lock the table before an inode.
+/// The table of inodes, by number. Lock the table before an inode.
 pub(super) struct Inodes {
     timing: Timing,
     table: Mutex<HashMap<u64, Arc<Inode>>>,

@@ -38,8 +38,7 @@ impl Drop for InService {
 }
 
 impl Daemon {
-    /// Waits for a file's loan, and holds it until the result is dropped. Meanwhile no recall begins or delays the
-    /// file's requests. The caller must not hold the file's glock.
+    /// Waits for a file's loan, and prevents recalls until the result is dropped. The caller must not hold the glock.
     pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<InService, Errno> {
         let (done, loan) = channel();
         self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
@@ -50,14 +49,14 @@ impl Daemon {
         self.submit_for(Caller::default(), number, job);
     }
 
-    /// Hands a job to its file's machine. The job's id comes from the caller's request, which may have only one job.
+    /// Hands a job to its file's state machine. Job ids derive from request ids, so a request may have only one job.
     pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, mut job: Job) {
         let Some(inode) = self.inodes.get(number) else {
             return job.end(EIO);
         };
         let mut state = inode.state();
         if let Job::Write(write, _) = &mut job {
-            // Requests do not show `RWF_NOAPPEND`. An append must have it if its offset cannot be the kernel's size.
+            // FUSE hides the flag `RWF_NOAPPEND`. But a write is no append if its offset cannot be the kernel's size.
             write.append &= state.size.may_append_at(write.offset);
         }
         let id = match caller.request {
@@ -73,8 +72,8 @@ impl Daemon {
             drop(state);
             return job.end(EIO);
         }
-        // Once another node has had the file, a write-back could undo its changes, and is refused. A pause has an
-        // exception: a write that still waits has made its pages valid, so programs can dirty them anew.
+        // Refuse a write-back after another node has had the file, since it could undo that node's changes. In a pause,
+        // allow one that overlaps a waiting write: that write has made its pages valid, so programs can dirty them.
         let has_filled = |job: &Job| match job {
             Job::Write(write, _) if write.cached => {
                 write.offset < bytes.end && bytes.start < write.offset + write.data.len() as u64
@@ -114,7 +113,7 @@ impl Daemon {
         self.step_locked(&inode, state, input);
     }
 
-    /// Tells a file's machine that a pause is about to fail a request. The machine drops it unless it is in service.
+    /// Reports that a request is about to fail because of a pause. The state machine drops it unless it has begun.
     pub(super) fn abandon(self: &Arc<Self>, inode: &Arc<Inode>, request: u64) {
         let mut state = inode.state();
         state.pages.abandon(job_of(request));
@@ -246,7 +245,7 @@ impl Daemon {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
             daemon.users.begin(owner, inode.state().thread);
             let held = daemon.counters.waits.time("glock", || {
-                // Set the access time first. It needs the glock exclusively, which would recall a shared loan.
+                // Set the access time before the loan begins: that needs EX, which would recall a shared loan.
                 if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
                     let has_tried = take(&mut inode.state().has_tried_for_access);
                     if !has_tried || filesystem.glocks.cached(GlockName::inode(number)) == State::Ex
@@ -264,7 +263,7 @@ impl Daemon {
     }
 
     /// Delays a write's answer until its repair has ended, or is blocked on the page that the writer has locked. The
-    /// machine guesses the latter from the elapsed time, which is wrong if the repair's thread only lacks a processor.
+    /// state machine infers such a block from the elapsed time, but the repair's thread may only be waiting for a CPU.
     fn await_repair(&self, inode: &Inode, id: u64) {
         let mut asleep_at = None;
         loop {
@@ -295,6 +294,7 @@ impl Daemon {
         }
     }
 
+    /// Makes the kernel drop its cached pages and attributes of every inode.
     pub(super) fn refresh(self: &Arc<Self>) {
         for inode in self.inodes.all() {
             self.step(&inode, Input::Recalled);
@@ -315,7 +315,7 @@ impl Daemon {
             self.step_names(kernel_names::Input::Revoked(inode.number));
         }
         // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
-        // would make the kernel discard the attributes of an answer.
+        // would make the kernel discard the attributes in an answer that is under way.
         if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
             return;
         }

@@ -1,10 +1,10 @@
-//! Serves the reads, writes and write-backs of the FUSE mount, once a file's state machine (`pages.rs`) allows them.
+//! Serves the FUSE mount's reads, writes and write-backs (*jobs*), once a file's state machine (`pages.rs`) lets them.
 //!
 //! The kernel's size of a file may be outdated, so a job may first have to wait for its correction (`sizes.rs`). If
 //! that lowers the size, the kernel *cuts* its cache: it drops the later pages, and zeroes the rest of the last one.
 //!
-//! After a write, cached pages may differ from the file. The write then returns a [`Patch`], with the stale and the
-//! right bytes of that range. The state machine invalidates those pages, and patches their write-backs meanwhile.
+//! After a write, cached pages may differ from the file. The write then returns a [`Patch`] with the stale and the
+//! right bytes. The state machine invalidates those pages, and until then corrects their write-backs with the patch.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::filesystem::vfs::{WriteKind, WritePosition};
 const PAGE: u64 = PAGE_BYTES as u64;
 
 impl InodeState {
-    /// Returns what a job needs of the kernel's size, if anything.
+    /// Classifies a job for `sizes.rs`, which decides whether it must wait for a correct size. `None` never waits.
     fn need_of(&self, job: &Job) -> Option<Need> {
         let cuts = self.size.cuts();
         match job {
@@ -42,9 +42,9 @@ impl InodeState {
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
     ///
-    /// Before a write beyond its size, the kernel zeroes the gap. It may have to wait for a read's page to do so, while
-    /// the daemon raises the size. It then zeroes bytes that exist. The patches cannot restore those bytes in a
-    /// write-back, because the zeros look like a program's stores through a mapping.
+    /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
+    /// page that a read has locked, the daemon may raise the size, so the kernel then zeroes real data. The patches
+    /// cannot restore that data in a write-back, because the zeros look like a program's stores through a mapping.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let old = self.raised_from.take_if(|_| write.cached);
         let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
@@ -56,8 +56,8 @@ impl InodeState {
     }
 }
 
-/// Returns whether a write has zeros where a cut between `first` and `last` may have cleared its page. They may or may
-/// not be the program's own: the file may have left this node and come back since the kernel copied the bytes.
+/// Returns whether a write has zeros where a cut to a size in `first..=last` may have cleared its page. The daemon
+/// cannot tell if the program wrote them: the file may have been on another node since the kernel copied the bytes.
 fn may_be_zeroed(write: &Write, (first, last): (u64, u64)) -> bool {
     let bytes = write.bytes();
     let index = |at: u64| (at.clamp(bytes.start, bytes.end) - bytes.start) as usize;
@@ -107,7 +107,7 @@ impl Daemon {
                 return answer_after(patches, landed.map(|at| (at.end - at.start) as u32), reply);
             }
             Job::Refused(job, errno) => match *job {
-                // An error makes the kernel forget all changes to these pages, so have them written back first.
+                // An error makes the kernel discard these pages, even if dirty, so have them written back first.
                 Job::Write(write, reply) => {
                     inode.state().end_append(write.caller);
                     return answer_after(vec![Patch::dropping(write.bytes())], Err(errno), reply);
@@ -215,12 +215,12 @@ impl Daemon {
         if kernel_end == file_end {
             return reply;
         }
-        // By the time of the answer, the misplaced copy is gone from the kernel's pages.
+        // Answer a misplaced append once its wrong copy has left the kernel's pages, and the size is corrected.
         Box::new(move |result| {
             let mut state = inode.state();
             state.end_append(caller);
             state.await_size(&daemon, (caller, Need::Change), move |_| reply(result));
-            // Otherwise every further append would be misplaced too.
+            // Have a size that is too large lowered, or every further append would be misplaced too.
             if kernel_end > file_end {
                 state.await_size(&daemon, (Caller::default(), Need::Answer), drop);
             }
@@ -319,7 +319,7 @@ impl Daemon {
             self.kernel().drop_attributes(number);
         }
         let contents = |len: usize| self.contents(owner, file, offset, len);
-        // The kernel drops the pages before an O_DIRECT write, so they can lack it only if they were read again since.
+        // Cached pages lack an uncached write. For O_DIRECT the kernel drops them first, so only a later read matters.
         let may_be_missed = write.is_suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
             true => (WritePosition::End, Vec::new()),

@@ -3,13 +3,15 @@
 //! heartbeat that the tenure's nodes write to the disk. *Reservations* are SCSI or NVMe persistent reservations, for
 //! which each node registers a *key*.
 //!
-//! Every node holds one lock in PR, whose value is the tenure's number and whether it uses reservations. A node that
-//! gets it in EX is the first, and bids for the volume. Any other node's failed try makes the holders write a beat, and
-//! it joins once it has seen that beat on its own device. A copy of the volume has the same UUID, journals and tenure,
+//! Every node holds the *tenure lock* in PR. Its value block has the tenure's number, and whether the tenure uses
+//! reservations. A new node first tries for that lock in EX. If it succeeds, it is the first node, and bids for the
+//! volume. If it fails, the try sends the holders a blocking callback, which they answer by writing a beat. The new
+//! node joins once it has seen that beat on its own device. This rejects a copy of the volume, which has the same UUID,
+//! journals and tenure, but on which no beat arrives.
 //! but no beat arrives on it.
 //!
-//! The lock lies in the nodes' lockspace ([`nodes_lockspace`]). In the volume's lockspace, a node could be assigned a
-//! replay before it has proved that it has the right device.
+//! The tenure lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace for it,
+//! the node could be assigned a replay before it has proved that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,7 +43,7 @@ const CHECKS_PER_REQUEST: u32 = 16;
 /// How long a leaving node waits for the servers to say whether it is the last.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
 
-/// The task that beats for this node.
+/// The task that writes this node's beats.
 pub(super) struct Membership {
     task: Mutex<Option<JoinHandle<()>>>,
     stopping: Arc<Notify>,
@@ -174,7 +176,8 @@ impl Newcomer<'_> {
         [&tenure.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
     }
 
-    /// Gives the device a key that is not registered yet, if the volume uses reservations.
+    /// Creates this node's key and takes the key's cluster lock, if the volume uses reservations. The caller then
+    /// registers the key with the disk.
     fn lock_key(&self, nodes: &Lockspace, tenure: u64) -> Result<Option<&Registration>, NodeError> {
         let Some(disk) = self.disk.clone() else {
             return Ok(None);
@@ -184,7 +187,8 @@ impl Newcomer<'_> {
         Ok(Some(self.device().set_registration(own)))
     }
 
-    /// Refuses the volume if one node of the lockspace has renewed its lease for a whole lease without a beat arriving.
+    /// Refuses the volume if no beat has arrived for a whole lease, although a node of the lockspace keeps renewing its
+    /// session. `silent` holds that node's session, and when this function first saw it.
     fn refuse_if_ignored(&self, silent: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
         let whole = self.client.lease()?.whole;
         let mut live = self.sessions()?;
@@ -254,7 +258,7 @@ impl Newcomer<'_> {
             is_vouched_for: false,
         };
         let ask = |silent: &Owner| {
-            // In the same lockspace, the former nodes' locks make this one wait for their fence.
+            // In the same lockspace there is no need to ask: the former nodes' locks block this node until their fence.
             if (&silent.servers, &silent.lockspace) == (&owner.servers, &owner.lockspace) {
                 return Ok(());
             }
@@ -265,7 +269,8 @@ impl Newcomer<'_> {
         let Some(key) = key else {
             return run(Some(owner));
         };
-        // The bid's write needs the key, but a volume that is in use must keep its keys as they are.
+        // The bid can write only with a registered key, but registering would disturb a volume that is in use. So run
+        // the bid once without writing, and register only if the volume is free.
         if !run(None)? {
             return Ok(false);
         }
@@ -335,6 +340,8 @@ struct Member {
 }
 
 impl Member {
+    /// Writes a beat periodically, and whenever a new node asks for one. After `stopping`, frees the volume if this is
+    /// the last node.
     async fn run(self, mut guard: Guard, stopping: Arc<Notify>) {
         let mut is_asked = false;
         loop {
@@ -370,8 +377,8 @@ impl Member {
         }
     }
 
-    /// Runs `work` on a thread that may block, and returns whether it has succeeded. After a failure, the next write
-    /// has to do the beat.
+    /// Runs `work` on a thread that may block, and returns whether it has succeeded. If a beat fails here, the node's
+    /// next write to the volume writes one first, if the last beat is too old by then.
     async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
         let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
         let done = spawn_blocking(move || work(&tenure, volume.device())).await;

@@ -25,7 +25,8 @@ use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
 
-/// How long a cancelled start keeps trying to fence. A session with an assigned replay cannot close cleanly.
+/// How long a node keeps trying to fence a dead node after its own start was cancelled. It does not give up at once,
+/// because a session with an assigned replay cannot close cleanly.
 const FENCING_MAX: Duration = Duration::from_secs(5);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -78,7 +79,7 @@ impl Recovery {
     }
 
     /// Records that the volume is mounted, so that later replays also complete the dead node's unfinished work. Starts
-    /// that now if this node has replayed a journal, or the mount has `found_unfinished` work.
+    /// such work now if this node has already replayed a journal, or if the mount found some (`found_unfinished`).
     pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_unfinished: bool) {
         let first = self.shared.filesystem.set(Arc::downgrade(filesystem));
         assert!(first.is_ok(), "a node mounts once");
@@ -98,8 +99,8 @@ impl Recovery {
         drop(runtime.block_on(self.shared.replaying.lock()));
     }
 
-    /// Stops the task after any replay in progress. A replay assigned later is reassigned only when this session ends.
-    /// Until then it can block any node, including this one.
+    /// Stops the task after any replay in progress. If the cluster assigns this session another replay, it reassigns
+    /// that replay only when the session ends. Until then the dead node's locks can block any node, including this one.
     pub(super) fn stop(&self, runtime: &Runtime) {
         self.shared.stopping.notify_one();
         let task = self
@@ -114,6 +115,8 @@ impl Recovery {
     }
 }
 
+/// Runs the task: for each assigned replay, fences the dead node, replays its journal and reports that to the cluster.
+/// If a replay fails, this node withdraws from the volume.
 async fn wait(
     shared: Arc<Shared>,
     volume: Arc<Volume>,
@@ -149,7 +152,7 @@ async fn wait(
                 return;
             }
             Err(error) => {
-                // Otherwise the runtime ends, and the session with it.
+                // Without a panic, the error means that the runtime is shutting down, which also ends the session.
                 if error.is_panic() {
                     let why = format!("the replay of the journal of {} has panicked", order.name);
                     retirement.withdraw(&volume, &why);
@@ -212,8 +215,8 @@ pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
     Ok(heads(volume)?.iter().any(|head| !head.is_clean()))
 }
 
-/// Finds the journals, and refuses an index of resource groups that no replay can repair. The index may be half written
-/// if a node is growing the volume, or has died doing so.
+/// Finds the journals, and checks the index of resource groups. An invalid index is accepted while a journal is dirty,
+/// unless it exceeds the device: a node may be growing the volume, or have died doing so, and left it half written.
 pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
     let index_read = volume.read_index_unlocked();
     if let Err(error) = index_read
@@ -226,8 +229,8 @@ pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Fails if the session `dead` owned a journal, and this volume shows neither that nor an earlier replay of it. Its
-/// changes are then on another volume or destroyed, and its locks must stay.
+/// Fails if the session `dead` owned a journal, but this volume's journal neither names that session nor was replayed
+/// before. The session's changes are then on another volume or destroyed, and its locks must stay.
 fn check_found(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Result<(), String> {
     if heads.iter().any(|head| head.session == dead.0) {
         return Ok(());
@@ -317,8 +320,9 @@ pub(super) fn replay_owed(
         let fenced = runtime.block_on(cancel.or_within(FENCING_MAX, fence(volume, order.dead)))?;
         fenced.map_err(VolumeError::Write)?;
         let heads = heads(volume)?;
-        // No node is alive, so the volume may have been repaired or created again. If this is a copy instead, the
-        // original loses nothing: its first node replays every dirty journal.
+        // A missing journal is only a warning here. No node is alive, so the volume may have been repaired or created
+        // again. If this volume is instead a copy of the dead node's, the original loses nothing: the first node that
+        // mounts the original replays every dirty journal.
         if let Err(error) = check_found(&heads, lockspace, order.dead) {
             tracing::warn!(%error, "the journal of {} is not replayed", order.name);
         }

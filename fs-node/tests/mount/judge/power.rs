@@ -1,6 +1,8 @@
 //! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
 //! After each cut the volume must match the *ledger*, the record of acknowledged changes; a mismatch is a *finding*. A
-//! node's *life* is one run of its daemon, and `Disk::forget(n)` undoes n eighths of the unflushed writes.
+//! node's *life* is one run of its daemon, and `Disk::forget(n)` undoes n eighths of the unflushed writes. The *judge*
+//! is this family of tests, and its *striker* injects the faults. The ledger's *ends* are files that get appends just
+//! before a cut.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -143,7 +145,7 @@ impl Site<'_> {
         }
     }
 
-    /// Ends all nodes while they write. One of them has a removed file open, and appends that it has not committed.
+    /// Kills all nodes while they write. One of them, the *victim*, has a removed file open, and uncommitted appends.
     fn cut_under_writers(&self, random: &mut StdRng) {
         let Striker { nodes, ledger, .. } = self.striker;
         let (victim, seed) = (random.random_range(0..nodes.len()), random.random());
@@ -175,7 +177,7 @@ impl Site<'_> {
         nodes.iter().for_each(|node| _ = node.unmount());
     }
 
-    /// Ends a mount while it replays the journals, or cleans up after that.
+    /// Kills a mounting node while it replays the journals, or while it cleans up after the replay.
     fn cut_during_recovery(&self, random: &mut StdRng) {
         let node = &self.striker.nodes[0];
         let mut command = node.mount_command(&node.next_name());

@@ -1,4 +1,5 @@
-//! Compiles the .proto files into `proto/generated/`. It is in this package because that builds without their code.
+//! Compiles the .proto files into `proto/generated/`. This program is in the test support package, because that package
+//! does not depend on the generated code, and so builds even if that code is stale or missing.
 //!
 //! The result is in the repository, so that a program that takes locks does not have to build a protobuf compiler.
 
