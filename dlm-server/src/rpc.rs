@@ -1,4 +1,9 @@
 //! The lock server's gRPC services, each a thin layer between the network and the server's event loop.
+//!
+//! Clients call `cluster` (sessions and membership), `lease` (keepalives), `link` (the stream of lock operations),
+//! `rights` and `fault_injection`. Other servers call `peer`. `context` is the state that the services share, and
+//! `admission` checks a session's calls. `agreement` compares the servers' settings. `looking` gives the inspection
+//! service access to the running server, and `fencing` tells the leader about the voters before it fences a host.
 
 mod admission;
 mod agreement;

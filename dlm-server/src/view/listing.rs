@@ -1,8 +1,8 @@
-//! Lists a server's resources and their locks in name order, in short steps, because each blocks its event loop.
+//! Lists a server's resources and their locks in name order. The steps are short, because they block the event loop.
 //!
 //! There is one lock table per *slot* (shard). The tables are unordered, since sorting would slow down every lock
-//! operation. So a listing first copies the names, and then reads the locks of a few names at a time. It keeps nothing
-//! but the names, with three bytes more for each.
+//! operation. So a listing first copies and sorts the names, and then reads the locks of a few names at a time. Its
+//! memory thus holds all names, each with a three-byte prefix, but only a few locks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -165,6 +165,7 @@ impl<T> Listing<T> {
         &self.scan.slots
     }
 
+    /// Sorts the copied keys into a new run. Once all names are copied, refills `due` by merging the runs.
     fn sort(&mut self) {
         let mut rest = &self.copied[..];
         let keys = std::iter::from_fn(|| rest.split_off(..key_length(rest)?));
@@ -194,6 +195,7 @@ impl<T> Listing<T> {
         }
     }
 
+    /// Reads about a page of locks from the resources in `due`, and returns the work done.
     fn read_due(&mut self, machine: &ServerMachine) -> usize {
         let served: BTreeMap<_, _> = machine.served().map(|one| (one.slot(), one)).collect();
         let mut work = 0;

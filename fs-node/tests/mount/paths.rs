@@ -69,7 +69,8 @@ fn a_file_that_a_lone_node_replaces_always_opens() {
     stage.finish([mount]);
 }
 
-/// Side 1 changes the working directory's ancestors and unrelated directories, all of which side 0 keeps caching.
+/// Side 1 creates files in the working directory's ancestors and elsewhere, which the other node keeps caching. On that
+/// other node, side 0 runs git, side 2 calls `getcwd`, and side 3 walks the path.
 #[test]
 fn the_working_directory_keeps_its_path() {
     on_two_mounts(|site| {
@@ -224,7 +225,7 @@ fn an_open_directory_that_the_other_node_has_removed_is_empty() {
         site.sh(0, "mkdir -p gone/below; echo text >gone/file");
         let directory = OwnedFd::from(File::open(site.path(0, "gone")).unwrap());
         assert_eq!(crawl(&directory), 2);
-        // The new directories would get its block if it were free.
+        // If the removed directory's block were freed too early, one of the new directories would reuse it.
         site.sh(
             1,
             "rm -r gone; for n in $(seq 30); do mkdir $n; sync .; done",
@@ -262,7 +263,7 @@ fn both_nodes_exchange_the_same_directories_at_once() {
     on_two_mounts(|site| {
         site.sh(0, "mkdir -p left/x right/x; touch left/x/mark");
         let paths = |side| ["left/x", "right/x"].map(|name| site.path(side, name));
-        // An open directory keeps its place in the kernel.
+        // While a directory is open, the kernel cannot drop it from its cache.
         let _open = [0, 1].map(|side| paths(side).map(|path| File::open(path).unwrap()));
         let exchange = |side| {
             let [x, y] = paths(side);
@@ -279,7 +280,7 @@ fn both_nodes_exchange_the_same_directories_at_once() {
     });
 }
 
-/// A rename may lose its race, but must leave nothing behind that fails later ones.
+/// An exchange that races with another may fail with `ESTALE`, but later ones without a race must succeed.
 #[test]
 fn directories_can_be_renamed_after_a_burst_of_racing_exchanges() {
     let Some(stage) = Stage::new() else { return };
@@ -317,7 +318,7 @@ fn a_replaced_file_loses_a_link_after_the_other_node_has_moved_it() {
     });
 }
 
-/// Nothing was looked up in this directory, and the kernel opens a pipe without a request.
+/// The daemon can easily miss that these are open: the directory has had no lookup, and a pipe opens without a request.
 #[test]
 fn an_unused_directory_and_a_pipe_stay_open_after_the_other_node_has_removed_them() {
     on_two_mounts(|site| {
@@ -442,7 +443,8 @@ fn use_moved_file(work: impl FnOnce(&Path) + Send) {
     stage.finish([one, other]);
 }
 
-/// Each of the two names makes the daemon suspect a move between the rename's lookups.
+/// The rename finds under each name the file that its node last saw under the other name. To the daemon, that looks as
+/// if the file had moved between the rename's two lookups.
 #[test]
 fn files_that_the_other_node_has_swapped_can_be_renamed() {
     on_two_mounts(|site| {
@@ -486,7 +488,7 @@ fn a_rename_that_succeeds_has_moved_its_file() {
     on_two_mounts(pass_back_and_forth);
 }
 
-/// If a lookup returned a stand-in, the open directory would lose its path.
+/// The lookups must not return stand-ins: the kernel updates an open directory's path only if it gets the real inode.
 #[test]
 fn an_open_directory_follows_its_renames_on_either_node() {
     on_two_mounts(|site| {

@@ -41,6 +41,7 @@ impl GlockTable {
         }
     }
 
+    /// Ages each glock without a holder by one, and returns those that `is_old` accepts. Any use resets the age.
     pub(super) fn age_unused(&self, is_old: impl Fn(State, u32) -> bool) -> Vec<GlockName> {
         let mut old = Vec::new();
         for mut shard in self.shards() {
@@ -111,6 +112,7 @@ impl GlockTable {
         }
     }
 
+    /// Wakes the callers of `wait_until_empty` after a shard has lost its last glock.
     pub(super) fn emptied(&self) {
         let (lock, condition) = &self.emptied;
         // A waiter holds this mutex from its check to its wait, so it cannot miss the signal.

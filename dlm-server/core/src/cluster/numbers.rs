@@ -1,13 +1,13 @@
 //! Allocates lockspace ids, as part of the lock servers' replicated state. An id consists of a base, which a reopened
 //! name keeps, and a generation, which grows each time so that no id is issued twice.
 //!
-//! A lockspace ends with its last session, which may be after every lock (`dlm lock` in a script). The base determines
-//! the slots (shards of the lock table) of its resources, and a slot's fencing tokens only grow. So a resource's tokens
-//! grow as long as its lockspace's name keeps the same base. Only a limited number of ended names is remembered; the
-//! oldest is forgotten first.
+//! A lockspace ends when its last session leaves. If a script calls `dlm lock` repeatedly, that happens after every
+//! lock, and fencing tokens must still grow from one lock to the next. Tokens only grow within a slot (a shard of the
+//! lock table), and the base determines a resource's slot. That is why a reopened name gets its old base. Only a
+//! limited number of ended names is remembered; the oldest is forgotten first.
 //!
-//! A base's next generation is never forgotten. So giving the base to another name cannot repeat an id that a master
-//! may still know.
+//! The base of a forgotten name may go to another name. The base's next generation is never forgotten, so that cannot
+//! repeat an id that a master may still know.
 
 use alloc::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ impl LockspaceNumbers {
         }
     }
 
-    /// Advances the next generation of every base by `by`.
+    /// Skips `by` generations of every base. After a forced recovery, lost log entries may have issued them.
     pub(super) fn force(&mut self, by: u32) {
         let nexts = self.generations.values_mut();
         for next in nexts.chain([&mut self.generation_first]) {

@@ -76,8 +76,8 @@ impl Check {
     }
 }
 
-/// Moves one piece of the claims, which are free of contradictions, into a table that knows their sessions.
-/// Returns whether there is more to do.
+/// Moves one piece of the claims into a table that knows their sessions, and returns whether there is more to do. The
+/// claims must have passed `Check`. Resources come first, then twins (see `twin`), then each session's order of locks.
 pub(super) fn rebuild(
     table: &mut LockTable,
     now: Tick,
@@ -113,6 +113,7 @@ struct Rebuild<'a> {
 }
 
 impl Rebuild<'_> {
+    /// Restores one resource from its *standing* claims, those that were not withdrawn: its value, locks and tokens.
     fn resource(&mut self, claims: &[One<'_>]) {
         let name = (claims[0].1.lockspace, &claims[0].1.name);
         let length = self.table.value_length(name.0);

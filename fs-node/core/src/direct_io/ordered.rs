@@ -9,6 +9,8 @@ use super::action::{Action, InodeLock, Trial, Why};
 use super::lock_set::{IoPhase, LockSet, Page, Then};
 use crate::order::Key;
 
+/// Gets the lock for the buffer's next page, so that the page can be pinned. If the page is mapped from the target and
+/// needs a stronger state than the target's lock has, the I/O leaves the direct path instead.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     let highest = set.held.keys().next_back().copied();
@@ -35,6 +37,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
+/// Handles a failed try for the lock of `page`.
 pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     cycle(set, page.needed(), out);
 }

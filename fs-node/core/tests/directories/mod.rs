@@ -1,4 +1,6 @@
-//! Tests directories and names on real volumes, against a map, a model tree and the kernel's listings.
+//! Tests gfs2 directories on real volumes. `one` compares a single directory with a map of its names, `tree` compares a
+//! whole tree with a model, and `listing` checks the kernel's order of names. `gone` tests freeing a removed directory,
+//! `damage` corrupt directories, and `whiteout` the flag `RENAME_WHITEOUT`. `names` generates file names.
 //!
 //! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 

@@ -19,7 +19,7 @@ use super::kernel;
 /// A line is dropped if syslog does not take it within this time. Syslog's own files may be on this mount.
 const SYSLOG_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The process that the user waits for.
+/// The daemon's pipe to its parent: the process that the user has started and waits for.
 pub(crate) struct Caller(PipeWriter);
 
 impl Caller {
@@ -51,7 +51,8 @@ impl Caller {
         setsid()?;
         env::set_current_dir("/")?;
         let null = File::options().read(true).write(true).open("/dev/null")?;
-        // Each write is one message, and "fs-node:" its tag. A thread that forwarded lines would lose the last ones.
+        // Standard error becomes syslog's socket. Syslog takes each write as one message, and the "fs-node:" at its
+        // start as the tag. A pipe with a forwarding thread would lose the last lines when the process exits.
         let syslog = UnixDatagram::unbound()?;
         syslog.set_write_timeout(Some(SYSLOG_WAIT_MAX))?;
         let errors = match syslog.connect("/dev/log") {

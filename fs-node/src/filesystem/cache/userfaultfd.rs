@@ -176,8 +176,9 @@ impl Userfaultfd {
             return Err(OpenError::Features(offered));
         }
         let poison = offered & FEATURE_POISON;
-        // No feature bit tells whether a page can be mapped protected. If not, pages are moved, and only with
-        // EVENT_REMAP do they stay registered.
+        // No feature bit tells whether one call can map and write-protect a page, so try it. If it cannot, the node
+        // protects each page at a temporary address and then moves it. A moved page stays registered only with
+        // EVENT_REMAP.
         for (maps_protected, more) in [(true, 0), (false, FEATURE_EVENT_REMAP)] {
             let fd = descriptor()?;
             let agreed = handshake(&fd, REQUIRED | poison | more);

@@ -14,12 +14,12 @@ use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Checks between commits. This bounds the work that a crash loses if tasks do not sync.
+/// The journal is committed at every fifth check. This bounds the work that a crash loses if tasks do not sync.
 const CHECKS_PER_COMMIT: u32 = 5;
-/// Checks between write-backs of the node's own page cache, as in the kernel. A mount's data bypass that cache.
+/// The node's own page cache is written back at every 30th check, as often as the kernel's. A mount's data bypass it.
 const CHECKS_PER_WRITE_BACK: u32 = 30;
-/// How often the statfs counts are published. Leaves time for further attempts within the 30 s of gfs2's mount option
-/// `statfs_quantum`.
+/// How often the node adds its changes to the volume's statfs counts (the *numbers*). gfs2's mount option
+/// `statfs_quantum` allows 30 s, which leaves time to retry.
 const NUMBERS_EVERY: Duration = Duration::from_secs(20);
 /// How long the publisher waits for the statfs counts' glock. Their readers queue behind this wait, which a dead node
 /// would prolong until it is fenced.
@@ -28,7 +28,7 @@ const NUMBERS_WAIT_MAX: Duration = Duration::from_millis(250);
 const TIMES_EVERY: Duration = Duration::from_secs(30);
 /// How often quota changes are published: gfs2's mount option `quota_quantum`.
 const QUOTAS_EVERY: Duration = Duration::from_secs(60);
-/// The unit of a glock's age.
+/// How often the age of each unused glock goes up by one.
 const AGEING_EVERY: Duration = Duration::from_secs(10);
 /// The age at which a glock in UN is released. It caches nothing, but takes memory here and on its master.
 const AGE_MAX_UNLOCKED: u32 = 6;
@@ -106,7 +106,7 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
         let before = std::mem::replace(&mut unpublished, volume.log().local().free);
         let blocks = unpublished.unsigned_abs();
         let is_large = blocks >= EARLY_BYTES_MIN >> volume.geometry().block_shift();
-        // While a program writes, only a change that shows in df's percentage is published early.
+        // A large change is published early once it has stopped growing, or if it would show in df's percentage.
         let is_news = unpublished == before || blocks >= volume.length() / 100;
         let numbers_every = match is_large && is_news {
             true => Duration::ZERO,

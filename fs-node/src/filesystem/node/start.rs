@@ -1,5 +1,9 @@
 //! Starts a node: opens the volume, joins the cluster, takes a journal and starts the background threads. A failed or
 //! cancelled start closes its session, so that the cluster does not fence the node.
+//!
+//! In a cluster, four steps precede the mount. The node *vouches* for its host's earlier sessions: it reports that they
+//! have stopped writing. It checks that no command is writing the unmounted volume. It gains *membership*, by showing
+//! that it has the same disk as the other nodes. And it takes the *step locks*, which make a freeze wait for it.
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
@@ -65,8 +69,9 @@ impl Node {
         Self::start_on_terms(config, sharing, Terms::default(), cancel)
     }
 
-    /// Works like [`Self::start_for_mount`]. A node that may pause (outlive its lease, and wait for a renewal) must
-    /// serve only its mount, since its tasks would use their cache without a lease.
+    /// Works like [`Self::start_for_mount`], with the session's settings in `terms`. These may let the node *pause*:
+    /// outlive its lease, and wait for a renewal. Such a node must serve only its mount, because tasks that call the
+    /// node directly would use its cache without a lease.
     ///
     /// # Errors
     /// As [`Self::start_unless`].
@@ -120,8 +125,8 @@ impl Node {
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
-            // Only the second check, in `join`, is free of races, but by then the node may have an assigned replay, and
-            // be unable to leave.
+            // `join` repeats this check, and only that one is free of races. But by then the cluster may have ordered
+            // the node to replay a journal, so that it cannot leave cleanly. This early check usually avoids that.
             check_no_offline_writer(&config, &volume, &client, cancel)?;
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
@@ -245,7 +250,8 @@ fn check_no_offline_writer(
     Ok(Handle::current().block_on(cancel.or_within(ANSWER_WAIT_MAX, checking))??)
 }
 
-/// Mounts the volume in a new session. After an error nothing writes to the volume any more.
+/// Opens the volume's lockspace, replays the journals that the cluster assigns to this node, and mounts the volume.
+/// After an error nothing writes to the volume any more.
 fn join(
     config: NodeConfig,
     sharing: Sharing,
@@ -304,6 +310,7 @@ fn join(
     })
 }
 
+/// Starts the background threads of a mounted node.
 fn begin_work(
     filesystem: &Arc<Filesystem>,
     journal: usize,

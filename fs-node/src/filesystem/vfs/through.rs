@@ -46,7 +46,8 @@ impl Filesystem {
     /// Writes to the device under DF, the glock state for direct I/O, which any number of tasks and nodes can hold.
     /// Returns false, and does nothing, if the write would have to change the inode.
     ///
-    /// No node can set a time under DF, so a modification time up to a second old counts as current.
+    /// Setting the modification time needs EX. If the node has only DF, the write leaves the time alone, which is
+    /// allowed if that time is at most a second off.
     pub(crate) fn overwrite(
         &self,
         owner: Owner,
@@ -145,7 +146,8 @@ impl Filesystem {
         cached.clear(pages(&range))?;
         let mut dinode = self.inode(number)?;
         if dinode.is_stuffed() && dinode.size > 0 {
-            // Unstuff in a separate transaction. Otherwise the old first block would be written after the new one.
+            // Move the data out of the inode's block (unstuff it) in a separate transaction. Otherwise the old first
+            // block would be written after the new one.
             dinode = self.grow(owner, dinode.goal_data, |transaction| {
                 let mut dinode = inode(transaction, number)?;
                 file::unstuff(transaction, &mut dinode)?;
@@ -161,7 +163,8 @@ impl Filesystem {
         let found = found.map_err(|error| self.broken(error))?;
         let allocates = found.iter().any(|segment| segment.at.is_none());
         let (glock, time) = (GlockName::inode(number), now());
-        // `touch` defers the update of the modification time, and cannot move that time backwards.
+        // A plain overwrite needs no transaction: `touch` records the modification time, to be written later. But it
+        // cannot move that time backwards.
         if !allocates && range.end <= dinode.size && dinode.modified <= time {
             let queued = self.volume.queue_segments(glock, &found, blocks);
             queued.map_err(|error| self.failed(&error))?;

@@ -219,8 +219,8 @@ fn a_local_demotion_ignores_the_hold_time() {
     );
 }
 
-/// For example, the page came from a slow device. Without the delay, two nodes that store to it would take it from each
-/// other for ever, each before the faulting thread on the other node has run again.
+/// A fault can outlast the minimum hold time, for example on a slow device. The glock must then stay a little longer,
+/// or two nodes that store to the page would take it from each other for ever, each before the other's thread has run.
 #[test]
 fn a_slow_page_fault_delays_a_due_demotion() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
@@ -294,7 +294,7 @@ fn glocks_needed_together_are_kept_from_the_last_grant() {
         vec![granted(2)]
     );
 
-    // It is too early for an extension.
+    // The deadline can be extended only in the last quarter of the hold time.
     assert_eq!(play.glock.useful_until(play.now), until);
     let later = play.now.plus(HOLD);
     play.step(Input::Keep { until: later });
@@ -353,7 +353,7 @@ fn a_promotion_queues_as_usual_once_the_glock_is_no_longer_kept() {
     assert_eq!(play.callback(Mode::Ex), vec![Output::ArmTimer { at }]);
 }
 
-/// A program often prepares an operation on several glocks with an operation on a single glock.
+/// Before its next operation on several glocks, a program often uses one of them alone. The hold time bridges the gap.
 #[test]
 fn a_formerly_kept_glock_gets_the_minimum_hold_time_on_its_next_grant_only() {
     let mut play = kept();

@@ -45,8 +45,8 @@ enum ThreadEvent {
     Child(Sender<()>),
 }
 
-/// Runs the watchdog until the command ends. `arguments` are the task name for an inner `dlm lock`, the process group
-/// that gets the terminal back, and the command.
+/// Runs the watchdog until the command ends. `arguments` are a name for the session, the process group that gets the
+/// terminal back, and the command. The name is unused here: a nested `dlm lock` reads it from our command line.
 pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // Cosmetic: process listings would otherwise show the executable's name.
     let _ = rustix::thread::set_name(c"dlm-watchdog");
@@ -66,6 +66,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Starts the command and supervises it until it ends. The socket to `dlm lock` is this process's standard input.
 fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (stdin, Order::Heartbeat(limits)) = link::receive_stdin(&link)? else {
@@ -137,8 +138,8 @@ fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
     let _ = to.send(ThreadEvent::Closed);
 }
 
-/// Reports when a child stops or ends, until none is left. The main thread reaps it, so that no id becomes free while
-/// that thread sends a signal.
+/// Reports each time that a child stops or ends, until none is left. Only the main thread reaps children, so that a
+/// process id cannot be reused while that thread signals it.
 fn wait(to: &Sender<ThreadEvent>) {
     let either = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     while process::waitid(WaitId::All, either).err() != Some(Errno::CHILD) {
@@ -150,6 +151,7 @@ fn wait(to: &Sender<ThreadEvent>) {
     }
 }
 
+/// The main thread's state. It feeds events to `watch`, and carries out the resulting actions.
 struct Guard {
     link: UnixStream,
     group: Pid,

@@ -1,7 +1,7 @@
-//! Reads and writes the setting that makes a volume's nodes fence by SCSI or NVMe persistent reservations. Because
-//! `fsck.gfs2` can erase the setting, the volume stores it as three [`Marks`]: the *setting* itself in a sector before
-//! the superblock, a *copy* in the block of the system inode `inum`, and a *seal*, a sector whose presence shows that
-//! the setting was not erased.
+//! Reads and writes the setting that makes a volume's nodes fence by SCSI or NVMe persistent reservations. The volume
+//! stores it as three [`Marks`]. The *setting* itself is a sector before the superblock. `fsck.gfs2` can erase that
+//! area, so there is a *copy* in the block of the system inode `inum`. The *seal* is another sector in that area: if it
+//! is missing, the setting may have been erased, and the copy counts.
 
 use std::io;
 use std::path::Path;
@@ -27,7 +27,8 @@ impl Setting {
     /// Reads the setting from `device`, which is open on `path`.
     pub(super) fn read(path: &Path, device: &dyn Store) -> io::Result<Self> {
         let has = |offset, text: &[u8]| tenure::read(device, offset).map(|it| it.starts_with(text));
-        // Another machine may be repairing the marks, and writes the seal after the setting.
+        // Read the seal first. Another machine may be repairing the marks, and writes the seal after the setting. In
+        // the other order, we could see a seal without the setting, which means off.
         let (seal, setting) = (has(SEAL_OFFSET, SEAL)?, has(SETTING_OFFSET, SETTING_ON)?);
         let volume = match Device::find(path, Access::Read) {
             Err(VolumeError::Io { source, .. }) => return Err(source),
@@ -51,6 +52,7 @@ impl Setting {
         })
     }
 
+    /// Reads the setting without opening the volume for writing.
     fn look(path: &Path) -> io::Result<Self> {
         Self::read(
             path,
@@ -132,6 +134,7 @@ pub fn repair_in_passing(path: &Path) -> io::Result<()> {
     repair(path, &DeviceFile::open(path).map_err(io::Error::other)?)
 }
 
+/// Returns the number and the content of the block that holds the copy.
 fn find_home(volume: &Device) -> Result<Option<(u64, Block)>, gfs2::Error> {
     let master = inode(volume, volume.superblock().master.address)?;
     let Some(entry) = directory::look_up(volume, &master, b"inum")? else {
