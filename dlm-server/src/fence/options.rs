@@ -1,8 +1,9 @@
 //! Checks the options of a `[[fence]]` table in the lock server's settings against the *metadata* of its fence agent:
 //! the XML that the agent prints for the action `metadata`. A *switch* is a boolean option.
 //!
-//! **An agent's switch is off only if it is left out.** Since version 4.7, the library that `ClusterLabs`' agents share
-//! stores `name=0` like `name=1`, and nearly all agents only ask whether a switch is stored.
+//! Most of `ClusterLabs`' agents parse their options with one Python module, *the library*. Since version 4.7 it stores
+//! `name=0` like `name=1`, and nearly all agents only ask whether a switch is stored. So `name=0` turns a switch on,
+//! and **a switch that is to be off must be left out.**
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,13 @@ use roxmltree::{Document, Node};
 /// The library's switches that make a fence trust an unverified peer, or succeed without finding the machine.
 const HARMFUL: [&str; 2] = ["ssl_insecure", "missing_as_off"];
 
-/// Further switches that the library's agents never turn off if they are on by default.
+/// Less harmful switches that the library's agents also cannot turn off if they are on by default.
 const STUCK: [&str; 3] = ["ssl", "ssh", "instance_filtering"];
 
 /// With any of these options, an agent exits with 0 and leaves the machine on.
 const NO_FENCE: [&str; 4] = ["action", "option", "help", "version"];
 
-/// Parts of the names of options that do not select a machine.
+/// An option whose name contains one of these words only tunes the agent, and does not select the machine to fence.
 const NO_CHOICE: [&str; 7] = [
     "timeout", "_wait", "delay", "retry", "verbose", "debug", "_sleep",
 ];
@@ -44,8 +45,8 @@ struct Parameter {
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) options: Vec<(String, String)>,
-    /// Mistakes that fail only the command `dlm-server try-fence`. The metadata may be incomplete, and that must not
-    /// block a working fence.
+    /// Suspected mistakes. They make the test command `dlm-server try-fence` fail, but not a real fence: the metadata
+    /// may be incomplete, and that must not block a fence that works.
     pub(super) doubts: Vec<String>,
 }
 
@@ -78,7 +79,7 @@ impl Metadata {
         !self.actions.is_empty() && !self.actions.contains(action)
     }
 
-    /// Leaves out the switches that are off.
+    /// Checks a table's options, and leaves out the switches that are off, unless they are on by default.
     ///
     /// # Errors
     /// If a fence with these options might report success without fencing. No message contains an option's value.
@@ -130,7 +131,8 @@ impl Metadata {
         Ok(checked)
     }
 
-    /// Returns the options that can select a machine, in a form that does not depend on how a table spells them.
+    /// Returns the options that can select the machine to fence, in a form that does not depend on their spelling. The
+    /// caller compares the results to find two tables that fence the same machine.
     pub(super) fn choice(&self, options: &Options) -> BTreeMap<String, String> {
         let chooses = |(name, value): &(String, String)| {
             let (parameter, id) = self.find(name);

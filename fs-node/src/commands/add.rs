@@ -45,8 +45,9 @@ Wants=remote-fs.target
 ExecStartPre=/bin/sh -c 'until [ -e \"$$VOLUME\" ]; do sleep 1; done'
 ";
 
-/// An addition to the drop-in that protects the mount point if its filesystem has no immutable directories. It is only
-/// a fallback, because it looks like a mount.
+/// While the volume is not mounted, programs must not write into the bare mount point, so `add` makes that immutable.
+/// If it cannot, this addition to the drop-in covers the directory with an empty, read-only tmpfs. That is only a
+/// fallback, because the directory then looks as if the volume were mounted.
 const COVER: &str = "\
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
 ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs -o ro,mode=755 cover \"$$DIRECTORY\"'
@@ -55,7 +56,8 @@ ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs
 /// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
 /// machines time out on their disks after 30 s.
 const LEASE_SECONDS: u32 = 10;
-/// No write begins in the last eighth of a lease. Without a fence, only that margin protects the volume.
+/// The lease if nothing fences a dead host. A node begins no write in the last eighth of its lease. Without a fence,
+/// only that margin keeps late writes from corrupting the volume, and a longer lease widens it.
 const UNFENCED_LEASE_SECONDS: u32 = 20;
 
 /// How often a slow start reports what it waits for.
@@ -135,7 +137,7 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
     added
 }
 
-/// Takes the cluster's lock for `add`, or two hosts could make the volume at once, or choose different fences.
+/// Takes the cluster's lock for `add`. Without it, two hosts could make the volume at once, or choose different fences.
 async fn take_turn(client: &Client) -> Result<dlm_locks::Guard> {
     let lockspace = client.lockspace(LOCKSPACE).await?;
     let mut turn = pin!(lockspace.lock("add", Mode::Ex).into_future());
@@ -146,6 +148,7 @@ async fn take_turn(client: &Client) -> Result<dlm_locks::Guard> {
     Ok(turn.await?)
 }
 
+/// Prepares the volume, writes the unit's files, and starts the mount. The caller holds the lock from `take_turn`.
 fn add_in_turn(
     args: &AddArgs,
     client: &Client,
@@ -355,7 +358,8 @@ fn prepare_volume(
 
 /// Makes a volume on a device that has no other data.
 fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
-    // If this process is stopped for a lease, another host gets the lock and may mount its own volume there.
+    // If this process is suspended for longer than its lease, another host gets the lock and may make and mount a
+    // volume there. So the timer kills this process when the lease ends, before it can write again.
     let timer = LeaseTimer::start(client)?;
     let _permit = timer.permit()?;
     let count = journals.to_string();

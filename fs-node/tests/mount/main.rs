@@ -2,6 +2,10 @@
 //!
 //! Start with `stage.rs`, which sets a cluster up, and `site.rs`, which runs threads on two mounts. `checker.rs` tests
 //! coherence with random programs, and `judge.rs` durability under random faults.
+//!
+//! The less obvious names: `caller` and `page` are helpers for system calls and mapped pages. `alone` tests mounts
+//! without a lock server, `layers` nested mounts and overlays, `orders` who may send a node commands, `unseen` daemons
+//! that get no thread IDs for their callers, and `views` how status commands and metrics show a mount in trouble.
 
 mod alone;
 mod appending;

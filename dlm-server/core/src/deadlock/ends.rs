@@ -1,6 +1,8 @@
-//! The two ends of an edge in the wait-for graph for deadlock detection: the waiting task and the blocking task. A node
-//! (a client session) may report which of its tasks hold or await each of its cached locks, the glocks. An end comes
-//! from that report or, without a report, from the server's view of the lock alone.
+//! The two ends of an edge in the wait-for graph for deadlock detection: the waiting task and the blocking task.
+//!
+//! A node (a client session) may cache a lock, called a glock, and share it among its tasks. The server then cannot see
+//! which tasks hold or await the glock, so the node reports them. Without a report, the task is the lock's *owner*: the
+//! task number that came with the request, where 0 stands for the whole session.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -23,7 +25,8 @@ pub(super) struct Reported<'a> {
     /// The sessions whose tasks are taken from their reports instead of from their locks' owners.
     pub(super) sessions: BTreeSet<SessionId>,
     pub(super) queues: BTreeMap<(LockspaceId, &'a ResourceName), ByNode<'a>>,
-    /// An agent's task may use several owner numbers under one name. This maps each of them to the first.
+    /// The daemon `dlm agent` holds locks for other programs, and gives each `Hold` call an owner number of its own.
+    /// Owners are one task if their names are equal and contain `TASK_MARK`. This maps each of them to the first.
     pub(super) firsts: BTreeMap<Task, Owner>,
 }
 
@@ -35,8 +38,8 @@ impl<'a> Reported<'a> {
             firsts: BTreeMap::new(),
         };
         for report in reports {
-            // Only an agent, which holds locks on behalf of programs, reports a name for owner 0. It caches no locks,
-            // so each lock's owner is the task that holds it.
+            // Only an agent reports a name for owner 0. An agent caches no locks, so each of its locks is held by that
+            // lock's owner. For any other session, the report says which tasks hold the lock.
             if report.tasks.iter().all(|(owner, _)| owner.0 != 0) {
                 reported.sessions.insert(report.session);
             } else {
@@ -66,7 +69,7 @@ impl<'a> Reported<'a> {
     }
 }
 
-/// The waiting end of an edge.
+/// The waiting end of an edge. Its `serial` identifies this wait, so that a later graph can recognize the edge.
 #[derive(Clone, Copy)]
 pub(super) struct Waiter {
     pub(super) task: Task,
@@ -75,7 +78,7 @@ pub(super) struct Waiter {
     pub(super) wants: Mode,
 }
 
-/// The blocking end of an edge.
+/// The blocking end of an edge. `role` is why the task holds the lock, and `pins` counts the pages that it has pinned.
 #[derive(Clone, Copy)]
 pub(super) struct Blocker {
     pub(super) task: Task,

@@ -35,7 +35,7 @@ pub(crate) struct Sweep {
     scope: Scope,
     /// The operation to answer at the end, if any.
     op: Option<OpId>,
-    /// The next lock; `None` before the walk has begun.
+    /// The next lock. `None` before the walk has begun, and `Some(None)` after the last lock.
     next: Option<Option<LockKey>>,
     gone: u32,
     /// The last blocking callback that this sweep sent to each lock, to avoid repeats.
@@ -81,7 +81,8 @@ impl LockTable {
         }
     }
 
-    /// Visits one lock or resource. Returns whether there is more to do.
+    /// Does one step of a sweep: visits the next lock or, after the last, reconsiders the waiters of one resource in
+    /// `unsettled`. Returns whether there is more to do.
     pub(super) fn sweep(&mut self, now: Tick, sweep: &mut Sweep, out: &mut Outputs) -> bool {
         self.locks.touch();
         let oldest = || self.sessions.get(&sweep.session)?.oldest;
@@ -92,7 +93,8 @@ impl LockTable {
                 self.take(now, sweep, key, out);
             }
         } else if let Some(place) = sweep.unsettled.pop_front() {
-            // The waiters may have been the session's own, so the key may belong to another resource by now.
+            // If the waiters were the session's own, the sweep has removed them too. The resource may then be gone, and
+            // its key reused for another one, so check the flag.
             let resource = self.resources.get(place);
             if resource.is_some_and(|it| it.flags.contains(ResourceFlags::UNSETTLED)) {
                 self.resources[place].flags.remove(ResourceFlags::UNSETTLED);

@@ -1,11 +1,13 @@
 //! Unit tests of `KernelCache`, the state machine that keeps a FUSE file's page cache coherent with other nodes. They
 //! cover what its model checker does not measure: page sets, patches, delays and running time.
 //!
-//! While pages may be cached, the node keeps the file's cluster lock (the *loan*), at least for the *hold time*. A
-//! *recall* gives the lock up after rounds of invalidation (*passes*), and *parks* (delays) reads meanwhile. A write is
-//! *suspect* if a cached page may lack it. A *repair* invalidates such pages, and a *patch* corrects their write-backs.
-//! A *bypass* is direct I/O. In a *pause* the node has no lease: requests wait in a *backlog*, invalidations called
-//! *sweeps* drop the pages, and the *driver* (the FUSE daemon) may *abandon* a request, which means failing it early.
+//! The kernel reads cached pages without asking the FUSE daemon (the *driver*). So the node keeps the file's cluster
+//! lock while pages may be cached, which is called the *loan*. If another node wants the file, a *recall* ends the
+//! loan, though not before a minimum *hold time*. The recall invalidates the pages in rounds (*passes*), and *parks*
+//! (delays) new reads meanwhile. A *bypass* is direct I/O, which needs no loan.
+//!
+//! A cached page can also lack one of this node's own writes, which is then *suspect*. A *repair* invalidates the page.
+//! A write-back of the stale page would undo the write, so a *patch* corrects the write-back's bytes.
 
 use alloc::vec;
 
@@ -125,6 +127,7 @@ fn the_hold_time_delays_only_other_nodes() {
     assert_eq!(out, [Output::Invalidate(Purpose::Pass, vec![ALL])]);
 }
 
+/// An append is misplaced if the kernel has cached it at another offset than the one at which it landed in the file.
 #[test]
 fn the_repair_of_a_misplaced_append_skips_uncached_pages() {
     let append = |id, bytes: Range<u64>| {
@@ -188,6 +191,7 @@ fn a_write_back_that_is_served_after_a_repair_is_still_patched() {
     );
 }
 
+/// The reader has read all that another node's writer has written, so holding the lock would only delay that writer.
 #[test]
 fn a_reader_that_has_caught_up_shortens_the_hold_time() {
     let cache = &mut with_first_page();
@@ -221,6 +225,9 @@ const fn sweep(number: u64) -> Purpose {
 }
 
 /// Returns a paused machine with a writer and page 0 cached. Its first sweep is running.
+///
+/// In a *pause* the node's lease has run out, so it serves nothing, and requests wait in a *backlog*. Invalidations
+/// called *sweeps* drop the cached pages. The driver may *abandon* a request, which means failing it early.
 fn paused() -> KernelCache {
     let mut cache = with_first_page();
     let open = [arrived(2, Kind::Open, 0..0), Input::Granted];
@@ -231,7 +238,7 @@ fn paused() -> KernelCache {
     cache
 }
 
-/// Otherwise a program could dirty pages as fast as the pass writes them back.
+/// If the read were served, a program could dirty pages as fast as the pass writes them back.
 #[test]
 fn a_read_stays_parked_while_the_pass_writes_pages_back() {
     let (mut cache, mut out) = (KernelCache::new(Timing::DEFAULT), Vec::new());
@@ -303,6 +310,7 @@ fn a_pause_waits_only_for_its_newest_sweep() {
     let around = vec![0..1, 2..u64::MAX];
     assert_eq!(out, [Output::Invalidate(sweep(1), around)]);
     assert!(cache.is_invalidating());
+    // `drain` reports that the sweep has dropped its pages, and only waits for their write-backs.
     cache.drain(sweep(1));
     assert_eq!(play(cache, [arrived(4, Kind::Read, 0..PAGE)]), []);
     assert!(!cache.is_invalidating());

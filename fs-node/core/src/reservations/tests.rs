@@ -158,7 +158,9 @@ fn a_key_is_never_zero_and_belongs_to_one_session_of_one_tenure() {
     assert!(keys.len() == pairs.len() && !keys.contains(&Key::NONE));
 }
 
-/// The setting that turns reservations on has a copy that `fsck.gfs2` keeps, and a seal that fsck erases.
+/// A volume records that it uses reservations in one sector, the *setting*, which `fsck.gfs2` erases. So there is a
+/// *copy* in an inode, which fsck keeps. An older version's `--off` also erases only the setting and leaves the copy. A
+/// third mark, the *seal*, tells the two cases apart: fsck erases it, and the older version does not.
 #[test]
 fn reservations_stay_on_after_fsck_but_not_after_an_older_version_turns_them_off() {
     let marks = |setting, copy, seal| Marks {

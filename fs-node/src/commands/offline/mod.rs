@@ -105,7 +105,7 @@ pub(crate) fn keep_for_alone(
     Ok(reserved)
 }
 
-/// Checks that the volume is unused before a command becomes its only node.
+/// Checks that the volume is unused, and reserves it, before `grow` or `add-journals` runs as its only node.
 pub(crate) fn keep_for_growth(
     path: &Path,
     cluster: &ClusterArgs,
@@ -147,8 +147,8 @@ fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservat
     Ok(reserved)
 }
 
-/// Checks that the volume is unused, and keeps the nodes of other machines out. The command itself keeps out those of
-/// this machine, and reports a path that cannot be opened.
+/// Checks that the volume is unused, and reserves it so that no other machine mounts it. This machine's nodes are kept
+/// out later, when the calling command opens the volume. That step also reports a path that cannot be opened.
 fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, false)?;
@@ -158,6 +158,7 @@ fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<R
     Ok(reserved)
 }
 
+/// Fails if a node or another command on this machine still uses the volume after a short wait.
 fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
     await_unmounted(path);
     if let Ok(Some(_)) = Usage::find(path) {
@@ -166,7 +167,9 @@ fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks the lock servers, and then the volume itself, which also knows the nodes of other clusters.
+/// Reserves the volume at the lock servers, and fails if they know a user. Then checks the volume for heartbeats, which
+/// also reveal the nodes of other clusters. If no server can be reached, it only warns, unless `is_strict` is set and a
+/// dirty journal shows that a node has mounted the volume.
 fn reserve_in_cluster(
     path: &Path,
     cluster: &ClusterArgs,

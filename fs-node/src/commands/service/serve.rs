@@ -1,5 +1,6 @@
 //! Runs the daemon behind `fs-node run` and `fs-node mount` from startup to shutdown. It joins the cluster, mounts the
-//! volume if asked to, and serves *orders*: gRPC requests for its status, workloads and quotas.
+//! volume if asked to, and serves *orders*: gRPC requests for its status, workloads and quotas. A *node* is one cluster
+//! session with its locks and journal. If the node fails, a mount may *rejoin* the cluster with a new one.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -41,7 +42,8 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     if let Some(record) = record {
         record.belongs_to(&config.node.servers);
     }
-    // Without a mount, a node that withdraws exits at once. A mount must first invalidate the kernel's cached pages.
+    // A node *withdraws* (gives up the volume) if it cannot write dirty pages back. Without a mount, the process then
+    // exits at once. With a mount it must not, because the kernel's cached pages have to be invalidated first.
     if config.mount.is_none() {
         config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
     }
@@ -142,7 +144,8 @@ struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// Serves, and then ends the workload, the mount and the node.
+    /// Serves orders until a signal or an unmount, and then ends the workload, the mount and the node. If the node
+    /// fails, a mount of `fs-node mount` stays in place and may rejoin, which starts the loop's next round.
     async fn work(
         &self,
         mut member: Member,
@@ -154,7 +157,8 @@ impl Service<'_> {
             let node = member.node.clone();
             let runs = Runs::new(node.clone(), mount.cloned());
             let orders = self.take_orders(listener.take(), &node, runs.clone());
-            // The node is listed until it is fenced, so it gives its status also after a failure.
+            // `ending` serves the orders, and keeps running after a failure: the cluster lists a failed node until it
+            // is fenced, so clients may still ask for its status.
             let mut ending = pin!(async {
                 tokio::select! {
                     _ = &mut stop_signal => Ok(()),
@@ -227,7 +231,8 @@ impl Service<'_> {
         }
     }
 
-    /// Returns the result of a node that has failed. Data cached under its locks is stale, and its tasks get errors.
+    /// Returns the daemon's result after its node has failed, which makes its cached data stale. That is an error,
+    /// unless the daemon is `fs-node mount` and has saved all changes.
     async fn after_loss(&self, member: Option<Member>, why: &str) -> anyhow::Result<()> {
         let Some(mounted) = self.mounted.filter(|_| self.is_dedicated()) else {
             return Err(anyhow!(

@@ -1,9 +1,10 @@
 //! Model-checks that no system call uses a stale `i_size`, under the FUSE mounts of two nodes. A *scene* is the
 //! programs to check, and a *sabotage* a deliberate bug. Sizes count *cells*, small parts of a page.
 //!
-//! After another node has changed the size, requests wait while the daemon *corrects* its kernel's. It raises the size
-//! with a notification (`Raise`), and lowers it with a system call on its own mount that takes the inode lock (the
-//! *locked call*). `machine` is the daemon's state machine for that.
+//! If another node changes a file's size, this node's kernel still has the old one. So the FUSE daemon delays its
+//! answers to requests until it has *corrected* the kernel's size. It raises the size with a notification (`Raise`). It
+//! lowers the size with the *locked call*: a system call on its own mount that takes the kernel's inode lock. `machine`
+//! is the daemon's state machine for this, `KernelSize`. A *change* is a write, truncation or the like.
 
 use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Timing};
 use glock_core::Tick;
@@ -201,8 +202,8 @@ fn a_starved_thread_can_briefly_restore_an_outdated_size() {
     assert_found(scene, None, Fault::ShortRead);
 }
 
-/// Returns a machine and its outputs after a request has begun to wait, because the kernel's size is 1 and the file's
-/// is 3. The machine gets the inputs in `before` just ahead of that request.
+/// Returns a machine and its outputs in a state where a request waits, because the kernel has size 1 and the file has
+/// size 3. The machine gets the inputs in `before` just ahead of that request.
 fn short_of_the_size(before: &[Input]) -> (KernelSize, Vec<Output>) {
     let (mut machine, mut out) = (KernelSize::new(Timing::DEFAULT), Vec::new());
     let start = [seen(1), Input::Assumed, Input::Revoked, seen(3)];
@@ -232,9 +233,9 @@ fn no_notification_races_with_the_answer_to_a_change() {
     assert!(out.contains(&Output::Raise(3)), "{out:?}");
 }
 
-/// A notification raises the size to 3, and then blocks on a page that a read has locked. An answer with size 2
-/// overwrites it, so the kernel will never show 3. The read waits for the correction, so the machine must stop waiting
-/// for the notification and start the locked call.
+/// A notification raises the kernel's size to 3, and then blocks on a page that a read has locked. The answer to
+/// another request then sets the size to 2, so the kernel will never show 3. The read waits for the correction, so the
+/// machine must stop waiting for the notification and start the locked call.
 #[test]
 fn a_correction_goes_on_if_an_answer_has_undone_its_notification() {
     let (mut machine, mut out) = short_of_the_size(&[]);

@@ -56,6 +56,7 @@ pub struct Server {
     node: ServerMachine,
     id: ServerId,
     tally: Tally,
+    /// The new network addresses of servers that have changed theirs. The method `moved` is about slots instead.
     moved: Moved,
     addresses: Addresses,
     greets_at: Tick,
@@ -223,6 +224,7 @@ impl Server {
         }
     }
 
+    /// Steps the machine with one input, and carries out its outputs.
     fn tell(&mut self, now: Tick, input: ServerInput, out: &mut Out) {
         let mut said = Vec::new();
         self.node.step(now, input, &mut said);
@@ -313,7 +315,8 @@ impl Server {
                 .contains(&self.moved.address(place_of(server)))
     }
 
-    /// Sends peers the greeting that opens a connection. It is unnecessary until a server has moved.
+    /// Sends peers the greeting that opens a connection and tells them this server's address. That is unnecessary until
+    /// some server has changed its address.
     fn greet(&mut self, now: Tick, out: &mut Out) {
         if !self.moved.any() || now < self.greets_at {
             return;
@@ -414,6 +417,7 @@ impl Server {
         });
     }
 
+    /// Turns the machine's log messages into coverage counts and facts.
     fn notice(&mut self, _now: Tick, notice: &Notice, out: &mut Out) {
         match notice {
             Notice::LeaseRanOut => self.tally.saw(CoveragePoint::ServerLeaseRanOut),
