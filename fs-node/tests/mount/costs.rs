@@ -77,7 +77,7 @@ fn a_new_file_costs_no_round_trip_and_no_commit() {
         let bounds = [
             (ROUND_TRIPS, FILES / 3),
             (COMMITS, FILES / 10),
-            (REQUESTS, 11 * FILES),
+            (REQUESTS, 15 * FILES / 2),
         ];
         meters.bound(0, &bounds, || fill(site, 0, "file"));
     });
@@ -89,7 +89,7 @@ fn ls_l_on_the_other_node_batches_its_lock_requests() {
         fill(site, 0, "file");
         meters.bound(
             1,
-            &[(ROUND_TRIPS, FILES / 3), (REQUESTS, 6 * FILES)],
+            &[(ROUND_TRIPS, FILES / 3), (REQUESTS, 9 * FILES / 2)],
             || {
                 assert_eq!(
                     site.sh(1, "ls -l | grep -c ' 5000 '").trim(),
@@ -154,7 +154,7 @@ fn removals_on_the_other_node_batch_their_lock_requests() {
         // The node frees the files in the background, which takes up to two round trips for each if it keeps up.
         meters.bound(
             1,
-            &[(ROUND_TRIPS, 5 * FILES / 2), (REQUESTS, 5 * FILES)],
+            &[(ROUND_TRIPS, 5 * FILES / 2), (REQUESTS, 3 * FILES)],
             || {
                 site.sh(1, "rm -r tree");
             },
