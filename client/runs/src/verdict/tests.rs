@@ -28,7 +28,7 @@ fn seen() -> Observations {
     let config = Config::new(&settings, names.clone(), 3, "1", 0).unwrap();
     let node = |name| NodeSeen {
         name,
-        lives: vec![told(0, 40)],
+        lives: vec![working(0, 40)],
     };
     Observations {
         elapsed_us: 40 * SECOND,
@@ -39,7 +39,7 @@ fn seen() -> Observations {
 }
 
 /// Builds a life with a reported result and one operation per interval.
-fn told(from_s: u64, to_s: u64) -> Life {
+fn working(from_s: u64, to_s: u64) -> Life {
     let mut life = Life::new(from_s * SECOND);
     let intervals = (to_s - from_s) as usize * 10;
     life.progress(&Progress {
@@ -59,19 +59,19 @@ fn told(from_s: u64, to_s: u64) -> Life {
 }
 
 fn lost(from_s: u64, at_s: u64) -> Life {
-    let mut life = told(from_s, at_s);
+    let mut life = working(from_s, at_s);
     life.lost(at_s * SECOND, "its process ended");
     life
 }
 
-/// Kills all servers, then restarts server 1 at 6 s and server 2 at `second_s`, but not before 11 s.
-fn all_servers_but_one_back(second_s: u64) -> Vec<Event> {
+/// Kills all servers, then restarts server 1 at 6 s and server 2 at `restart_s`, but not before 11 s.
+fn all_servers_but_one_back(restart_s: u64) -> Vec<Event> {
     let mut all = Event::of_all(5 * SECOND, Kill, "");
     all.servers = vec![1, 2, 3];
     vec![
         all,
         server(6, Restart, 1),
-        server(second_s.max(11), Restart, 2),
+        server(restart_s.max(11), Restart, 2),
     ]
 }
 
@@ -119,13 +119,13 @@ fn each_rule_detects_its_violation() {
             &[FindingKind::DataErrors],
         ),
         (
-            |seen| of_node1(seen, |told| told.tally.data_errors = errors(7)),
+            |seen| of_node1(seen, |result| result.tally.data_errors = errors(7)),
             &[FindingKind::DataErrors],
         ),
         (
             |seen| {
-                of_node1(seen, |told| {
-                    told.witness = Witnessed {
+                of_node1(seen, |result| {
+                    result.witness = Witnessed {
                         violations: errors(1),
                         ..Witnessed::default()
                     };
@@ -134,7 +134,7 @@ fn each_rule_detects_its_violation() {
             &[FindingKind::Exclusion],
         ),
         (
-            |seen| of_node1(seen, |told| told.tally.io_errors = errors(2)),
+            |seen| of_node1(seen, |result| result.tally.io_errors = errors(2)),
             &[FindingKind::IoErrors],
         ),
         (
@@ -150,7 +150,7 @@ fn each_rule_detects_its_violation() {
         let verdict = verdict(change);
         assert_eq!(kinds(&verdict), expected, "row {number}");
     }
-    let said = verdict(|seen| of_node1(seen, |told| told.tally.data_errors = errors(7)));
+    let said = verdict(|seen| of_node1(seen, |result| result.tally.data_errors = errors(7)));
     assert_eq!(
         said.faults[0].text,
         "node1: 7 pages had wrong contents; the first: error 0"
@@ -162,7 +162,7 @@ fn each_rule_detects_its_violation() {
 fn io_errors_of_a_node_with_an_injected_fault_are_counted_and_excused() {
     for kind in [Cut, Kill, Pause, Slow, StallStore] {
         let verdict = verdict(|seen| {
-            of_node1(seen, |told| told.tally.io_errors = errors(9));
+            of_node1(seen, |result| result.tally.io_errors = errors(9));
             seen.events = vec![node(5, kind, "node1"), node(9, Heal, "node1")];
         });
         assert_eq!(
@@ -172,12 +172,12 @@ fn io_errors_of_a_node_with_an_injected_fault_are_counted_and_excused() {
         );
     }
     let other = verdict(|seen| {
-        of_node1(seen, |told| told.tally.io_errors = errors(9));
+        of_node1(seen, |result| result.tally.io_errors = errors(9));
         seen.events = vec![node(5, Cut, "node2"), server(5, Kill, 1)];
     });
     assert_eq!(kinds(&other), [FindingKind::IoErrors]);
     let data = verdict(|seen| {
-        of_node1(seen, |told| told.tally.data_errors = errors(1));
+        of_node1(seen, |result| result.tally.data_errors = errors(1));
         seen.events = vec![node(5, Cut, "node1")];
     });
     assert_eq!(
@@ -232,19 +232,23 @@ fn session_loss_is_excused_only_by_a_fault_that_explains_it() {
         (all_servers_but_one_back(6), 20, false),
         (all_servers_but_one_back(36), 35, false),
     ];
-    for (number, (events, over_s, fault)) in table.into_iter().enumerate() {
+    for (number, (events, lost_s, is_finding)) in table.into_iter().enumerate() {
         let verdict = verdict(|seen| {
             seen.events = events;
-            seen.events.push(node(over_s, LostSession, "node2"));
-            seen.nodes[1].lives = vec![lost(0, over_s), told(over_s + 1, 40)];
+            seen.events.push(node(lost_s, LostSession, "node2"));
+            seen.nodes[1].lives = vec![lost(0, lost_s), working(lost_s + 1, 40)];
         });
-        let expected: &[FindingKind] = if fault {
+        let expected: &[FindingKind] = if is_finding {
             &[FindingKind::LocksLost]
         } else {
             &[]
         };
         assert_eq!(kinds(&verdict), expected, "row {number}");
-        assert_eq!(verdict.sessions_excused, u64::from(!fault), "row {number}");
+        assert_eq!(
+            verdict.sessions_excused,
+            u64::from(!is_finding),
+            "row {number}"
+        );
     }
 }
 
@@ -257,7 +261,7 @@ fn a_session_loss_that_is_observed_late_is_dated_from_the_nodes_last_report() {
                 node(8, Restart, "node2"),
                 node(30, LostSession, "node2"),
             ];
-            seen.nodes[1].lives = vec![lost(0, heard_s), told(31, 40)];
+            seen.nodes[1].lives = vec![lost(0, heard_s), working(31, 40)];
         })
     };
     assert!(seen_late(5).clean);
@@ -265,12 +269,12 @@ fn a_session_loss_that_is_observed_late_is_dated_from_the_nodes_last_report() {
 }
 
 #[test]
-fn the_verdict_counts_events_that_the_document_has_no_room_for() {
+fn the_verdict_uses_events_beyond_the_limit_of_a_saved_run() {
     let verdict = verdict(|seen| {
         seen.events = vec![node(1, Heal, "node1"); crate::limits::EVENTS_MAX];
         seen.events.push(node(5, Kill, "node2"));
         seen.events.push(node(8, Restart, "node2"));
-        seen.nodes[1].lives = vec![lost(0, 5), told(9, 40)];
+        seen.nodes[1].lives = vec![lost(0, 5), working(9, 40)];
     });
     assert!(verdict.clean, "{verdict:?}");
 }
@@ -278,7 +282,7 @@ fn the_verdict_counts_events_that_the_document_has_no_room_for() {
 #[test]
 fn io_errors_are_excused_if_the_servers_had_no_majority() {
     let verdict = verdict(|seen| {
-        of_node1(seen, |told| told.tally.io_errors = errors(3));
+        of_node1(seen, |result| result.tally.io_errors = errors(3));
         let mut all = Event::of_all(5 * SECOND, Kill, "");
         all.servers = vec![1, 2, 3];
         seen.events = vec![all, node(10, LostSession, "node1")];
@@ -288,7 +292,7 @@ fn io_errors_are_excused_if_the_servers_had_no_majority() {
 
 #[test]
 fn missing_node_is_a_finding_only_if_no_fault_keeps_it_away() {
-    for (events, fault) in [
+    for (events, is_finding) in [
         (vec![node(5, Kill, "node2")], false),
         (
             vec![node(5, Kill, "node2"), node(9, Restart, "node2")],
@@ -303,18 +307,18 @@ fn missing_node_is_a_finding_only_if_no_fault_keeps_it_away() {
             seen.nodes[1].lives = vec![lost(0, 5)];
             seen.events = events;
         });
-        assert_eq!(!verdict.clean, fault, "{shown}");
+        assert_eq!(!verdict.clean, is_finding, "{shown}");
     }
 }
 
 #[test]
 fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
-    let stalled = |most, events: Vec<Event>| {
+    let stalled = |bound_us, events: Vec<Event>| {
         verdict(move |seen| {
-            of_node1(seen, |told| {
-                (told.stall_us, told.stall_at_us) = (3 * SECOND, SECOND)
+            of_node1(seen, |result| {
+                (result.stall_us, result.stall_at_us) = (3 * SECOND, SECOND)
             });
-            seen.config.bounds.stall_us_max = most;
+            seen.config.bounds.stall_us_max = bound_us;
             seen.events = events;
         })
     };
@@ -327,10 +331,10 @@ fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
         verdict_of.faults[0].text,
         "node1: no operation ended for 3.00 s from 1.0 s on, though it had no injected fault; the bound is 1.00 s."
     );
-    let late = |most| {
+    let late = |bound_us| {
         verdict(move |seen| {
-            seen.nodes[1].lives = vec![lost(0, 6), told(20, 40)];
-            seen.config.bounds.recovery_us_max = Some(most);
+            seen.nodes[1].lives = vec![lost(0, 6), working(20, 40)];
+            seen.config.bounds.recovery_us_max = Some(bound_us);
             seen.events = vec![node(5, Cut, "node2"), node(13, Heal, "node2")];
         })
     };
@@ -345,7 +349,7 @@ fn deadlock_is_judged_by_the_policy_and_the_expectation() {
             seen.config.policy = policy;
             seen.config.expect = expect;
             seen.config.bounds.stall_us_max = Some(1);
-            of_node1(seen, |told| told.stall_us = if found { 9 } else { 0 });
+            of_node1(seen, |result| result.stall_us = if found { 9 } else { 0 });
             seen.deadlock = found.then(|| Deadlock {
                 at_us: SECOND,
                 edges: vec!["a waits for b".into(), "b waits for a".into()],
@@ -353,10 +357,10 @@ fn deadlock_is_judged_by_the_policy_and_the_expectation() {
         })
     };
     for policy in Policy::ALL {
-        let promised = policy != Policy::Block;
+        let promises_no_deadlock = policy != Policy::Block;
         assert_eq!(
             ended(policy, Expect::Clean, true).clean,
-            !promised,
+            !promises_no_deadlock,
             "{policy}"
         );
         assert!(ended(policy, Expect::Clean, false).clean);

@@ -44,7 +44,7 @@ pub(super) struct SizeWork {
     outputs: Vec<Output>,
     waiters: HashMap<u64, Waiter>,
     calls: [Option<Asked>; 2],
-    /// The last `Input::Hidden`: whether a raise would expose cached pages that lack an append or an uncached write.
+    /// Whether the machine was last told that raising the size would expose cached pages without a write's bytes.
     is_hidden: bool,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct SizeWork {
 struct Asked {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
-    /// Keeps the file's cluster lock here, or the kernel could zero another node's append as it trims its cache.
+    /// Keeps other nodes from appending until the call ends, since the kernel zeroes all behind the answer's size.
     _loan: InService,
 }
 
@@ -154,7 +154,7 @@ impl Daemon {
                 daemon.counters.invalidations.count("size");
                 let since = Instant::now();
                 let changer = || inode.state().size.changer();
-                // A program's thread may be about to apply an older answer and so undo an unlocked call. Let it run.
+                // A thread that waits for a processor may yet apply an older answer, which would undo an unlocked call.
                 let is_starved = || changer().is_some_and(is_running);
                 while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
                     sleep(POLL_INTERVAL);
@@ -194,7 +194,7 @@ impl Daemon {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // Give up only on an unlocked call whose request has not come. `arrive` makes a late request harmless.
+                // Give up only on an unlocked call without a request. Marking it as arrived makes the daemon ignore one.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
                 }
@@ -250,7 +250,7 @@ impl Daemon {
         })
     }
 
-    /// Answers a lock request once the kernel has the size, and no correction can make a write under the lock fail.
+    /// Answers `fcntl` or `flock` once the kernel has the size and all corrections, which can fail a write, have ended.
     fn grant(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
@@ -298,7 +298,7 @@ impl Call {
         daemon.act_on_size(&self.inode, state);
     }
 
-    /// Notes a lookup's attributes, under the cluster lock. Has the kernel discard them if size or rights may differ.
+    /// Notes a lookup's attributes. Makes the kernel discard them unless its cached size and permissions are the same.
     pub(super) fn offer(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.see(daemon.now(), dinode);
