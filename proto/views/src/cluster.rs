@@ -294,17 +294,18 @@ fn session(wire: wire::SessionState) -> ClusterSession {
     }
 }
 
+/// Describes a cause of death. `--json` prints these texts as values, so scripts may rely on them.
 const fn death(why: wire::DeathCause) -> &'static str {
     match why {
         wire::DeathCause::LeaseRanOut => "its lease ran out",
         wire::DeathCause::Evicted => "it was evicted",
-        wire::DeathCause::NotReasserted => "it did not report its locks in time",
+        wire::DeathCause::NotReasserted => "it did not say in time what it holds",
         wire::DeathCause::NotAnswering => "it did not answer blocking callbacks",
-        wire::DeathCause::Contradicted => "it claimed locks that it cannot have",
+        wire::DeathCause::Contradicted => "it claimed what cannot be true",
         wire::DeathCause::ReplayFailed => "it did not replay a journal",
-        wire::DeathCause::Attested => "its client declared it ended",
+        wire::DeathCause::Attested => "it said so itself",
         wire::DeathCause::Forced => "new epochs were forced",
-        wire::DeathCause::Unspecified => "the reason is unknown to this version",
+        wire::DeathCause::Unspecified => "for a reason that this program does not know",
     }
 }
 
