@@ -11,6 +11,8 @@ declare -A pids
 
 clean_up() {
     local status=$? name
+    # A second Ctrl-C would leave dead mounts behind.
+    trap '' INT TERM HUP
     for name in "${!pids[@]}"; do kill -KILL -- "-${pids[$name]}" 2>/dev/null || true; done
     { findmnt -rn -t fuse.glockwork -o TARGET | grep -F "$work/" | xargs -r umount -cfl; wait; } 2>/dev/null || true
     if ((status == 0)); then rm -rf "$work"; else tail -n 5 "$work"/*.log; echo "FAILED: see $work" >&2; fi
