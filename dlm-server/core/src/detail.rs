@@ -208,36 +208,30 @@ impl LockTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::Limits;
-    use crate::message::Input;
-    use crate::{OpId, Owner};
+    use crate::tests::{name, step, table_of};
+    use crate::{Input, OpId};
     use std::vec;
 
     /// Builds three resources in two lockspaces, with one, five and one locks.
     fn table() -> LockTable {
-        let mut table = LockTable::new(Limits::DEFAULT, 7);
-        let mut out = Vec::new();
-        let session = SessionId(1);
-        let mut step = |input| table.step(Tick(1), input, &mut out);
-        step(Input::SessionStarted { session });
-        for lockspace in [LockspaceId(1), LockspaceId(2)] {
-            step(Input::OpenLockspace { session, lockspace });
-        }
+        let (mut table, session) = (table_of(1), SessionId(1));
+        table.open_lockspace(session, LockspaceId(2));
         let locks = [(1, "b", 1), (1, "c", 5), (2, "a", 1)];
         let mut lock = 0;
-        for (lockspace, name, count) in locks {
+        for (lockspace, text, count) in locks {
             for _ in 0..count {
                 lock += 1;
-                step(Input::Request {
+                let request = Input::Request {
                     session,
                     op: OpId(lock),
                     lockspace: LockspaceId(lockspace),
                     lock: LockId(lock),
-                    name: ResourceName::new(name.as_bytes()).expect("a name"),
+                    name: name(text),
                     mode: Mode::Cr,
                     flags: RequestFlags::empty(),
                     owner: Owner(0),
-                });
+                };
+                step(&mut table, 1, request);
             }
         }
         table
@@ -279,7 +273,7 @@ mod tests {
     fn a_listing_resumes_at_the_next_resource_if_the_cursors_resource_is_gone() {
         let from = DetailCursor {
             lockspace: LockspaceId(1),
-            name: ResourceName::new(b"bb").expect("a name"),
+            name: name("bb"),
             listed: 3,
         };
         let (page, next) = table().detail_page(None, Some(&from), 100);

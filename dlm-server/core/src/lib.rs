@@ -72,6 +72,8 @@ mod slab;
 pub mod slot;
 pub mod status;
 pub mod table;
+#[cfg(test)]
+mod tests;
 pub mod value;
 mod view;
 mod violation;

@@ -182,48 +182,31 @@ impl LockTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Input, Limits, LockId, Mode, OpId, Owner};
-
-    const SPACE: LockspaceId = LockspaceId(1);
-    const SESSION: SessionId = SessionId(1);
+    use crate::tests::{LOCKSPACE, name, request, step, table_of, unlock};
+    use crate::{LockId, Mode};
 
     /// Lock 0 holds EX, locks 1 to 5 hold NL, and 6 to 11 wait, some of them at the head.
-    fn crowded(name: &ResourceName) -> LockTable {
-        let mut table = LockTable::new(Limits::DEFAULT, 7);
-        let (session, lockspace) = (SESSION, SPACE);
-        let mut step = |input| table.step(Tick(1), input, &mut Vec::new());
-        step(Input::SessionStarted { session });
-        step(Input::OpenLockspace { session, lockspace });
+    fn crowded() -> LockTable {
+        let mut table = table_of(1);
         for lock in 0..12 {
             let mut flags = RequestFlags::empty();
             flags.set(RequestFlags::HEADQUE, lock == 8 || lock == 10);
-            step(Input::Request {
-                session,
-                op: OpId(lock),
-                lockspace,
-                lock: LockId(lock),
-                name: name.clone(),
-                mode: if (1..6).contains(&lock) {
-                    Mode::Nl
-                } else {
-                    Mode::Ex
-                },
-                flags,
-                owner: Owner(0),
-            });
+            let is_null = (1..6).contains(&lock);
+            let mode = if is_null { Mode::Nl } else { Mode::Ex };
+            step(&mut table, 1, request(1, lock, "r", mode, flags));
         }
         table
     }
 
     #[test]
     fn remaining_locks_are_read_once_and_in_order_if_one_is_removed_between_parts() {
-        let name = ResourceName::new(b"r").expect("a name");
+        let resource = (LOCKSPACE, &name("r"));
         for (max, gone, when) in (0..4 * 11 * 12).map(|n| (1 + n % 4, 1 + n / 4 % 11, n / 44)) {
-            let (mut table, gone) = (crowded(&name), LockId(gone as u64));
+            let (mut table, gone) = (crowded(), LockId(gone as u64));
             let mut expected = table.view(None).remove(0).locks;
             let (mut read, mut from) = (Vec::new(), None);
             for round in 0.. {
-                let part = table.view_part((SPACE, &name), from, max).expect("a part");
+                let part = table.view_part(resource, from, max).expect("a part");
                 assert!(part.work <= max);
                 read.extend(part.resource.locks);
                 from = part.rest;
@@ -231,14 +214,7 @@ mod tests {
                     break;
                 }
                 if round == when {
-                    let unlock = Input::Unlock {
-                        session: SESSION,
-                        op: OpId(99),
-                        lock: gone,
-                        flags: RequestFlags::FORCEUNLOCK,
-                        value: None,
-                    };
-                    table.step(Tick(2), unlock, &mut Vec::new());
+                    step(&mut table, 2, unlock(gone.0, RequestFlags::FORCEUNLOCK));
                     assert_eq!(table.locks(), 11);
                 }
             }

@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use dlm_core::cluster::{
-    ClusterState, Command, Endpoint, Join, Name, Reply, Role, ServerStarted, Versions,
-};
+use dlm_core::cluster::{ClusterState, Command, Name, Reply, Role};
 use dlm_core::{
     Epoch, Input, Limits, LockId, LockTable, LockspaceId, LogIndex, Mode, OpId, Output, Owner,
     RequestFlags, ResourceName, ServerId, SessionId, SlotId, Status, Tick, Token,
@@ -16,7 +14,7 @@ use dlm_core::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-const V1: Versions = Versions { min: 1, max: 1 };
+use crate::cluster_state::steps::{V1, added, join, started};
 
 struct World {
     state: ClusterState,
@@ -39,19 +37,8 @@ impl World {
             tokens: BTreeMap::new(),
             numbers: Vec::new(),
         };
-        let (server, endpoint) = (ServerId(1), Endpoint::lossy("10.0.0.1:7170"));
-        world.apply(Command::ServerAdded {
-            server,
-            peer_endpoint: endpoint.clone(),
-            role: Role::Voter,
-        });
-        world.apply(Command::ServerStarted(ServerStarted {
-            server,
-            nonce: 1,
-            endpoint: endpoint.clone(),
-            peer_endpoint: endpoint,
-            versions: V1,
-        }));
+        world.apply(added(ServerId(1), Role::Voter));
+        world.apply(started(ServerId(1), 1, V1));
         world.join();
         world
     }
@@ -63,13 +50,7 @@ impl World {
     }
 
     fn join(&mut self) {
-        let join = Join {
-            nonce: self.at.into(),
-            name: Name::lossy("node"),
-            versions: V1,
-            attests: None,
-        };
-        match self.apply(Command::Join(join)) {
+        match self.apply(join(self.at.into(), V1, None)) {
             Reply::Joined { session, .. } => self.session = session,
             other => panic!("{other:?}"),
         }

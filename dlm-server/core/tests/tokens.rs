@@ -14,16 +14,10 @@ struct Locks {
 
 impl Locks {
     fn new() -> Self {
-        let mut locks = Self {
-            table: LockTable::new(Limits::DEFAULT, 1),
-            ops: 0,
-        };
-        locks.step(Input::SessionStarted { session: SESSION });
-        locks.step(Input::OpenLockspace {
-            session: SESSION,
-            lockspace: LOCKSPACE,
-        });
-        locks
+        let mut table = LockTable::new(Limits::DEFAULT, 1);
+        table.add_session(SESSION);
+        table.open_lockspace(SESSION, LOCKSPACE);
+        Self { table, ops: 0 }
     }
 
     fn step(&mut self, input: Input) -> Vec<Output> {

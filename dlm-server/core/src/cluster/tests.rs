@@ -204,8 +204,9 @@ impl Cluster {
     }
 }
 
-fn refused(why: CommandRefusal) -> Reply {
-    Reply::Refused(why)
+#[track_caller]
+fn assert_refused(reply: Reply, why: CommandRefusal) {
+    assert_eq!(reply, Reply::Refused(why));
 }
 
 #[test]
@@ -239,7 +240,7 @@ fn an_entry_is_applied_once() {
         Command::Goodbye { session },
         &mut Vec::new(),
     );
-    assert_eq!(reply, refused(CommandRefusal::Applied));
+    assert_refused(reply, CommandRefusal::Applied);
     assert_eq!(cluster.state, before);
 }
 
@@ -250,17 +251,14 @@ fn each_cluster_limit_has_a_named_refusal() {
     for number in 0..limits::LOCKSPACES_OF_SESSION_MAX {
         cluster.open(session, &std::format!("lockspace {number}"), false);
     }
-    assert_eq!(
+    assert_refused(
         cluster.open_reply(session, "one more", false),
-        refused(CommandRefusal::LockspacesOfSession)
+        CommandRefusal::LockspacesOfSession,
     );
     for server in 2..=limits::SERVERS_MAX as u64 {
         assert_eq!(cluster.add(server, Role::Learner), Reply::Done);
     }
-    assert_eq!(
-        cluster.add(65, Role::Learner),
-        refused(CommandRefusal::Servers)
-    );
+    assert_refused(cluster.add(65, Role::Learner), CommandRefusal::Servers);
     let mut parts = cluster.state.parts();
     let one = parts.sessions[&session].clone();
     for number in 2..=limits::SESSIONS_MAX as u64 {
@@ -275,9 +273,9 @@ fn each_cluster_limit_has_a_named_refusal() {
     }
     parts.session_next = SessionId(limits::SESSIONS_MAX as u64 + 1);
     cluster.state = ClusterState::from_parts(parts).unwrap();
-    assert_eq!(
+    assert_refused(
         cluster.join_attesting(u128::MAX, None),
-        refused(CommandRefusal::Sessions)
+        CommandRefusal::Sessions,
     );
 
     let mut cluster = Cluster::new(1);
@@ -288,9 +286,9 @@ fn each_cluster_limit_has_a_named_refusal() {
             session = cluster.join(number as u128);
         }
     }
-    assert_eq!(
+    assert_refused(
         cluster.open_reply(session, "one more", false),
-        refused(CommandRefusal::Lockspaces)
+        CommandRefusal::Lockspaces,
     );
 
     let mut cluster = Cluster::new(2);
@@ -300,7 +298,7 @@ fn each_cluster_limit_has_a_named_refusal() {
         let expected = if started < limits::MOVES_MAX {
             Reply::Done
         } else {
-            refused(CommandRefusal::Moves)
+            Reply::Refused(CommandRefusal::Moves)
         };
         let reply = cluster.apply(Command::MoveSlot { slot, epoch, to });
         assert_eq!(reply, expected);

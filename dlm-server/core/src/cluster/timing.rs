@@ -285,39 +285,19 @@ mod tests {
 
     #[test]
     fn inconsistent_durations_report_the_violated_rule() {
-        let good = Timing::DEFAULT;
-        let bad = [
-            Timing { tick_us: 0, ..good },
-            Timing {
-                election_us_min: 100_000,
-                ..good
-            },
-            Timing {
-                election_us_max: 260_000,
-                ..good
-            },
-            Timing {
-                server_margin_us: 10_000,
-                ..good
-            },
-            Timing {
-                server_renewal_us: 150_000,
-                ..good
-            },
-            Timing {
-                session_lease_us: 2_000_000,
-                ..good
-            },
-            Timing {
-                reassert_us_max: 5_000_000,
-                ..good
-            },
-            Timing {
-                reconnect_us_min: 0,
-                ..good
-            },
+        let changes: [fn(&mut Timing); 8] = [
+            |timing| timing.tick_us = 0,
+            |timing| timing.election_us_min = 100_000,
+            |timing| timing.election_us_max = 260_000,
+            |timing| timing.server_margin_us = 10_000,
+            |timing| timing.server_renewal_us = 150_000,
+            |timing| timing.session_lease_us = 2_000_000,
+            |timing| timing.reassert_us_max = 5_000_000,
+            |timing| timing.reconnect_us_min = 0,
         ];
-        for timing in bad {
+        for change in changes {
+            let mut timing = Timing::DEFAULT;
+            change(&mut timing);
             assert!(timing.check().is_err(), "{timing:?}");
         }
     }

@@ -8,15 +8,10 @@ mod victim;
 
 use super::*;
 use crate::ids::{LockId, OpId, Owner};
-use crate::{Input, Limits, LockTable};
+use crate::tests::{LOCKSPACE, name, table_of};
+use crate::{Input, LockTable};
 use alloc::string::ToString;
 use alloc::{format, vec};
-
-const LOCKSPACE: LockspaceId = LockspaceId(1);
-
-fn name(text: &str) -> ResourceName {
-    ResourceName::new(text.as_bytes()).expect("a name")
-}
 
 fn task(session: u64, owner: u64) -> Task {
     Task {
@@ -65,17 +60,24 @@ fn resource(text: &str, locks: Vec<LockView>) -> ResourceView {
     }
 }
 
-/// Makes a local holder or waiter of a glock.
-fn holder(serial: u64, owner: u64, mode: Mode, granted: bool) -> HolderReport {
-    let role = Role::Operation;
+/// Makes a task's hold of a glock.
+fn holder(serial: u64, owner: u64, mode: Mode) -> HolderReport {
     HolderReport {
         serial,
         owner: Owner(owner),
         mode,
-        granted,
-        role,
+        granted: true,
+        role: Role::Operation,
         pins: 0,
         age_us: 7,
+    }
+}
+
+/// Makes a task's wait for a glock.
+fn waiter(serial: u64, owner: u64, mode: Mode) -> HolderReport {
+    HolderReport {
+        granted: false,
+        ..holder(serial, owner, mode)
     }
 }
 
@@ -93,17 +95,6 @@ fn node(session: u64, glocks: Vec<GlockReport>) -> NodeReport {
         tasks: Vec::new(),
         glocks,
     }
-}
-
-/// Returns a table in which sessions 1 to `count` have the lockspace open.
-fn table_of(count: u64) -> LockTable {
-    let (mut table, lockspace) = (LockTable::new(Limits::DEFAULT, 1), LOCKSPACE);
-    for session in (1..=count).map(SessionId) {
-        table.step(Tick(0), Input::SessionStarted { session }, &mut Vec::new());
-        let open = Input::OpenLockspace { session, lockspace };
-        table.step(Tick(0), open, &mut Vec::new());
-    }
-    table
 }
 
 /// Formats the edges. `1.2>3.4 r Holds` means that task 2 of session 1 waits for task 4 of session 3 on `r`.
@@ -151,9 +142,6 @@ fn graph_of(arcs: &[(u64, u64, Reason)]) -> Graph {
             holder_serial: holder,
         })
         .collect();
-    let found = cycles::cycles(&edges, |_| true);
-    Graph {
-        edges,
-        cycles: found,
-    }
+    let cycles = cycles::cycles(&edges, |_| true);
+    Graph { edges, cycles }
 }

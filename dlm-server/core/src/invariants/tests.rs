@@ -3,45 +3,31 @@
 use super::*;
 use crate::deadlock::Queue;
 use crate::flags::RequestFlags;
-use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick, Token};
+use crate::ids::{LockId, LockspaceId, OpId, Owner, SessionId, Token};
 use crate::limits::Limits;
 use crate::message::Input;
 use crate::mode::Mode;
 use crate::resource::value::Stored;
 use crate::resource::{Lock, Resource};
 use crate::table::LockTable;
+use crate::tests::{LOCKSPACE, name, request, step, table_of};
 use crate::value::ValueBlock;
-use alloc::vec::Vec;
 
 const SESSION: SessionId = SessionId(1);
-const LOCKSPACE: LockspaceId = LockspaceId(7);
 
 /// Returns a table with locks 1, 2, … on one resource, requested in these modes.
 fn table(modes: &[Mode]) -> LockTable {
-    let mut table = LockTable::new(Limits::DEFAULT, 1);
-    let (session, lockspace) = (SESSION, LOCKSPACE);
-    table.step(Tick(0), Input::SessionStarted { session }, &mut Vec::new());
-    let open = Input::OpenLockspace { session, lockspace };
-    table.step(Tick(0), open, &mut Vec::new());
+    let mut table = table_of(1);
     for (number, &mode) in (1..).zip(modes) {
-        request(&mut table, number, mode);
+        add_lock(&mut table, number, mode);
     }
     assert_eq!(check(&table), Ok(()));
     table
 }
 
-fn request(table: &mut LockTable, number: u64, mode: Mode) {
-    let request = Input::Request {
-        session: SESSION,
-        op: OpId(number),
-        lockspace: LOCKSPACE,
-        lock: LockId(number),
-        name: ResourceName::new(b"r").expect("a name"),
-        mode,
-        flags: RequestFlags::empty(),
-        owner: Owner(0),
-    };
-    table.step(Tick(number), request, &mut Vec::new());
+fn add_lock(table: &mut LockTable, number: u64, mode: Mode) {
+    let input = request(1, number, "r", mode, RequestFlags::empty());
+    step(table, number, input);
 }
 
 /// Works like `table`, then starts a conversion of lock 1 to `mode`.
@@ -56,7 +42,7 @@ fn table_converting(modes: &[Mode], mode: Mode) -> LockTable {
         owner: Owner(0),
         value: None,
     };
-    table.step(Tick(100), convert, &mut Vec::new());
+    step(&mut table, 100, convert);
     assert_eq!(check(&table), Ok(()));
     table
 }
@@ -165,7 +151,7 @@ fn wrong_counts_are_detected() {
     assert_broken(&table2, "counts-agree");
 
     let mut table3 = table(&[Mode::Ex]);
-    let name = ResourceName::new(b"s").expect("a name");
+    let name = name("s");
     let place = table3.resources.insert(Resource::new(LOCKSPACE, &name));
     table3.index.insert_resource(&table3.resources, place, 0);
     assert_broken(&table3, "counts-agree");
@@ -217,7 +203,7 @@ fn a_step_panics_on_a_broken_invariant() {
     let held = &mut resource(&mut table).held;
     held.remove(Mode::Pr);
     held.add(Mode::Ex);
-    request(&mut table, 100, Mode::Nl);
+    add_lock(&mut table, 100, Mode::Nl);
 }
 
 #[test]

@@ -376,37 +376,22 @@ fn put(table: &mut LockTable, now: Tick, place: ResourceKey, image: ImageLock) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Input, Limits, Output};
+    use crate::tests::{request, step, table_of};
 
     #[test]
     fn an_image_lists_locks_in_queue_order() {
-        let lockspace = LockspaceId(1);
-        let mut table = LockTable::new(Limits::DEFAULT, 1);
-        let mut out: Vec<Output> = Vec::new();
+        let mut table = table_of(3);
         for (session, mode) in [(1, Mode::Pr), (2, Mode::Pr), (3, Mode::Ex)] {
-            let session = SessionId(session);
-            table.step(Tick(0), Input::SessionStarted { session }, &mut out);
-            let opened = Input::OpenLockspace { session, lockspace };
-            table.step(Tick(0), opened, &mut out);
-            let request = Input::Request {
-                session,
-                op: OpId(1),
-                lockspace,
-                lock: LockId(1),
-                name: ResourceName::new(b"values").expect("a name"),
-                mode,
-                flags: RequestFlags::empty(),
-                owner: Owner(0),
-            };
-            table.step(Tick(0), request, &mut out);
+            let input = request(session, 1, "values", mode, RequestFlags::empty());
+            step(&mut table, 0, input);
         }
-        let stand = |entry| match entry {
+        let summary = |entry| match entry {
             ImageEntry::Lock(lock) => Some((lock.session.0, lock.queue, lock.told)),
             _ => None,
         };
         let places: Vec<_> = entries(&table, Tick(0))
             .into_iter()
-            .filter_map(stand)
+            .filter_map(summary)
             .collect();
         assert_eq!(
             places,

@@ -202,41 +202,19 @@ pub(crate) fn agrees(resource: &Resource, locks: &Locks) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick};
-    use crate::{Input, Limits, LockTable, RequestFlags};
+    use crate::RequestFlags;
+    use crate::tests::{request, step, table_of, unlock};
     use std::cell::Cell;
 
     const HOLDERS: u64 = 600;
 
-    /// Makes many CR locks and one EX request. Returns that request's outputs too.
-    fn table() -> (LockTable, Vec<crate::Output>) {
-        let (session, lockspace) = (SessionId(1), LockspaceId(1));
-        let mut table = LockTable::new(Limits::DEFAULT, 1);
-        let mut out = Vec::new();
-        let opened = Input::OpenLockspace { session, lockspace };
-        table.step(Tick(0), Input::SessionStarted { session }, &mut out);
-        table.step(Tick(0), opened, &mut out);
-        for lock in 0..=HOLDERS {
-            out.clear();
-            let mode = if lock < HOLDERS { Mode::Cr } else { Mode::Ex };
-            let request = Input::Request {
-                session,
-                op: OpId(lock),
-                lockspace,
-                lock: LockId(lock),
-                name: ResourceName::new(b"crowd").expect("a name"),
-                mode,
-                flags: RequestFlags::empty(),
-                owner: Owner(0),
-            };
-            table.step(Tick(0), request, &mut out);
-        }
-        (table, out)
-    }
-
     #[test]
     fn each_holder_gets_one_callback_and_is_not_scanned_again() {
-        let (mut table, called) = table();
+        let (mut table, none) = (table_of(1), RequestFlags::empty());
+        for lock in 0..HOLDERS {
+            step(&mut table, 0, request(1, lock, "r", Mode::Cr, none));
+        }
+        let called = step(&mut table, 0, request(1, HOLDERS, "r", Mode::Ex, none));
         // One output is the request's own `Queued`.
         assert_eq!(called.len() as u64, HOLDERS + 1);
         let (_, resource) = table.resources.iter().next().expect("the resource");
@@ -252,17 +230,8 @@ mod tests {
             (0, 1),
             "the holders form one group"
         );
-        let mut out = Vec::new();
         for lock in 0..HOLDERS {
-            out.clear();
-            let unlock = Input::Unlock {
-                session: SessionId(1),
-                op: OpId(0),
-                lock: LockId(lock),
-                flags: RequestFlags::empty(),
-                value: None,
-            };
-            table.step(Tick(1), unlock, &mut out);
+            let out = step(&mut table, 1, unlock(lock, none));
             let expected = if lock + 1 < HOLDERS { 1 } else { 2 };
             assert_eq!(out.len(), expected, "the last unlock grants EX");
         }

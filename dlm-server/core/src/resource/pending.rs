@@ -330,34 +330,13 @@ const fn modes(lock: &Lock) -> (Option<Mode>, Option<Mode>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick};
-    use crate::{Input, Limits, LockTable, Mode, Output, RequestFlags as F, Status};
+    use crate::tests::{request, step, table_of, unlock};
+    use crate::{LockId, Mode, Output, RequestFlags as F, Status};
     use std::vec::Vec;
-
-    const SESSION: SessionId = SessionId(1);
-
-    fn request(lock: u64, (mode, flags): (Mode, F)) -> Input {
-        Input::Request {
-            session: SESSION,
-            op: OpId(lock),
-            lockspace: LockspaceId(1),
-            lock: LockId(lock),
-            name: ResourceName::new(b"turns").expect("a name"),
-            mode,
-            flags,
-            owner: Owner(0),
-        }
-    }
 
     #[test]
     fn noorder_requests_are_granted_in_queue_order() {
-        let lockspace = LockspaceId(1);
-        let session = SESSION;
-        let mut table = LockTable::new(Limits::DEFAULT, 1);
-        let mut out = Vec::new();
-        table.step(Tick(0), Input::SessionStarted { session }, &mut out);
-        let opened = Input::OpenLockspace { session, lockspace };
-        table.step(Tick(0), opened, &mut out);
+        let mut table = table_of(1);
         let held = [(Mode::Pr, F::empty()), (Mode::Cr, F::empty())];
         // The queue order is 5, 4, 2, 3. Lock 5 waits for the CR lock.
         let queued = [
@@ -366,20 +345,11 @@ mod tests {
             (Mode::Pw, F::NOORDER | F::HEADQUE),
             (Mode::Ex, F::HEADQUE),
         ];
-        for (asked, lock) in held.into_iter().chain(queued).zip(0..) {
-            table.step(Tick(0), request(lock, asked), &mut out);
+        for ((mode, flags), lock) in held.into_iter().chain(queued).zip(0..) {
+            step(&mut table, 0, request(1, lock, "r", mode, flags));
         }
         for (gone, granted) in [(0, 4), (4, 2), (2, 3)] {
-            out.clear();
-            let unlock = Input::Unlock {
-                session,
-                op: OpId(9),
-                lock: LockId(gone),
-                flags: F::empty(),
-                value: None,
-            };
-            table.step(Tick(1), unlock, &mut out);
-            let grants: Vec<LockId> = out
+            let grants: Vec<LockId> = step(&mut table, 1, unlock(gone, F::empty()))
                 .iter()
                 .filter_map(|output| match output {
                     Output::Done { lock, status, .. } if *status == Status::Granted => Some(*lock),

@@ -11,41 +11,41 @@
 //! ```
 
 mod model;
-mod operations;
+pub(crate) mod operations;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dlm_core::{Limits, LockTable, LockspaceId, LockspaceOptions, Mode, Output, ResourceName};
-use dlm_core::{Refusal, Status, Tick, Token, ValueLength, invariants};
+use dlm_core::{Limits, LockTable, Mode, Output, Refusal, Status, Tick, Token, invariants};
 use glockwork_testing::effort::is_long;
-use model::table::{Model, places_of};
+use model::table::{Model, Name, places_of};
 use operations::{Op, input, op, setup};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
-type Name = (LockspaceId, ResourceName);
-
 /// The largest token of every mode so far, by resource. It outlives the resource.
 #[derive(Default)]
-struct History(BTreeMap<(Name, Mode), Token>);
+pub(crate) struct History(BTreeMap<(Name, Mode), Token>);
 
 impl History {
-    /// Records a grant, and checks that its token exceeds those of all earlier conflicting grants.
-    fn grant(&mut self, resource: Name, mode: Mode, token: Token) -> Result<(), TestCaseError> {
+    /// Checks that a grant's token exceeds those of all earlier conflicting grants.
+    pub(crate) fn check(&self, on: &Name, mode: Mode, token: Token) -> Result<(), TestCaseError> {
         for earlier in Mode::ALL {
-            let smaller = self.0.get(&(resource.clone(), earlier));
+            let smaller = self.0.get(&(on.clone(), earlier));
             let smaller = smaller.copied().unwrap_or_default();
             prop_assert!(
                 earlier.compatible(mode) || smaller < token,
                 "{mode} under {token:?} after {earlier} under {smaller:?}"
             );
         }
-        let largest = self.0.entry((resource, mode)).or_default();
-        *largest = token.max(*largest);
         Ok(())
+    }
+
+    pub(crate) fn record(&mut self, on: Name, mode: Mode, token: Token) {
+        let largest = self.0.entry((on, mode)).or_default();
+        *largest = token.max(*largest);
     }
 }
 
@@ -69,11 +69,7 @@ fn agree(
 ) -> Result<(), TestCaseError> {
     let (mut table, mut model) = (LockTable::new(limits, 5), Model::new(limits));
     let mut history = History::default();
-    let options = LockspaceOptions {
-        value_length: ValueLength::new(8).expect("a length"),
-        breaks_deadlocks: false,
-    };
-    let setup = setup(options);
+    let setup = setup();
     let all = setup.iter().chain(ops);
     for (number, op) in (1..).zip(all) {
         // Every 40 steps, the clock jumps so far that the table forgets which freed resources had invalid values.
@@ -106,7 +102,8 @@ fn agree(
             // A lock that was granted during its owner's removal is already gone.
             let resource = model.resource_of(session, lock);
             if let (Status::Granted, Some(mode), Some(resource)) = (status, mode, resource) {
-                history.grant(resource, mode, token)?;
+                history.check(&resource, mode, token)?;
+                history.record(resource, mode, token);
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Input, LockId, LockTable, LockspaceId, LockspaceOptions, Mode, OpId, Owner};
-use dlm_core::{RequestFlags as F, ResourceName, SessionId, ValueBlock};
+use dlm_core::{RequestFlags as F, ResourceName, SessionId, ValueBlock, ValueLength};
 use proptest::prelude::*;
 
 /// An input whose operation id is not assigned yet.
@@ -21,9 +21,17 @@ pub(crate) enum Op {
 /// The placeholder for an operation id, until [`input`] sets it.
 const UNNUMBERED: OpId = OpId(0);
 
+/// Returns the options of a lockspace whose values have eight bytes.
+pub(crate) fn options() -> LockspaceOptions {
+    LockspaceOptions {
+        value_length: ValueLength::new(8).expect("a length"),
+        breaks_deadlocks: false,
+    }
+}
+
 /// Returns the steps that start two sessions and open a lockspace in both.
-pub(crate) fn setup(options: LockspaceOptions) -> Vec<Op> {
-    let lockspace = LockspaceId(1);
+pub(crate) fn setup() -> Vec<Op> {
+    let (lockspace, options) = (LockspaceId(1), options());
     let mut inputs = vec![Input::ConfigureLockspace { lockspace, options }];
     for session in (0..2).map(SessionId) {
         inputs.push(Input::SessionStarted { session });
@@ -33,7 +41,7 @@ pub(crate) fn setup(options: LockspaceOptions) -> Vec<Op> {
 }
 
 /// Draws each flag with its own probability, in percent. Shrinks towards no flags.
-fn flags(chances: &'static [(F, u32)]) -> impl Strategy<Value = F> {
+pub(crate) fn flags(chances: &'static [(F, u32)]) -> impl Strategy<Value = F> {
     proptest::collection::vec(0..100_u32, chances.len()).prop_map(move |dice| {
         let drawn = chances
             .iter()

@@ -2,15 +2,13 @@
 //! over their masters (the servers that serve them) as servers come and go, with no more moves than necessary.
 
 use dlm_core::cluster::limits::MOVES_MAX;
-use dlm_core::cluster::{
-    ClusterState, Command, Master, Origin, Reply, Role, ServerStarted, Versions, invariants,
-};
+use dlm_core::cluster::{ClusterState, Command, Master, Origin, Reply, Role, invariants};
 use dlm_core::{LogIndex, ServerId};
 use glockwork_testing::effort::cases;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::steps::{endpoint, moves, serving};
+use super::steps::{V1, added, moves, serving, started};
 
 /// A change to the servers.
 #[derive(Clone, Copy, Debug)]
@@ -44,35 +42,21 @@ impl Servers {
             .apply(LogIndex(self.at), command, &mut Vec::new())
     }
 
-    fn role(&mut self, server: u64, role: Role) {
-        let server = ServerId(server);
-        let peer_endpoint = endpoint(server);
-        self.apply(Command::ServerAdded {
-            server,
-            peer_endpoint,
-            role,
-        });
+    fn set_role(&mut self, server: u64, role: Role) {
+        self.apply(added(ServerId(server), role));
     }
 
     /// Removes a leaving server and adds it again.
-    fn comes_back(&mut self, server: u64) {
+    fn add_again(&mut self, server: u64) {
         if self.state.servers()[&ServerId(server)].role == Role::Leaving {
             let removed = ServerId(server);
             self.apply(Command::ServerRemoved { server: removed });
-            self.role(server, Role::Voter);
+            self.set_role(server, Role::Voter);
         }
     }
 
     fn start(&mut self, server: u64) {
-        let nonce = u128::from(self.at);
-        let server = ServerId(server);
-        self.apply(Command::ServerStarted(ServerStarted {
-            server,
-            nonce,
-            endpoint: endpoint(server),
-            peer_endpoint: endpoint(server),
-            versions: Versions { min: 1, max: 1 },
-        }));
+        self.apply(started(ServerId(server), self.at.into(), V1));
     }
 
     /// Serves all slots and makes the due moves, until none is due. Returns the number of moves.
@@ -97,49 +81,49 @@ impl Servers {
     /// Counts the slots of each running server that is not leaving, or of each running server if all are leaving.
     fn counts(&self) -> Vec<usize> {
         let stays = |one: &Master| self.state.servers()[&one.server].role != Role::Leaving;
-        let mut takers: Vec<Master> = self.state.running().filter(stays).collect();
-        if takers.is_empty() {
-            takers = self.state.running().collect();
+        let mut eligible: Vec<Master> = self.state.running().filter(stays).collect();
+        if eligible.is_empty() {
+            eligible = self.state.running().collect();
         }
-        takers.into_iter().map(|taker| self.count(taker)).collect()
+        eligible.into_iter().map(|one| self.count(one)).collect()
     }
 
     fn count(&self, master: Master) -> usize {
         let slots = self.state.slots();
-        let its = slots.filter(|(_, slot)| slot.master == Some(master));
-        its.count()
+        let owned = slots.filter(|(_, slot)| slot.master == Some(master));
+        owned.count()
     }
 
     /// Returns the fewest moves that balance the slots and drain the leaving servers.
-    fn moves_least(&self) -> usize {
+    fn fewest_moves(&self) -> usize {
         let mut counts = self.counts();
         if counts.is_empty() {
             return 0;
         }
         counts.sort_unstable_by_key(|&count| std::cmp::Reverse(count));
         let (each, more) = (256 / counts.len(), 256 % counts.len());
-        let should = |place: usize| each + usize::from(place < more);
+        let target = |rank: usize| each + usize::from(rank < more);
         let missing = counts.iter().enumerate();
         missing
-            .map(|(place, &has)| should(place).saturating_sub(has))
+            .map(|(rank, &has)| target(rank).saturating_sub(has))
             .sum()
     }
 }
 
-fn come_and_go(changes: &[Change]) -> Result<(), TestCaseError> {
+fn check_changes(changes: &[Change]) -> Result<(), TestCaseError> {
     let mut servers = Servers {
         state: ClusterState::new(),
         at: 0,
     };
     for server in 1..8 {
-        servers.role(server, Role::Voter);
+        servers.set_role(server, Role::Voter);
     }
     for &change in changes {
         let before = servers.state.clone();
         match change {
             Change::Start(server) => servers.start(server),
-            Change::Leave(server) => servers.role(server, Role::Leaving),
-            Change::Return(server) => servers.comes_back(server),
+            Change::Leave(server) => servers.set_role(server, Role::Leaving),
+            Change::Return(server) => servers.add_again(server),
             Change::Lose(server) => {
                 let process = before.servers()[&ServerId(server)].process();
                 let Some(incarnation) = process.map(|process| process.incarnation) else {
@@ -169,7 +153,7 @@ fn come_and_go(changes: &[Change]) -> Result<(), TestCaseError> {
                 for command in serving(&servers.state, 1) {
                     servers.apply(command);
                 }
-                let least = servers.moves_least();
+                let least = servers.fewest_moves();
                 prop_assert_eq!(servers.settle()?, least, "no needless moves");
                 let counts = servers.counts();
                 let (min, max) = (counts.iter().min(), counts.iter().max());
@@ -195,6 +179,6 @@ proptest! {
     fn slots_are_shared_evenly_and_move_no_more_than_they_must(
         changes in vec(change(), 1..40)
     ) {
-        come_and_go(&changes)?;
+        check_changes(&changes)?;
     }
 }

@@ -6,7 +6,7 @@
 //! `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
 mod evenness;
-mod steps;
+pub(crate) mod steps;
 
 use dlm_core::cluster::{
     ClusterState, Command, Effect, FenceOutcome, Reply, SessionPhase, invariants,

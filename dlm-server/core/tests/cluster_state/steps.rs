@@ -46,13 +46,13 @@ fn lockspace() -> impl Strategy<Value = LockspaceId> {
     numbers.prop_map(|(base, generation)| LockspaceId(base << GENERATION_BITS | generation))
 }
 
-pub(crate) fn endpoint(server: ServerId) -> Endpoint {
+fn endpoint(server: ServerId) -> Endpoint {
     Endpoint::lossy(&format!("10.0.0.{}:7170", server.0))
 }
 
-const V1: Versions = Versions { min: 1, max: 1 };
+pub(crate) const V1: Versions = Versions { min: 1, max: 1 };
 
-fn added(server: ServerId, role: Role) -> Command {
+pub(crate) fn added(server: ServerId, role: Role) -> Command {
     Command::ServerAdded {
         server,
         peer_endpoint: endpoint(server),
@@ -60,7 +60,7 @@ fn added(server: ServerId, role: Role) -> Command {
     }
 }
 
-fn started(server: ServerId, nonce: u128, versions: Versions) -> Command {
+pub(crate) fn started(server: ServerId, nonce: u128, versions: Versions) -> Command {
     Command::ServerStarted(ServerStarted {
         server,
         nonce,
@@ -70,7 +70,7 @@ fn started(server: ServerId, nonce: u128, versions: Versions) -> Command {
     })
 }
 
-fn join(nonce: u128, versions: Versions, attests: Option<Attest>) -> Command {
+pub(crate) fn join(nonce: u128, versions: Versions, attests: Option<Attest>) -> Command {
     Command::Join(Join {
         nonce,
         name: Name::lossy("node"),

@@ -165,14 +165,7 @@ impl Lock {
     fn learn(&mut self, done: &Input, mode: Mode, flags: StatusFlags, read: Option<&ValueBlock>) {
         let sequence = self.value_sequence;
         let valid = !flags.contains(StatusFlags::VALNOTVALID);
-        if let Some(bytes) = read {
-            let bytes = bytes.clone();
-            self.value = Some(KnownValue {
-                sequence,
-                bytes,
-                valid,
-            });
-        } else if let Some(bytes) = self.stores(done, mode) {
+        if let Some(bytes) = read.cloned().or_else(|| self.stores(done, mode)) {
             self.value = Some(KnownValue {
                 sequence,
                 bytes,
@@ -238,7 +231,7 @@ impl Lock {
         if let Input::Unlock { flags, value, .. } = &unlock.input
             && let (true, Some(value)) = (writes && flags.contains(F::VALBLK), value)
         {
-            claim.stored(padded(value));
+            store_value(claim, padded(value));
         }
     }
 
@@ -257,9 +250,9 @@ impl Lock {
                 unanswered: Some(op),
             };
             if let Some(value) = self.stores(input, *mode) {
-                claim.stored(value);
+                store_value(claim, value);
             } else if flags.contains(F::IVVALBLK) && self.held >= Some(Mode::Pw) {
-                claim.marked();
+                invalidate_value(claim);
             }
             return Some(());
         }
@@ -282,33 +275,26 @@ impl Lock {
     }
 }
 
-/// Adds the effect that an unanswered operation has on the value block to a claim.
-trait Unanswered {
-    fn stored(&mut self, bytes: ValueBlock);
-    /// The operation marks the value as invalid.
-    fn marked(&mut self);
+/// Records in a claim that its unanswered operation stores this value.
+fn store_value(claim: &mut Claim, bytes: ValueBlock) {
+    claim.value_sequence += 1;
+    claim.value = Some(KnownValue {
+        sequence: claim.value_sequence,
+        bytes,
+        valid: true,
+    });
 }
 
-impl Unanswered for Claim {
-    fn stored(&mut self, bytes: ValueBlock) {
-        self.value_sequence += 1;
-        self.value = Some(KnownValue {
-            sequence: self.value_sequence,
-            bytes,
-            valid: true,
-        });
+/// Records in a claim that its unanswered operation marks the value as invalid.
+fn invalidate_value(claim: &mut Claim) {
+    if claim.value_sequence == 0 {
+        return;
     }
-
-    fn marked(&mut self) {
-        if self.value_sequence == 0 {
-            return;
-        }
-        let known = self.value.as_mut();
-        if let Some(known) = known.filter(|known| known.sequence == self.value_sequence) {
-            (known.sequence, known.valid) = (known.sequence + 1, false);
-        }
-        self.value_sequence += 1;
+    let known = claim.value.as_mut();
+    if let Some(known) = known.filter(|known| known.sequence == claim.value_sequence) {
+        (known.sequence, known.valid) = (known.sequence + 1, false);
     }
+    claim.value_sequence += 1;
 }
 
 /// Pads the value to the lockspace's length.

@@ -39,20 +39,42 @@ pub(super) fn granted(lock: u64, mode: Mode, token: Token) -> Claim {
     }
 }
 
-pub(super) fn request(session: SessionId, lock: u64, mode: Mode, flags: F) -> SlotInput {
+pub(super) fn operation(operation: Input) -> SlotInput {
     SlotInput::Operation {
         epoch: EPOCH,
-        operation: Input::Request {
-            session,
-            op: OpId(lock),
-            lockspace: LOCKSPACE,
-            lock: LockId(lock),
-            name: names().1[0].clone(),
-            mode,
-            flags,
-            owner: Owner(0),
-        },
+        operation,
     }
+}
+
+pub(super) fn request(session: SessionId, lock: u64, mode: Mode, flags: F) -> SlotInput {
+    operation(Input::Request {
+        session,
+        op: OpId(lock),
+        lockspace: LOCKSPACE,
+        lock: LockId(lock),
+        name: names().1[0].clone(),
+        mode,
+        flags,
+        owner: Owner(0),
+    })
+}
+
+/// Builds a conversion of A's lock 1.
+fn convert(op: u64, mode: Mode, flags: F) -> SlotInput {
+    operation(Input::Convert {
+        session: A,
+        op: OpId(op),
+        lock: LockId(1),
+        mode,
+        flags,
+        owner: Owner(0),
+        value: None,
+    })
+}
+
+pub(super) const fn purged(session: SessionId) -> SlotInput {
+    let dirty = true;
+    SlotInput::Purged { session, dirty }
 }
 
 pub(super) const fn claims(session: SessionId, claims: Vec<Claim>) -> SlotInput {
@@ -66,14 +88,9 @@ pub(super) const fn claims(session: SessionId, claims: Vec<Claim>) -> SlotInput 
 
 /// Returns a master that waits for the claims of A and B.
 pub(super) fn recovering() -> SlotMaster {
-    let (slot, _) = names();
+    let begin = begin(names().0, EPOCH, [A, B].into_iter());
     let mut out = Vec::new();
-    let master = SlotMaster::recover(
-        Tick(0),
-        CONFIG,
-        &begin(slot, EPOCH, [A, B].into_iter()),
-        &mut out,
-    );
+    let master = SlotMaster::recover(Tick(0), CONFIG, &begin, &mut out);
     assert_eq!(out, []);
     master
 }
@@ -119,11 +136,8 @@ fn conflicting_claims_evict_the_session_with_the_older_token() {
         answers(&step(&mut master, request(B, 2, Mode::Pr, F::empty()))),
         []
     );
-    let purged = SlotInput::Purged {
-        session: A,
-        dirty: true,
-    };
-    assert_eq!(answers(&step(&mut master, purged)), [(2, Status::Granted)]);
+    let out = step(&mut master, purged(A));
+    assert_eq!(answers(&out), [(2, Status::Granted)]);
 }
 
 #[test]
@@ -230,38 +244,20 @@ fn a_silent_session_is_reported_and_a_dead_one_closes_its_lockspaces() {
     let tried = step(&mut master, request(A, 3, Mode::Pr, F::NOQUEUE));
     assert_eq!(answers(&tried), [(3, Status::TryFailed)]);
     // Down-conversions and unlocks never wait.
-    let down = SlotInput::Operation {
-        epoch: EPOCH,
-        operation: Input::Convert {
-            session: A,
-            op: OpId(5),
-            lock: LockId(1),
-            mode: Mode::Cr,
-            flags: F::empty(),
-            owner: Owner(0),
-            value: None,
-        },
-    };
+    let down = convert(5, Mode::Cr, F::empty());
     assert_eq!(answers(&step(&mut master, down)), [(5, Status::Granted)]);
-    let unlock = Input::Unlock {
+    let unlock = operation(Input::Unlock {
         session: A,
         op: OpId(4),
         lock: LockId(1),
         flags: F::empty(),
         value: None,
-    };
-    let unlock = SlotInput::Operation {
-        epoch: EPOCH,
-        operation: unlock,
-    };
+    });
     assert_eq!(answers(&step(&mut master, unlock)), [(4, Status::Unlocked)]);
     let late = step(&mut master, request(B, 9, Mode::Pr, F::empty()));
     assert_eq!(late, [], "a dead session's messages are dropped");
-    let purged = SlotInput::Purged {
-        session: B,
-        dirty: true,
-    };
-    assert_eq!(answers(&step(&mut master, purged)), [(2, Status::Granted)]);
+    let out = step(&mut master, purged(B));
+    assert_eq!(answers(&out), [(2, Status::Granted)]);
 }
 
 #[test]
@@ -286,19 +282,7 @@ fn operations_during_a_recovery_wait_in_order_up_to_a_limit() {
     );
     let tried = step(&mut master, request(A, 51, Mode::Pr, F::NOQUEUE));
     assert_eq!(answers(&tried), [(51, Status::TryFailed)]);
-    let convert = SlotInput::Operation {
-        epoch: EPOCH,
-        operation: Input::Convert {
-            session: A,
-            op: OpId(52),
-            lock: LockId(1),
-            mode: Mode::Ex,
-            flags: F::NOQUEUE,
-            owner: Owner(0),
-            value: None,
-        },
-    };
-    let out = step(&mut master, convert);
+    let out = step(&mut master, convert(52, Mode::Ex, F::NOQUEUE));
     let [
         SlotOutput::Table(Output::Done {
             mode, token: under, ..
@@ -366,11 +350,7 @@ fn a_purge_during_a_move_is_applied_after_the_move() {
         matches!(out[..], [SlotOutput::NotMaster { .. }]),
         "the old master has stopped"
     );
-    let purged = SlotInput::Purged {
-        session: A,
-        dirty: true,
-    };
-    assert_eq!(step(&mut next, purged), []);
+    assert_eq!(step(&mut next, purged(A)), []);
     let out = step(&mut next, SlotInput::Image(chunk));
     assert_eq!(out[0], SlotOutput::HandedOver { streams });
     assert_eq!(answers(&out), [(1, Status::Granted)]);

@@ -18,12 +18,15 @@ use dlm_core::deadlock::Queue;
 use dlm_core::detail::ResourceDetail;
 use dlm_core::recovery::{Begin, Claim, Config, Member, PhaseName, SlotInput, SlotMaster};
 use dlm_core::recovery::{ClaimedState, SlotOutput, Standing};
-use dlm_core::{Epoch, Input, Limits, LockId, LockspaceOptions, Mode, OpId, Output, Owner};
-use dlm_core::{RequestFlags as F, ResourceName, SessionId, SlotId, Status, Tick, Token};
-use dlm_core::{ValueBlock, ValueLength, invariants};
+use dlm_core::{Epoch, Input, Limits, LockId, Mode, OpId, Output, Owner};
+use dlm_core::{RequestFlags as F, ResourceName, SessionId, SlotId, Status, Tick};
+use dlm_core::{ValueBlock, invariants};
 use glockwork_testing::effort::is_long;
 use proptest::collection::vec;
 use proptest::prelude::*;
+
+use crate::against_model::History;
+use crate::against_model::operations::{flags, options};
 
 const CONFIG: Config = Config {
     limits: Limits::DEFAULT,
@@ -53,14 +56,6 @@ enum Op {
     Lose(Option<u8>),
     /// The slot moves as planned.
     Move,
-}
-
-fn flags(chances: &'static [(F, u32)]) -> impl Strategy<Value = F> {
-    vec(0..100_u32, chances.len()).prop_map(move |dice| {
-        let drawn = chances.iter().zip(dice);
-        let drawn = drawn.filter(|((_, chance), die)| die + chance >= 100);
-        drawn.map(|((flag, _), _)| *flag).collect()
-    })
 }
 
 /// The flags of a request, each with its probability in percent.
@@ -111,8 +106,7 @@ struct World {
     /// The last number used as an operation id or lock id.
     last: u64,
     session_last: u64,
-    /// The largest token of every mode so far, by resource.
-    history: BTreeMap<(ResourceName, Mode), Token>,
+    history: History,
     /// Values that were sent to be stored since the last recovery, by resource.
     sent: HashSet<(Vec<u8>, ValueBlock)>,
 }
@@ -140,7 +134,7 @@ impl World {
             now: Tick(1),
             last: 0,
             session_last: 3,
-            history: BTreeMap::new(),
+            history: History::default(),
             sent: HashSet::new(),
         }
     }
@@ -206,10 +200,7 @@ impl World {
         if held.is_none_or(|held| held.is_down_to(mode)) {
             flags.remove(F::QUECVT);
         }
-        let value = value.map(|byte| ValueBlock::new(&[byte; 8]).expect("a value"));
-        if let Some(value) = &value {
-            self.sent.insert((name.as_bytes().to_vec(), value.clone()));
-        }
+        let value = value.map(|byte| self.new_value(&name, byte));
         self.send(Input::Convert {
             session,
             op: OpId(self.last),
@@ -241,10 +232,7 @@ impl World {
         let Some((lock, _, name)) = self.pick(session, pick, quiet) else {
             return Ok(());
         };
-        let value = value.map(|byte| ValueBlock::new(&[byte; 8]).expect("a value"));
-        if let Some(value) = &value {
-            self.sent.insert((name.as_bytes().to_vec(), value.clone()));
-        }
+        let value = value.map(|byte| self.new_value(&name, byte));
         self.send(Input::Unlock {
             session,
             op: OpId(self.last),
@@ -252,6 +240,13 @@ impl World {
             flags: F::VALBLK,
             value,
         })
+    }
+
+    /// Makes a value of eight equal bytes, and records that it is sent for this resource.
+    fn new_value(&mut self, name: &ResourceName, byte: u8) -> ValueBlock {
+        let value = ValueBlock::new(&[byte; 8]).expect("a value");
+        self.sent.insert((name.as_bytes().to_vec(), value.clone()));
+        value
     }
 
     /// Selects one of the session's locks that satisfy `wanted`. Returns its id, held mode and resource.
@@ -297,8 +292,7 @@ impl World {
 
     /// Checks the table and the master's outputs, and passes each output to its client unless that one is cut off.
     fn deliver(&mut self, out: &[SlotOutput]) -> Checked {
-        let checked = invariants::check(self.master.table());
-        prop_assert!(checked.is_ok(), "{checked:?}");
+        self.check_invariants()?;
         for output in out {
             let output = match output {
                 SlotOutput::Table(output) => output,
@@ -342,20 +336,12 @@ impl World {
         let Some(view) = views.iter().find(is_it) else {
             return Ok(());
         };
-        for earlier in Mode::ALL {
-            let smaller = self.history.get(&(view.name.clone(), earlier)).copied();
-            let smaller = smaller.unwrap_or_default();
-            prop_assert!(
-                earlier.compatible(*mode) || smaller < *token,
-                "{mode} under {token:?} after {earlier} under {smaller:?}"
-            );
-        }
+        let resource = (view.lockspace, view.name.clone());
+        self.history.check(&resource, *mode, *token)?;
         // A token that never reached its client was never used.
-        if !self.clients.get(session).is_some_and(|client| client.hears) {
-            return Ok(());
+        if self.clients.get(session).is_some_and(|client| client.hears) {
+            self.history.record(resource, *mode, *token);
         }
-        let largest = self.history.entry((view.name.clone(), *mode)).or_default();
-        *largest = (*token).max(*largest);
         Ok(())
     }
 
@@ -400,7 +386,7 @@ impl World {
         if let Some(session) = dies {
             self.purge(session)?;
         }
-        self.check_nobody_waits_for_nothing()
+        self.check_invariants()
     }
 
     /// Purges a dead session, and lets a new one join so that there are always three.
@@ -430,23 +416,16 @@ impl World {
                 locks.insert((lock.session, lock.lock), (view.name.clone(), lock));
             }
         }
-        let answers: Vec<(SessionId, OpId, Status)> = out
-            .iter()
-            .filter_map(|output| match output {
+        let answer_to = |session: SessionId, op: OpId| {
+            out.iter().find_map(|output| match output {
                 SlotOutput::Table(Output::Done {
-                    session,
-                    op,
+                    session: to,
+                    op: of,
                     status,
                     ..
-                }) => Some((*session, *op, *status)),
+                }) if (*to, *of) == (session, op) => Some(*status),
                 _ => None,
             })
-            .collect();
-        let was = |session, op| {
-            let mut found = answers.iter();
-            found
-                .find(|it| (it.0, it.1) == (session, op))
-                .map(|it| it.2)
         };
         let mut expected = 0;
         for (session, claim) in claimed {
@@ -455,12 +434,12 @@ impl World {
                 ClaimedState::Granted { mode, unanswered } => {
                     let held = found.and_then(|(_, lock)| lock.granted);
                     prop_assert_eq!(held, Some(mode), "{:?}", claim);
-                    let answer = unanswered.map(|op| was(*session, op));
+                    let answer = unanswered.map(|op| answer_to(*session, op));
                     prop_assert!(answer.is_none_or(|it| it == Some(Status::Granted)));
                 }
                 ClaimedState::Converting { op, held, .. } => {
                     let (_, lock) = found.ok_or_else(|| TestCaseError::fail("forgotten"))?;
-                    let answer = was(*session, op);
+                    let answer = answer_to(*session, op);
                     let waits = lock.queue == Queue::Converting;
                     prop_assert_eq!(answer.is_none(), waits, "{:?}", claim);
                     prop_assert!(
@@ -472,14 +451,14 @@ impl World {
                 }
                 ClaimedState::Waiting { op, .. } => {
                     let (_, lock) = found.ok_or_else(|| TestCaseError::fail("forgotten"))?;
-                    let answer = was(*session, op);
+                    let answer = answer_to(*session, op);
                     prop_assert_eq!(answer.is_none(), lock.granted.is_none(), "{:?}", claim);
                     prop_assert!(!closed || answer.is_none(), "answered while closed");
                 }
                 ClaimedState::Unlocked { op, ends } => {
                     prop_assert!(found.is_none());
                     for op in ends.into_iter().chain([op]) {
-                        prop_assert_eq!(was(*session, op), Some(Status::Unlocked));
+                        prop_assert_eq!(answer_to(*session, op), Some(Status::Unlocked));
                     }
                     continue;
                 }
@@ -572,8 +551,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks the table's invariants once more, after the resent operations and any purge.
-    fn check_nobody_waits_for_nothing(&self) -> Checked {
+    fn check_invariants(&self) -> Checked {
         let checked = invariants::check(self.master.table());
         prop_assert!(checked.is_ok(), "{checked:?}");
         Ok(())
@@ -604,10 +582,6 @@ impl World {
 }
 
 fn begin(slot: SlotId, epoch: Epoch, sessions: impl Iterator<Item = SessionId>) -> Begin {
-    let options = LockspaceOptions {
-        value_length: ValueLength::new(8).expect("a length"),
-        breaks_deadlocks: false,
-    };
     let member = |session| Member {
         session,
         lockspaces: vec![LOCKSPACE],
@@ -616,22 +590,18 @@ fn begin(slot: SlotId, epoch: Epoch, sessions: impl Iterator<Item = SessionId>) 
     Begin {
         slot,
         epoch,
-        lockspaces: vec![(LOCKSPACE, options)],
+        lockspaces: vec![(LOCKSPACE, options())],
         members: sessions.map(member).collect(),
     }
 }
 
 fn join(master: &mut SlotMaster, session: SessionId) {
     let mut out = Vec::new();
-    let options = LockspaceOptions {
-        value_length: ValueLength::new(8).expect("a length"),
-        breaks_deadlocks: false,
-    };
     master.step(Tick(0), SlotInput::Joined { session }, &mut out);
     let opened = SlotInput::LockspaceOpened {
         session,
         lockspace: LOCKSPACE,
-        options,
+        options: options(),
     };
     master.step(Tick(0), opened, &mut out);
     assert_eq!(out, []);

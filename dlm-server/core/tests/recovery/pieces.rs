@@ -12,18 +12,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::client::LOCKSPACE;
-use super::faults::{A, B, EPOCH, claims, granted, recovering, request, token};
+use super::faults::{A, B, claims, granted, operation, purged, recovering, request, token};
 use super::{CONFIG, begin, names};
 
 const NOW: Tick = Tick(1);
 const LOCKS: u64 = 10_000;
-
-fn operation(operation: Input) -> SlotInput {
-    SlotInput::Operation {
-        epoch: EPOCH,
-        operation,
-    }
-}
 
 fn start(master: &mut SlotMaster, input: SlotInput, out: &mut Vec<SlotOutput>) {
     let mut outputs = MasterOutputs::default();
@@ -80,10 +73,7 @@ fn large(names: impl Iterator<Item = ResourceName>, last: SlotInput, max: u64) -
 fn ends(session: SessionId, op: OpId) -> [SlotInput; 5] {
     let (lockspace, owner) = (LOCKSPACE, Owner(0));
     [
-        SlotInput::Purged {
-            session,
-            dirty: true,
-        },
+        purged(session),
         SlotInput::LockspaceLeft { session, lockspace },
         operation(Input::LeaveLockspace {
             session,
@@ -103,8 +93,7 @@ fn ends(session: SessionId, op: OpId) -> [SlotInput; 5] {
 #[test]
 fn recovering_unblocking_emptying_and_moving_a_large_slot_run_in_pieces() {
     let mut master = large(in_slot(), SlotInput::Died { session: B }, 300);
-    let [purged, ..] = ends(B, OpId(0));
-    bounded(&mut master, purged, 300);
+    bounded(&mut master, purged(B), 300);
     for (end, left) in ends(A, OpId(0)).into_iter().zip([0, 0, 0, 0, LOCKS]) {
         let mut master = master.clone();
         bounded(&mut master, end, 300);
@@ -133,8 +122,7 @@ fn many_holders_are_recovered_called_back_and_removed_in_pieces() {
         _ => None,
     });
     assert!(called.eq((0..LOCKS).rev()), "each once, the newest first");
-    let [purged, ..] = ends(A, OpId(0));
-    bounded(&mut master, purged, 300);
+    bounded(&mut master, purged(A), 300);
     assert!(master.table().held(B, LockId(1)).is_some());
 }
 
@@ -142,8 +130,7 @@ fn many_holders_are_recovered_called_back_and_removed_in_pieces() {
 fn during_a_purge_only_requests_for_that_sessions_resources_wait() {
     for (skipped, admitted) in [(0, false), (1, true)] {
         let mut master = large(in_slot().skip(skipped), claims(B, vec![]), 300);
-        let [purged, ..] = ends(A, OpId(0));
-        start(&mut master, purged, &mut Vec::new());
+        start(&mut master, purged(A), &mut Vec::new());
         assert_eq!(
             admits(&master, &request(B, 1, Mode::Ex, F::NOQUEUE)),
             admitted
@@ -214,7 +201,7 @@ proptest! {
             let (name, flags) = (names[name].clone(), [F::empty(), F::NOQUEUE, F::PERSISTENT, F::HEADQUE][flags]);
             let input = match kind {
                 0..5 => ends(session, op)[kind].clone(),
-                5..7 => ends(B, op)[0].clone(),
+                5..7 => purged(B),
                 7..15 => SlotInput::LockspaceOpened { session, lockspace, options },
                 15..20 => operation(Input::Unlock { session, op, lock, flags: F::empty(), value: None }),
                 20..28 => operation(Input::Convert { session, op, lock, mode, flags, owner, value: None }),

@@ -186,23 +186,15 @@ mod tests {
                 events: Vec::new(),
                 traces: Some(Vec::new()),
             };
-            table.operate(
-                now,
-                &Operation {
-                    session,
-                    op,
-                    action,
-                },
-                &mut out,
-            );
+            let operation = Operation {
+                session,
+                op,
+                action,
+            };
+            table.operate(now, &operation, &mut out);
             table.finish(now, &mut out);
-            record(
-                &mut history,
-                now,
-                key,
-                None,
-                &out.traces.expect("tracing is on"),
-            );
+            let traces = out.traces.expect("tracing is on");
+            record(&mut history, now, key, None, &traces);
         }
         let line = |it: &Entry| {
             assert_eq!(it.name, name());

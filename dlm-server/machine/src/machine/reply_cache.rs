@@ -151,23 +151,15 @@ impl SessionReplies {
 #[cfg(test)]
 mod tests {
     use dlm_core::link::Done;
-    use dlm_core::{Mode, Status, StatusFlags, Token};
+    use dlm_core::{Mode, Status, Token};
 
     use super::*;
 
     const SESSION: SessionId = SessionId(1);
 
     fn done(op: u64) -> Event {
-        Event::Done(Done {
-            op: OpId(op),
-            lock: LockId(op),
-            status: Status::Granted,
-            mode: Some(Mode::Ex),
-            token: Token(op),
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: 0,
-        })
+        let held = Some((Mode::Ex, Token(op)));
+        Event::Done(Done::plain(OpId(op), LockId(op), Status::Granted, held))
     }
 
     fn moved(

@@ -5,9 +5,8 @@
 
 mod world;
 
-use std::cell::{Cell, RefCell};
-
 use dlm_core::{LogIndex, ServerId, Tick};
+use glockwork_testing::seeds::{given, run_each};
 
 use super::*;
 use crate::members::{MemberChange, ServerIdentity};
@@ -18,20 +17,11 @@ use world::{World, identity};
 const SEEDS: u64 = 300;
 
 fn seeds() -> impl Iterator<Item = u64> {
-    let one = std::env::var("GLOCKWORK_SEED").ok();
-    let one = one.map(|seed| seed.parse().expect("GLOCKWORK_SEED is a number"));
-    one.map_or(0..SEEDS, |seed: u64| seed..seed + 1)
+    given().unwrap_or(0..SEEDS)
 }
 
-/// Calls `run` for each seed, and prints the seed that fails.
-fn each_seed(run: impl Fn(u64)) {
-    for seed in seeds() {
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed)));
-        if let Err(panic) = result {
-            eprintln!("seed {seed}; replay it with GLOCKWORK_SEED={seed}");
-            std::panic::resume_unwind(panic);
-        }
-    }
+fn each_seed(run: impl FnMut(u64)) {
+    run_each(SEEDS, "-p dlm-machine --lib replica::", run);
 }
 
 /// Injects faults for a while, then heals them. Checks that every server has the committed entries, and that new
@@ -50,18 +40,18 @@ fn storm(seed: u64, servers: u64) -> World {
 
 #[test]
 fn logs_agree_and_committed_entries_survive() {
-    let committed = Cell::new(0);
+    let mut committed = 0;
     each_seed(|seed| {
         let servers = if seed % 2 == 0 { 3 } else { 5 };
-        committed.set(committed.get() + storm(seed, servers).agreed.len());
+        committed += storm(seed, servers).agreed.len();
     });
-    let each = committed.get() / seeds().count();
+    let each = committed / seeds().count();
     assert!(each > 10, "too few entries committed per seed: {each}");
 }
 
 #[test]
 fn logs_agree_while_the_members_change() {
-    let changed = Cell::new(0);
+    let mut changed = 0;
     each_seed(|seed| {
         let mut world = World::new(seed, 5);
         for _ in 0..60 {
@@ -72,10 +62,10 @@ fn logs_agree_while_the_members_change() {
         }
         world.heal();
         world.converge();
-        changed.set(changed.get() + usize::from(world.members().voters() != 5));
+        changed += usize::from(world.members().voters() != 5);
     });
     assert!(
-        changed.get() * 2 > seeds().count(),
+        changed * 2 > seeds().count(),
         "most seeds change the voters"
     );
 }
@@ -228,7 +218,7 @@ fn a_read_needs_a_quorum_round() {
 /// Measures how long a cluster of three takes to replace a crashed leader, in steps of 10 ms.
 #[test]
 fn a_crashed_leader_is_replaced_quickly() {
-    let rounds = RefCell::new(Vec::new());
+    let mut rounds = Vec::new();
     each_seed(|seed| {
         let mut world = World::new(seed, 3);
         world.converge();
@@ -238,9 +228,8 @@ fn a_crashed_leader_is_replaced_quickly() {
             world.run(10_000);
             world.leader().is_some()
         });
-        rounds.borrow_mut().push(took.expect("a leader in 3 s"));
+        rounds.push(took.expect("a leader in 3 s"));
     });
-    let mut rounds = rounds.into_inner();
     rounds.sort_unstable();
     let part = |percent: usize| rounds[rounds.len() * percent / 100];
     println!("p50 {} p90 {} p99 {}", part(50), part(90), part(99));

@@ -11,10 +11,7 @@ fn a_dead_session_is_purged_when_it_is_fenced() {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(1);
     cluster.open(session, "a", false);
-    assert_eq!(
-        cluster.fence(session),
-        refused(CommandRefusal::SessionLives)
-    );
+    assert_refused(cluster.fence(session), CommandRefusal::SessionLives);
     assert_eq!(cluster.expire(session), Reply::Done);
     let need = FenceNeed::Configured;
     let wanted = Effect::FenceWanted { session, need };
@@ -29,10 +26,7 @@ fn a_dead_session_is_purged_when_it_is_fenced() {
     assert_eq!(wanted, [(session, FenceNeed::Configured)]);
     assert_eq!(cluster.fence(session), Reply::Done);
     assert!(cluster.purged(session));
-    assert_eq!(
-        cluster.fence(session),
-        refused(CommandRefusal::NoSuchSession)
-    );
+    assert_refused(cluster.fence(session), CommandRefusal::NoSuchSession);
 }
 
 #[test]
@@ -63,18 +57,18 @@ fn a_journal_is_replayed_before_the_purge_and_other_lockspaces_do_not_wait() {
             Effect::ReplayWanted(replay),
         ]
     );
-    assert_eq!(cluster.fence(dead), refused(CommandRefusal::Fenced));
+    assert_refused(cluster.fence(dead), CommandRefusal::Fenced);
     // A session that owes a replay cannot leave.
     let (session, lockspace) = (other, journal);
     let leave = Command::LeaveLockspace { session, lockspace };
-    assert_eq!(cluster.apply(leave), refused(CommandRefusal::ReplayOwed));
-    assert_eq!(
+    assert_refused(cluster.apply(leave), CommandRefusal::ReplayOwed);
+    assert_refused(
         cluster.apply(Command::Goodbye { session }),
-        refused(CommandRefusal::ReplayOwed)
+        CommandRefusal::ReplayOwed,
     );
-    assert_eq!(
+    assert_refused(
         cluster.replayed(dead, plain, other),
-        refused(CommandRefusal::NoSuchReplay)
+        CommandRefusal::NoSuchReplay,
     );
     assert_eq!(cluster.replayed(dead, journal, other), Reply::Done);
     assert!(cluster.purged(dead));
@@ -109,9 +103,9 @@ fn a_replayer_that_dies_is_fenced_before_the_replay_is_reassigned() {
         "the replayer keeps the assignment until it is fenced"
     );
     // Its report comes too late: the replay may have been interrupted.
-    assert_eq!(
+    assert_refused(
         cluster.replayed(dead, journal, second),
-        refused(CommandRefusal::SessionDead)
+        CommandRefusal::SessionDead,
     );
     cluster.fence(second);
     let of_second = Replay {
@@ -165,9 +159,9 @@ fn no_fence_is_needed_if_a_rejoining_client_attests_that_its_old_session_stopped
     cluster.open(two, "locks", false);
     cluster.expire(one);
     let attest = |session, nonce| Some(Attest { session, nonce });
-    assert_eq!(
+    assert_refused(
         cluster.join_attesting(11, attest(one, 2)),
-        refused(CommandRefusal::NotYours)
+        CommandRefusal::NotYours,
     );
     assert!(matches!(
         cluster.join_attesting(11, attest(one, 1)),

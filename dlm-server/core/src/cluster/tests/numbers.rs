@@ -144,7 +144,7 @@ fn opening_is_refused_and_changes_nothing_if_no_id_is_left() {
     let before = cluster.state.lockspace_numbers().clone();
     for name in ["a", "b"] {
         let reply = cluster.open_reply(session, name, false);
-        assert_eq!(reply, refused(CommandRefusal::Exhausted));
+        assert_refused(reply, CommandRefusal::Exhausted);
     }
     assert_eq!(*cluster.state.lockspace_numbers(), before);
 }
@@ -165,5 +165,5 @@ fn force_new_epochs_skips_generations_that_lost_log_entries_may_have_used() {
     }
     let session = cluster.join(3);
     let reply = cluster.open_reply(session, "a", false);
-    assert_eq!(reply, refused(CommandRefusal::Exhausted));
+    assert_refused(reply, CommandRefusal::Exhausted);
 }

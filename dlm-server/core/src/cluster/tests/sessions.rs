@@ -10,10 +10,7 @@ fn joining_with_the_same_nonce_is_idempotent() {
     assert_eq!(cluster.join(7), session);
     assert_ne!(cluster.join(8), session);
     cluster.expire(session);
-    assert_eq!(
-        cluster.join_attesting(7, None),
-        refused(CommandRefusal::SessionDead)
-    );
+    assert_refused(cluster.join_attesting(7, None), CommandRefusal::SessionDead);
 }
 
 #[test]
@@ -30,7 +27,7 @@ fn the_common_protocol_version_never_decreases() {
     assert_eq!(cluster.state.version(), 2);
     // A restarted server must understand the log, whether or not it was declared lost before.
     cluster.lose(1);
-    let old = refused(CommandRefusal::Versions { min: 2, max: 2 });
+    let old = Reply::Refused(CommandRefusal::Versions { min: 2, max: 2 });
     assert_eq!(cluster.start(1, 11), old);
     assert_eq!(cluster.start(2, 21), old);
     assert_eq!(
@@ -57,9 +54,9 @@ fn goodbye_purges_the_session_at_once() {
             Effect::LockspaceEnded { lockspace }
         ]
     );
-    assert_eq!(
+    assert_refused(
         cluster.apply(Command::Goodbye { session }),
-        refused(CommandRefusal::NoSuchSession)
+        CommandRefusal::NoSuchSession,
     );
 }
 
@@ -81,10 +78,7 @@ fn a_reopened_lockspace_gets_a_new_id() {
             .effects
             .contains(&Effect::LockspaceEnded { lockspace })
     );
-    assert_eq!(
-        cluster.apply(leave),
-        refused(CommandRefusal::LockspaceNotOpen)
-    );
+    assert_refused(cluster.apply(leave), CommandRefusal::LockspaceNotOpen);
     assert!(cluster.open(session, "a", true).0 > first);
 }
 
@@ -102,7 +96,7 @@ fn an_eviction_is_remembered_after_the_purge_even_if_the_session_was_already_dea
     for session in [live, dead] {
         assert_eq!(evict(&mut cluster, session), Reply::Done);
         let again = evict(&mut cluster, session);
-        assert_eq!(again, refused(CommandRefusal::SessionDead));
+        assert_refused(again, CommandRefusal::SessionDead);
     }
     for session in [live, dead, spared] {
         cluster.fence(session);

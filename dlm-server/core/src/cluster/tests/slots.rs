@@ -39,7 +39,7 @@ fn only_a_lost_servers_slots_move_and_each_gets_a_new_epoch() {
     }
     assert_eq!(cluster.counts(), BTreeMap::from([(1, 128), (3, 128)]));
     assert_eq!(cluster.settle(), 0);
-    assert_eq!(cluster.lose(2), refused(CommandRefusal::NotRunning));
+    assert_refused(cluster.lose(2), CommandRefusal::NotRunning);
 }
 
 #[test]
@@ -99,19 +99,15 @@ fn a_server_that_leaves_is_emptied_before_it_is_removed() {
 #[test]
 fn a_server_removal_cannot_be_undone_and_the_last_voter_cannot_leave() {
     let mut cluster = Cluster::new(2);
-    let refused = |why| Reply::Refused(why);
-    assert_eq!(
-        cluster.add(3, Role::Leaving),
-        refused(CommandRefusal::NoSuchServer)
-    );
+    assert_refused(cluster.add(3, Role::Leaving), CommandRefusal::NoSuchServer);
     assert_eq!(cluster.add(3, Role::Learner), Reply::Done);
     assert_eq!(cluster.add(1, Role::Leaving), Reply::Done);
     assert_eq!(cluster.add(1, Role::Leaving), Reply::Done);
     for role in [Role::Learner, Role::Voter] {
-        assert_eq!(cluster.add(1, role), refused(CommandRefusal::Leaving));
+        assert_refused(cluster.add(1, role), CommandRefusal::Leaving);
     }
     // Server 3 has no vote yet.
-    let last = refused(CommandRefusal::LastServer);
+    let last = Reply::Refused(CommandRefusal::LastServer);
     assert_eq!(cluster.add(2, Role::Leaving), last);
     assert_eq!(cluster.add(3, Role::Voter), Reply::Done);
     assert_eq!(cluster.add(2, Role::Leaving), Reply::Done);
@@ -138,19 +134,13 @@ fn only_a_slot_that_is_served_moves() {
     let moving = Command::MoveSlot { slot, epoch, to };
     assert_eq!(cluster.apply(moving.clone()), Reply::Done);
     let now = Epoch(epoch.0 + 1);
-    assert_eq!(
-        cluster.apply(moving),
-        refused(CommandRefusal::Epoch { now })
-    );
+    assert_refused(cluster.apply(moving), CommandRefusal::Epoch { now });
     let again = Command::MoveSlot {
         slot,
         epoch: now,
         to: ServerId(1),
     };
-    assert_eq!(
-        cluster.apply(again.clone()),
-        refused(CommandRefusal::NotServing)
-    );
+    assert_refused(cluster.apply(again.clone()), CommandRefusal::NotServing);
     cluster.serve();
     assert_eq!(cluster.apply(again), Reply::Done);
 }
@@ -193,7 +183,7 @@ fn a_slots_epoch_never_exceeds_its_maximum() {
     cluster.state = ClusterState::from_parts(parts).unwrap();
     let (slot, epoch) = (SlotId::new(3).unwrap(), limits::EPOCH_MAX);
     let exhausted = Command::SlotEpochExhausted { slot, epoch };
-    assert_eq!(cluster.apply(exhausted), refused(CommandRefusal::Exhausted));
+    assert_refused(cluster.apply(exhausted), CommandRefusal::Exhausted);
     cluster.start(1, 11);
     assert_eq!(cluster.state.slot(slot).master, None);
     assert_eq!(cluster.counts(), BTreeMap::from([(0, 1), (1, 255)]));

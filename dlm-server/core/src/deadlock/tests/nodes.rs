@@ -1,6 +1,6 @@
 //! Tests of the deadlock detector with nodes that report which tasks hold or await their cached locks (glocks). `held`,
-//! `waiting` and `converting` take a session, an owner and modes. `holder` takes a serial, a task, a mode and whether
-//! it is granted. The edge `1.4>2.5 b Holds` means that task 4 of node 1 waits for task 5 of node 2 on `b`.
+//! `waiting` and `converting` take a session, an owner and modes. `holder` and `waiter` take a serial, a task and a
+//! mode. The edge `1.4>2.5 b Holds` means that task 4 of node 1 waits for task 5 of node 2 on `b`.
 
 use super::*;
 
@@ -19,22 +19,19 @@ fn direct_io_into_each_others_mappings_is_a_cycle_through_a_pin() {
     let pin = HolderReport {
         role: Role::Pin,
         pins: 3,
-        ..holder(21, 5, PR, true)
+        ..holder(21, 5, PR)
     };
     let reports = [
         node(
             1,
             vec![
-                glock("a", vec![holder(11, 4, CW, true)]),
-                glock("b", vec![holder(12, 4, CW, false)]),
+                glock("a", vec![holder(11, 4, CW)]),
+                glock("b", vec![waiter(12, 4, CW)]),
             ],
         ),
         node(
             2,
-            vec![
-                glock("a", vec![holder(22, 5, PR, false)]),
-                glock("b", vec![pin]),
-            ],
+            vec![glock("a", vec![waiter(22, 5, PR)]), glock("b", vec![pin])],
         ),
     ];
     let graph = build(&views, &reports);
@@ -55,16 +52,16 @@ fn direct_io_into_each_others_mappings_is_a_cycle_through_a_pin() {
 #[test]
 fn a_cached_lock_without_holders_causes_no_edge() {
     let views = [resource("a", vec![held(1, 0, EX), waiting(2, 0, EX)])];
-    let wants = node(2, vec![glock("a", vec![holder(1, 5, EX, false)])]);
+    let wants = node(2, vec![glock("a", vec![waiter(1, 5, EX)])]);
     assert!(drawn(&build(&views, &[node(1, vec![]), wants.clone()])).is_empty());
 
-    let reader = glock("a", vec![holder(1, 4, PR, true)]);
+    let reader = glock("a", vec![holder(1, 4, PR)]);
     let graph = build(&views, &[node(1, vec![reader.clone()]), wants]);
     assert_eq!(drawn(&graph), ["2.5>1.4 a Holds"]);
 
     // A node demotes EX to PR only after its own readers have finished too.
     let views = [resource("a", vec![held(1, 0, EX), waiting(2, 0, PR)])];
-    let wants = node(2, vec![glock("a", vec![holder(1, 5, PR, false)])]);
+    let wants = node(2, vec![glock("a", vec![waiter(1, 5, PR)])]);
     let graph = build(&views, &[node(1, vec![reader]), wants]);
     assert_eq!(drawn(&graph), ["2.5>1.4 a Holds"]);
     assert_eq!(
@@ -76,9 +73,9 @@ fn a_cached_lock_without_holders_causes_no_edge() {
 #[test]
 fn a_task_behind_a_pending_demotion_waits_for_the_current_holders() {
     let views = [resource("a", vec![held(1, 0, PR), waiting(2, 0, EX)])];
-    let reader = holder(1, 4, PR, true);
-    let late = glock("a", vec![reader, holder(2, 6, PR, false)]);
-    let wants = node(2, vec![glock("a", vec![holder(1, 5, EX, false)])]);
+    let reader = holder(1, 4, PR);
+    let late = glock("a", vec![reader, waiter(2, 6, PR)]);
+    let wants = node(2, vec![glock("a", vec![waiter(1, 5, EX)])]);
     let graph = build(&views, &[node(1, vec![late.clone()]), wants.clone()]);
     assert_eq!(drawn(&graph), ["1.6>1.4 a Queued", "2.5>1.4 a Holds"]);
 
@@ -97,8 +94,8 @@ fn a_cycle_can_span_sessions_with_and_without_a_report() {
     let reports = [node(
         2,
         vec![
-            glock("a", vec![holder(1, 5, EX, false)]),
-            glock("b", vec![holder(2, 5, EX, true)]),
+            glock("a", vec![waiter(1, 5, EX)]),
+            glock("b", vec![holder(2, 5, EX)]),
         ],
     )];
     let graph = build(&views, &reports);
@@ -109,11 +106,11 @@ fn a_cycle_can_span_sessions_with_and_without_a_report() {
 fn tasks_of_one_node_wait_for_each_other() {
     let views = [resource("a", vec![held(1, 0, EX)])];
     let local = vec![
-        holder(1, 4, PR, true),
-        holder(2, 5, PR, true),
-        holder(3, 6, EX, false),
-        holder(4, 7, PR, false),
-        holder(5, 8, PR, false),
+        holder(1, 4, PR),
+        holder(2, 5, PR),
+        waiter(3, 6, EX),
+        waiter(4, 7, PR),
+        waiter(5, 8, PR),
     ];
     let graph = build(&views, &[node(1, vec![glock("a", local)])]);
     assert_eq!(
@@ -130,7 +127,7 @@ fn tasks_of_one_node_wait_for_each_other() {
 #[test]
 fn a_task_can_wait_for_itself() {
     let views = [resource("a", vec![held(1, 0, PR)])];
-    let local = vec![holder(1, 4, PR, true), holder(2, 4, EX, false)];
+    let local = vec![holder(1, 4, PR), waiter(2, 4, EX)];
     let graph = build(&views, &[node(1, vec![glock("a", local)])]);
     assert_eq!(cycles(&graph), [["1.4>1.4 a Holds"]]);
 }
@@ -139,8 +136,8 @@ fn a_task_can_wait_for_itself() {
 fn a_waiter_has_no_edge_before_its_node_sends_the_request() {
     let views = [resource("a", vec![held(1, 0, PR), held(2, 0, PR)])];
     let reports = [
-        node(1, vec![glock("a", vec![holder(1, 4, EX, false)])]),
-        node(2, vec![glock("a", vec![holder(1, 5, PR, true)])]),
+        node(1, vec![glock("a", vec![waiter(1, 4, EX)])]),
+        node(2, vec![glock("a", vec![holder(1, 5, PR)])]),
     ];
     assert!(
         drawn(&build(&views, &reports)).is_empty(),
@@ -148,7 +145,7 @@ fn a_waiter_has_no_edge_before_its_node_sends_the_request() {
     );
 
     let no_lock = [resource("b", vec![held(2, 0, PR)])];
-    let asked = [node(1, vec![glock("b", vec![holder(1, 4, EX, false)])])];
+    let asked = [node(1, vec![glock("b", vec![waiter(1, 4, EX)])])];
     assert!(drawn(&build(&no_lock, &asked)).is_empty());
 }
 
@@ -158,23 +155,19 @@ fn every_task_that_the_grant_would_unblock_waits_for_the_other_node() {
         resource("a", vec![held(1, 0, EX), waiting(2, 0, PR)]),
         resource("b", vec![held(2, 0, EX), waiting(1, 0, EX)]),
     ];
-    let queue = vec![
-        holder(1, 5, PR, false),
-        holder(2, 6, PR, false),
-        holder(3, 7, EX, false),
-    ];
+    let queue = vec![waiter(1, 5, PR), waiter(2, 6, PR), waiter(3, 7, EX)];
     let reports = [
         node(
             1,
             vec![
-                glock("a", vec![holder(1, 4, EX, true)]),
-                glock("b", vec![holder(2, 4, EX, false)]),
+                glock("a", vec![holder(1, 4, EX)]),
+                glock("b", vec![waiter(2, 4, EX)]),
             ],
         ),
         // The cycle goes through task 6, which is second in the queue.
         node(
             2,
-            vec![glock("a", queue), glock("b", vec![holder(4, 6, EX, true)])],
+            vec![glock("a", queue), glock("b", vec![holder(4, 6, EX)])],
         ),
     ];
     let graph = build(&views, &reports);
@@ -195,9 +188,9 @@ fn a_converting_node_blocks_others_until_its_conversion_ends() {
         vec![held(3, 0, PR), converting(2, 0, PR, CW), waiting(1, 0, CW)],
     )];
     let reports = [
-        node(1, vec![glock("a", vec![holder(1, 4, CW, false)])]),
-        node(2, vec![glock("a", vec![holder(2, 5, CW, false)])]),
-        node(3, vec![glock("a", vec![holder(3, 6, PR, true)])]),
+        node(1, vec![glock("a", vec![waiter(1, 4, CW)])]),
+        node(2, vec![glock("a", vec![waiter(2, 5, CW)])]),
+        node(3, vec![glock("a", vec![holder(3, 6, PR)])]),
     ];
     assert_eq!(
         drawn(&build(&views, &reports)),
@@ -211,9 +204,7 @@ fn a_converting_node_blocks_others_until_its_conversion_ends() {
 
     // If node 2 has a local holder, the edge leads to that holder instead.
     let mut reports = reports;
-    reports[1].glocks[0]
-        .holders
-        .insert(0, holder(9, 7, PR, true));
+    reports[1].glocks[0].holders.insert(0, holder(9, 7, PR));
     let drawn = drawn(&build(&views, &reports));
     let holds = drawn
         .iter()
@@ -232,12 +223,9 @@ fn a_node_waits_behind_another_nodes_first_waiter() {
     )];
     let first = node(
         1,
-        vec![glock(
-            "a",
-            vec![holder(1, 4, EX, false), holder(2, 8, EX, false)],
-        )],
+        vec![glock("a", vec![waiter(1, 4, EX), waiter(2, 8, EX)])],
     );
-    let second = node(2, vec![glock("a", vec![holder(1, 5, EX, false)])]);
+    let second = node(2, vec![glock("a", vec![waiter(1, 5, EX)])]);
     let graph = build(&views, &[first, second.clone()]);
     assert_eq!(drawn(&graph), ["1.8>1.4 a Queued", "2.5>1.4 a Queued"]);
 
@@ -247,7 +235,7 @@ fn a_node_waits_behind_another_nodes_first_waiter() {
 
 #[test]
 fn a_glock_outside_the_view_is_left_out() {
-    let local = vec![holder(1, 4, PR, true), holder(2, 5, EX, false)];
+    let local = vec![holder(1, 4, PR), waiter(2, 5, EX)];
     assert_eq!(
         build(&[], &[node(1, vec![glock("a", local)])]),
         Graph::default()

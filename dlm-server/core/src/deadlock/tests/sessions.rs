@@ -20,13 +20,8 @@ fn two_locks_in_opposite_orders_are_a_cycle() {
     let graph = build_at(Tick(1500), &opposite_orders(), &[]);
     assert_eq!(drawn(&graph), ["1.10>2.20 b Holds", "2.20>1.10 a Holds"]);
     assert_eq!(cycles(&graph), [["1.10>2.20 b Holds", "2.20>1.10 a Holds"]]);
-    let Edge {
-        wants,
-        holds,
-        waited_us,
-        ..
-    } = graph.edges[0];
-    assert_eq!((wants, holds, waited_us), (EX, EX, 500));
+    let edge = &graph.edges[0];
+    assert_eq!((edge.wants, edge.holds, edge.waited_us), (EX, EX, 500));
     assert_eq!(
         build(&opposite_orders(), &[]).edges[0].waited_us,
         0,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::deadlock::{Victim, victim};
+use crate::tests::{request, step};
 use crate::{Output, Status};
 
 /// Builds a table in which each session holds the resource with its number and waits for the next session's. The
@@ -10,28 +11,19 @@ fn ring(flags: &[RequestFlags]) -> LockTable {
     let count = flags.len() as u64;
     let (mut table, none) = (table_of(count), RequestFlags::empty());
     for number in 1..=count {
-        request(&mut table, Tick(number), number, number, none);
+        request_ex(&mut table, number, number, number, none);
     }
     for (number, &flags) in (1..).zip(flags) {
         let next = number % count + 1;
-        request(&mut table, Tick(100 + number), number, next, flags);
+        request_ex(&mut table, 100 + number, number, next, flags);
     }
     table
 }
 
 /// Requests EX on the resource `on`, which is also the lock's id.
-fn request(table: &mut LockTable, now: Tick, session: u64, on: u64, flags: RequestFlags) {
-    let request = Input::Request {
-        session: SessionId(session),
-        op: OpId(now.0),
-        lockspace: LOCKSPACE,
-        lock: LockId(on),
-        name: name(&format!("{on}")),
-        mode: Mode::Ex,
-        flags,
-        owner: Owner(0),
-    };
-    table.step(now, request, &mut Vec::new());
+fn request_ex(table: &mut LockTable, now: u64, session: u64, on: u64, flags: RequestFlags) {
+    let input = request(session, on, &on.to_string(), Mode::Ex, flags);
+    step(table, now, input);
 }
 
 fn end_wait(victim: Victim) -> Input {
@@ -57,16 +49,14 @@ fn the_youngest_waiter_is_the_victim_and_ending_its_wait_breaks_the_cycle() {
         panic!("{:?}", victims(&table));
     };
     assert_eq!((victim.session, victim.lock), (SessionId(3), LockId(1)));
-    let mut out = Vec::new();
-    table.step(Tick(200), end_wait(victim), &mut out);
+    let out = step(&mut table, 200, end_wait(victim));
     let [Output::Done { status, mode, .. }] = out[..] else {
         panic!("{out:?}");
     };
     assert_eq!((status, mode), (Status::Deadlock, None));
     assert_eq!(victims(&table), []);
 
-    out.clear();
-    table.step(Tick(201), end_wait(victim), &mut out);
+    let out = step(&mut table, 201, end_wait(victim));
     assert_eq!(out, [], "that wait is over");
 }
 
@@ -77,12 +67,9 @@ fn a_stale_victim_does_not_end_a_later_wait() {
         panic!("{:?}", victims(&table));
     };
     let (session, op, lock) = (old.session, OpId(500), old.lock);
-    let cancel = Input::Cancel { session, op, lock };
-    table.step(Tick(200), cancel, &mut Vec::new());
-    request(&mut table, Tick(201), 2, 1, RequestFlags::empty());
-    let mut out = Vec::new();
-    table.step(Tick(202), end_wait(old), &mut out);
-    assert_eq!(out, []);
+    step(&mut table, 200, Input::Cancel { session, op, lock });
+    request_ex(&mut table, 201, 2, 1, RequestFlags::empty());
+    assert_eq!(step(&mut table, 202, end_wait(old)), []);
     assert_eq!(victims(&table).len(), 1, "the deadlock remains");
 }
 
@@ -98,10 +85,9 @@ fn a_nodlckwt_waiter_is_never_the_victim() {
 
 #[test]
 fn a_deadlock_within_one_node_has_no_victim() {
-    let holder = |serial, owner, granted| holder(serial, owner, Mode::Ex, granted);
     let glocks = vec![
-        glock("a", vec![holder(1, 1, true), holder(2, 2, false)]),
-        glock("b", vec![holder(3, 2, true), holder(4, 1, false)]),
+        glock("a", vec![holder(1, 1, Mode::Ex), waiter(2, 2, Mode::Ex)]),
+        glock("b", vec![holder(3, 2, Mode::Ex), waiter(4, 1, Mode::Ex)]),
     ];
     let resources = ["a", "b"].map(|text| resource(text, vec![held(1, 0, Mode::Ex)]));
     let graph = build(&resources, &[node(1, glocks)]);

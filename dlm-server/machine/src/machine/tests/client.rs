@@ -607,7 +607,19 @@ impl Client {
 impl World {
     /// Makes a cluster of three, with clients that have the lockspace open.
     pub(super) fn with_clients(seed: u64, clients: usize, options: ClusterOptions) -> Self {
-        let mut world = Self::new(seed, &[0, 1, 2]);
+        Self::configured(seed, clients, options, |_| {})
+    }
+
+    /// Works like `with_clients`, but lets `configure` change the settings before the servers start.
+    pub(super) fn configured(
+        seed: u64,
+        clients: usize,
+        options: ClusterOptions,
+        configure: impl FnOnce(&mut Self),
+    ) -> Self {
+        let mut world = Self::new(seed, &[]);
+        configure(&mut world);
+        (0..3).for_each(|server| world.start(server));
         world.settle();
         world.open_space(clients, options);
         world
@@ -615,18 +627,13 @@ impl World {
 
     /// Makes a cluster whose fence command fails, with clients in a lockspace that requires fencing.
     pub(super) fn with_failing_fence(seed: u64, clients: usize) -> Self {
-        let mut world = Self::new(seed, &[]);
-        (world.fences, world.fences_fail) = (true, true);
-        for server in 0..3 {
-            world.start(server);
-        }
-        world.settle();
         let options = ClusterOptions {
             fenced: true,
             ..ClusterOptions::default()
         };
-        world.open_space(clients, options);
-        world
+        Self::configured(seed, clients, options, |world| {
+            (world.fences, world.fences_fail) = (true, true);
+        })
     }
 
     pub(super) fn open_space(&mut self, clients: usize, options: ClusterOptions) {
@@ -662,6 +669,13 @@ impl World {
             world.clients[0].purged.len() == ops.len()
         });
         ops.len()
+    }
+
+    /// Runs until the first client has received `count` blocking callbacks.
+    pub(super) fn until_callbacks(&mut self, count: u64) {
+        self.until("the holder gets a callback", |world| {
+            world.clients[0].blocked.len() as u64 == count
+        });
     }
 
     pub(super) fn until_status(&mut self, client: usize, op: OpId, status: Status) {

@@ -426,9 +426,7 @@ fn replies_missed_before_a_move_are_resent_after_it() {
             let text = format!("m{lock}");
             world.hold(0, lock, &text, Mode::Ex);
             waits.push(world.clients[1].lock(lock, &text, Mode::Pr));
-            world.until("the holder gets a callback", |world| {
-                world.clients[0].blocked.len() as u64 == lock + 1
-            });
+            world.until_callbacks(lock + 1);
         }
         let before: Vec<usize> = masters(&world);
         world.deaf.insert(0);

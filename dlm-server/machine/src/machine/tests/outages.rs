@@ -20,11 +20,8 @@ const TIGHT: Timing = Timing {
 
 /// Starts a cluster of three in which client 0 holds one lock.
 fn holding(seed: u64, timing: Timing) -> World {
-    let mut world = World::new(seed, &[]);
-    world.timing = timing;
-    (0..3).for_each(|server| world.start(server));
-    world.settle();
-    world.open_space(1, ClusterOptions::default());
+    let options = ClusterOptions::default();
+    let mut world = World::configured(seed, 1, options, |world| world.timing = timing);
     world.hold(0, 1, "a", Mode::Ex);
     world
 }

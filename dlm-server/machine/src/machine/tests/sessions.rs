@@ -53,9 +53,7 @@ fn locks_are_served_by_the_masters_of_their_slots() {
             masters.insert(world.master_of(SlotId::of(SPACE, &name(&text))));
             world.hold(0, lock, &text, Mode::Pr);
             let op = world.clients[1].lock(lock, &text, Mode::Ex);
-            world.until("the holder gets a callback", |world| {
-                world.clients[0].blocked.len() as u64 == lock + 1
-            });
+            world.until_callbacks(lock + 1);
             assert_eq!(world.clients[1].status(op), None);
             let down = world.clients[0].convert(lock, Mode::Nl);
             world.until_status(0, down, Status::Granted);
@@ -97,9 +95,7 @@ fn a_goodbye_leaves_nothing_behind() {
         let mut world = World::with_clients(seed, 2, ClusterOptions::default());
         world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
-        world.until("the holder gets a callback", |world| {
-            !world.clients[0].blocked.is_empty()
-        });
+        world.until_callbacks(1);
         let session = world.clients[0].session().expect("a session");
         let nonce = world.clients[0].nonce;
         world.clients[0].ask(Call::Goodbye { session, nonce });
@@ -123,18 +119,10 @@ fn a_session_that_expires_is_fenced_and_purged_and_its_waiters_are_granted() {
     seeds(|seed| {
         for fenced in [false, true] {
             let options = ClusterOptions::default();
-            let mut world = World::new(seed, &[]);
-            world.fences = fenced;
-            for server in 0..3 {
-                world.start(server);
-            }
-            world.settle();
-            world.open_space(2, options);
+            let mut world = World::configured(seed, 2, options, |world| world.fences = fenced);
             world.hold(0, 1, "a", Mode::Ex);
             let waits = world.clients[1].lock(1, "a", Mode::Ex);
-            world.until("the holder gets a callback", |world| {
-                !world.clients[0].blocked.is_empty()
-            });
+            world.until_callbacks(1);
             let (before, session) = (world.now, world.clients[0].session().expect("a session"));
             world.clients[0].silent = true;
             world.until_status(1, waits, Status::Granted);
@@ -271,9 +259,7 @@ fn only_the_reply_to_a_quiet_unlock_is_lazy() {
             world.hold(client, 1, text, Mode::Ex);
         }
         let waits = world.clients[1].lock(2, "wanted", Mode::Ex);
-        world.until("the holder gets a callback", |world| {
-            !world.clients[0].blocked.is_empty()
-        });
+        world.until_callbacks(1);
         let quiet = world.clients[0].unlock_as(1, true);
         assert_eq!(quiet, waits, "only the session tells the replies apart");
         world.until_status(1, waits, Status::Granted);

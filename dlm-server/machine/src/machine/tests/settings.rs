@@ -24,11 +24,9 @@ const SLACK_US: u64 = 1_500_000;
 
 /// Starts a cluster in which client 0 holds the lock "a", and logs enough entries that snapshots contain its session.
 fn holding(seed: u64, timing: Timing, fences: bool) -> World {
-    let mut world = World::new(seed, &[]);
-    (world.timing, world.fences) = (timing, fences);
-    (0..3).for_each(|server| world.start(server));
-    world.settle();
-    world.open_space(1, ClusterOptions::default());
+    let mut world = World::configured(seed, 1, ClusterOptions::default(), |world| {
+        (world.timing, world.fences) = (timing, fences);
+    });
     world.hold(0, 1, "a", Mode::Ex);
     for number in 0..40 {
         world.clients[0].open(Name::lossy(&format!("other{number}")), None);

@@ -291,11 +291,13 @@ impl World {
     }
 
     pub(super) fn machine(&self, server: usize) -> &ServerMachine {
-        &self.servers[server]
-            .life
-            .as_ref()
-            .expect("a running server")
-            .machine
+        let life = self.servers[server].life.as_ref();
+        &life.expect("a running server").machine
+    }
+
+    fn life_mut(&mut self, server: usize) -> &mut Life {
+        let life = self.servers[server].life.as_mut();
+        life.expect("a running server")
     }
 
     /// Returns the servers that are running.
@@ -384,21 +386,19 @@ impl World {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Tick { server, life } if self.is(server, life) => {
-                let life = self.servers[server]
-                    .life
-                    .as_mut()
-                    .expect("a running server");
-                if life.ticks_at <= self.now {
+                let now = self.now;
+                let life = self.life_mut(server);
+                if life.ticks_at <= now {
                     life.ticks_at = Tick(u64::MAX);
                     self.ticks += 1;
                     self.input(server, Input::Tick);
                 }
             }
             Due::Disk { server, life } if self.is(server, life) => {
-                let one = &mut self.servers[server];
-                let writes = &mut one.life.as_mut().expect("a running server").writes;
-                let write = writes.pop_front().expect("a pending write");
-                one.disk.write(&write).expect("an intact disk");
+                let write = self.life_mut(server).writes.pop_front();
+                let write = write.expect("a pending write");
+                let disk = &mut self.servers[server].disk;
+                disk.write(&write).expect("an intact disk");
                 let number = write.number;
                 self.input(server, Input::Persisted { number });
             }
@@ -469,11 +469,7 @@ impl World {
         let life = self.servers[server].lives;
         match output {
             Output::Persist(write) => {
-                let one = self.servers[server]
-                    .life
-                    .as_mut()
-                    .expect("a running server");
-                one.writes.push_back(*write);
+                self.life_mut(server).writes.push_back(*write);
                 let micros = 100 + self.chance(900);
                 let busy = self.disk_busy(server);
                 let at = busy.max(self.now.plus(micros));
@@ -493,14 +489,12 @@ impl World {
                 self.answers.push((call, answer.clone()));
                 if let Some(client) = self.calls.remove(&call) {
                     let micros = 100 + self.chance(1_000);
-                    self.later(
-                        micros,
-                        Due::Answered {
-                            client,
-                            call,
-                            answer,
-                        },
-                    );
+                    let answered = Due::Answered {
+                        client,
+                        call,
+                        answer,
+                    };
+                    self.later(micros, answered);
                 }
             }
             Output::StreamSend { stream, message } => self.down(stream, Some(message)),

@@ -242,17 +242,18 @@ impl World {
         }
     }
 
-    pub(super) fn replica(&mut self, server: usize) -> &mut Replica {
+    fn life_mut(&mut self, server: usize) -> &mut Life {
         let life = self.servers[server].life.as_mut();
-        &mut life.expect("a running server").replica
+        life.expect("a running server")
+    }
+
+    pub(super) fn replica(&mut self, server: usize) -> &mut Replica {
+        &mut self.life_mut(server).replica
     }
 
     pub(super) fn applied(&self, server: usize) -> &BTreeMap<u64, Vec<u8>> {
-        &self.servers[server]
-            .life
-            .as_ref()
-            .expect("a running server")
-            .state
+        let life = self.servers[server].life.as_ref();
+        &life.expect("a running server").state
     }
 
     /// Returns the running leader with the highest term.
@@ -417,18 +418,11 @@ impl World {
 
     fn act_one(&mut self, server: usize, action: Action) {
         let life = self.servers[server].lives;
-        let state = &mut self.servers[server]
-            .life
-            .as_mut()
-            .expect("a running server")
-            .state;
+        let process = self.servers[server].life.as_mut();
+        let Life { state, writes, .. } = process.expect("a running server");
         match action {
             Action::Persist(write) => {
-                let one = self.servers[server]
-                    .life
-                    .as_mut()
-                    .expect("a running server");
-                one.writes.push_back(write);
+                writes.push_back(write);
                 let micros = 100 + self.chance(3_000);
                 let after = self.disk_busy(server).max(self.now.plus(micros));
                 self.sequence += 1;
