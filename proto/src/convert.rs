@@ -4,43 +4,38 @@
 //! well-formed but invalid operation, such as one whose resource name is too long, becomes
 //! [`Unreadable`](dlm_core::link::ToServer::Unreadable): the server refuses that operation and the stream goes on.
 
-mod call;
 mod cluster;
 mod cluster_state;
-mod enums;
 mod fault_injection;
 mod fence;
 mod fields;
-mod founding;
 mod from_server;
 mod graph;
 mod listing;
 mod node;
 mod peer;
-mod peer_image;
 mod reports;
 mod to_server;
-mod workload;
 
-pub use call::{
+pub use cluster::{
     call, call_add_server, call_answer, call_confirm_fence, call_evict, call_goodbye, call_join,
     call_keep_alive, call_leave_lockspace, call_map, call_open_lockspace, call_remove_server,
-    call_replayed, endpoint,
-};
-pub use cluster::{
-    command, entry, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
+    call_replayed, command, endpoint, entry, join, join_reply, keepalive_reply, map_reply,
+    open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{parts, snapshot};
-pub use enums::{mode, mode_or_none, queue, reason, role, status};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
-pub use fields::{lockspace_options, resource_name, value};
-pub use founding::introduction;
+pub use fields::{
+    lockspace_options, mode, mode_or_none, queue, reason, resource_name, role, status, value,
+};
 pub use from_server::from_server_frame;
 pub use graph::{coverage, graph_resources};
 pub use listing::{event_kind, events, history, locks_page, lockspaces};
-pub use node::{node_status, policy, quota_limits, quotas, store_failure};
-pub use peer::{peer_frame, peer_welcome};
+pub use node::{
+    ledgers, node_status, policy, quota_limits, quotas, store_failure, workload, workload_errors,
+    workload_report,
+};
+pub use peer::{introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
 pub use to_server::to_server_frame;
-pub use workload::{ledgers, workload, workload_errors, workload_report};

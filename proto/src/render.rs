@@ -1,6 +1,5 @@
 //! Encodes the lock manager's Rust types as the protobuf messages of its gRPC protocol. `convert.rs` decodes them.
 
-mod call;
 mod cluster;
 mod cluster_state;
 mod fault_injection;
@@ -11,13 +10,12 @@ mod graph;
 mod listing;
 mod node;
 mod peer;
-mod peer_image;
 mod reports;
 mod to_server;
 
-pub use call::{call, call_answer};
 pub use cluster::{
-    command, entry, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
+    call, call_answer, command, entry, join, join_reply, keepalive_reply, map_reply,
+    open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{snapshot, status};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
@@ -33,5 +31,3 @@ pub use node::{
 pub use peer::{identity, introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
 pub use to_server::to_server_frame;
-
-pub(crate) use fields::value_bytes;

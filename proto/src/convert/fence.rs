@@ -2,8 +2,7 @@
 
 use dlm_core::SessionId;
 
-use super::fields::unknown;
-use super::founding::identity;
+use super::fields::{identity, unknown};
 use crate::error::WireError;
 use crate::fence::{FENCE_CONTAINERS_MAX, FenceAnswer, FenceOrder, FenceOutcome};
 use crate::name::Name;
@@ -101,24 +100,15 @@ mod tests {
             lease_left_us: None,
         };
         assert!(fence_order(good.clone()).is_ok());
-        for bad in [
-            wire::FenceRequest {
-                session: 0,
-                ..good.clone()
-            },
-            wire::FenceRequest {
-                name: String::new(),
-                ..good.clone()
-            },
-            wire::FenceRequest {
-                name: "a\nb".into(),
-                ..good.clone()
-            },
-            wire::FenceRequest {
-                cluster: Some(b"short"[..].into()),
-                ..good
-            },
-        ] {
+        let changes: [fn(&mut wire::FenceRequest); 4] = [
+            |request| request.session = 0,
+            |request| request.name.clear(),
+            |request| request.name = "a\nb".into(),
+            |request| request.cluster = Some(b"short"[..].into()),
+        ];
+        for change in changes {
+            let mut bad = good.clone();
+            change(&mut bad);
             assert!(fence_order(bad.clone()).is_err(), "{bad:?}");
         }
         for outcome in [0, 99] {

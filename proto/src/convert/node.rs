@@ -1,15 +1,19 @@
-//! Decodes the protobuf messages of a filesystem node's control service: its status, quotas and injected disk faults.
+//! Decodes the protobuf messages of a filesystem node's control service: its status, quotas, injected disk faults and
+//! *workloads*, the I/O stress tests that `dlm workload` runs. A workload's result has counts and latencies (the
+//! *tally*), and the contents that the written pages may have (the *ledgers*).
 
 use dlm_core::SessionId;
 
-use super::fields::unknown;
+use super::fields::{required, unknown};
 use crate::error::WireError;
 use crate::name::Name;
 use crate::node::{
-    NodeCounters, NodeStatus, Policy, Quota, QuotaLimits, QuotaOwner, QuotaPage,
-    STORE_DELAY_US_MAX, StoreFailure, StoreFault, WorkloadPhase,
+    Errors, Group, LEDGER_PAGES_MAX, Latencies, Legal, NodeCounters, NodeStatus, PART_PAGES_MAX,
+    Policy, Progress, Quota, QuotaLimits, QuotaOwner, QuotaPage, Report, STORE_DELAY_US_MAX,
+    StoreFailure, StoreFault, Tally, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX,
+    WORKLOAD_TASKS_MAX, Witnessed, Workload, WorkloadLedger, WorkloadPhase, WorkloadResult,
 };
-use crate::wire;
+use crate::wire::{self, workload_report};
 
 /// Decodes a node's status.
 ///
@@ -130,6 +134,162 @@ const fn owner(id: u32, is_group: bool) -> QuotaOwner {
     }
 }
 
+/// Decodes a node's workload, and checks its limits.
+///
+/// # Errors
+/// [`WireError::Enumeration`], [`WireError::WorkloadShape`].
+pub fn workload(wire: &wire::Workload) -> Result<Workload, WireError> {
+    use wire::WorkloadGroup as Wire;
+    let group = match Wire::try_from(wire.group) {
+        Ok(Wire::Cross) => Group::Cross,
+        Ok(Wire::SameFile) => Group::SameFile,
+        Ok(Wire::Counters) => Group::Counters,
+        Ok(Wire::Mixed) => Group::Mixed,
+        Ok(Wire::Append) => Group::Append,
+        Ok(Wire::Spool) => Group::Spool,
+        Ok(Wire::Tree) => Group::Tree,
+        Ok(Wire::Unlinked) => Group::Unlinked,
+        Ok(Wire::Everything) => Group::Everything,
+        Ok(Wire::Unspecified) | Err(_) => return Err(unknown("workload", wire.group)),
+    };
+    let nodes = within("nodes", wire.nodes, 1, WORKLOAD_NODES_MAX)?;
+    let io_pages = within("pages in one I/O", wire.io_pages, 1, WORKLOAD_PAGES_MAX)?;
+    // The default matches senders that do not have this field.
+    let part_ios = if wire.part_ios == 0 { 2 } else { wire.part_ios };
+    let part_ios_max = (PART_PAGES_MAX / io_pages).max(2);
+    let workload = Workload {
+        run: wire.run,
+        group,
+        policy: policy(wire.policy)?,
+        nodes,
+        index: within("index", wire.index, 0, nodes - 1)?,
+        tasks: within("tasks", wire.tasks, 1, WORKLOAD_TASKS_MAX)?,
+        files: within("files", wire.files, 2, WORKLOAD_FILES_MAX)?,
+        io_pages,
+        part_ios: within("I/Os in a task's part of a file", part_ios, 2, part_ios_max)?,
+        seed: wire.seed,
+        reads_percent: within("per cent of reads", wire.reads_percent, 0, 100)? as u8,
+        length_us: wire.length_us,
+    };
+    let pages = workload.part_ios * workload.tasks * workload.files * workload.io_pages;
+    if pages > LEDGER_PAGES_MAX {
+        return Err(WireError::WorkloadShape {
+            what: "pages of a node's tasks",
+            value: pages as u64,
+            min: 4,
+            max: LEDGER_PAGES_MAX as u64,
+        });
+    }
+    Ok(workload)
+}
+
+fn within(what: &'static str, value: u32, min: usize, max: usize) -> Result<usize, WireError> {
+    match value as usize {
+        value if (min..=max).contains(&value) => Ok(value),
+        _ => Err(WireError::WorkloadShape {
+            what,
+            value: value.into(),
+            min: min as u64,
+            max: max as u64,
+        }),
+    }
+}
+
+/// Decodes a node's progress report or final result.
+///
+/// # Errors
+/// [`WireError::Missing`], [`WireError::Latencies`], [`WireError::Ledger`].
+pub fn workload_report(wire: wire::WorkloadReport) -> Result<Report, WireError> {
+    match required("a report", wire.report)? {
+        workload_report::Report::Progress(progress) => Ok(Report::Progress(Progress {
+            first: progress.first,
+            ops: progress.ops,
+            elapsed_us: progress.elapsed_us,
+        })),
+        workload_report::Report::Result(result) => {
+            let witness = result.witness.unwrap_or_default();
+            Ok(Report::Ended(Box::new(WorkloadResult {
+                tally: tally(required("a tally", result.tally)?)?,
+                ledgers: ledgers(result.ledgers)?,
+                stall_us: result.stall_us,
+                stall_at_us: result.stall_at_us,
+                witness: Witnessed {
+                    grants: witness.grants,
+                    violations: workload_errors(witness.violations),
+                    stall_us: witness.stall_us,
+                },
+            })))
+        }
+    }
+}
+
+/// Decodes an error count with its first few messages. An absent field means no errors.
+#[must_use]
+pub fn workload_errors(wire: Option<wire::WorkloadErrors>) -> Errors {
+    let wire = wire.unwrap_or_default();
+    Errors {
+        count: wire.count,
+        first: wire.first,
+    }
+}
+
+/// Decodes the expected contents of the pages that each task wrote.
+///
+/// # Errors
+/// [`WireError::Ledger`] if a node or task index is out of range, a page's sequence numbers are inconsistent, or there
+/// are too many pages.
+pub fn ledgers(wire: Vec<wire::WorkloadLedger>) -> Result<Vec<WorkloadLedger>, WireError> {
+    let mut pages = 0;
+    let mut one = |wire: wire::WorkloadLedger| {
+        let (node, task) = (wire.node, wire.task);
+        let nonsense = || WireError::Ledger { node, task };
+        if node as usize >= WORKLOAD_NODES_MAX || task as usize >= WORKLOAD_TASKS_MAX {
+            return Err(nonsense());
+        }
+        let mut files = Vec::with_capacity(wire.files.len());
+        for file in wire.files {
+            pages += file.certain.len();
+            let pairs = file.certain.iter().zip(&file.attempted);
+            let sane = file.certain.len() == file.attempted.len()
+                && pages <= LEDGER_PAGES_MAX * WORKLOAD_NODES_MAX
+                && pairs
+                    .clone()
+                    .all(|(certain, attempted)| certain <= attempted);
+            if !sane {
+                return Err(nonsense());
+            }
+            let legal = pairs.map(|(&certain, &attempted)| Legal { certain, attempted });
+            files.push(legal.collect());
+        }
+        Ok(WorkloadLedger {
+            node: node as u8,
+            task: task as u8,
+            files,
+        })
+    };
+    wire.into_iter().map(&mut one).collect()
+}
+
+fn tally(wire: wire::WorkloadTally) -> Result<Tally, WireError> {
+    let latencies = wire.latency_us.unwrap_or_default();
+    let buckets = latencies.bucket.into_iter().zip(latencies.count);
+    Ok(Tally {
+        ops: wire.ops,
+        latency_us: Latencies::of_buckets(buckets, latencies.max)?,
+        retries: wire.retries,
+        trylock_failed: wire.trylock_failed,
+        lock_cycles: wire.lock_cycles,
+        lock_cycles_max: wire.lock_cycles_max,
+        bounced: wire.bounced,
+        fallbacks: wire.fallbacks,
+        interrupted: wire.interrupted,
+        data_errors: workload_errors(wire.data_errors),
+        io_errors: workload_errors(wire.io_errors),
+        lock_messages: wire.lock_messages,
+        elapsed_us: wire.elapsed_us,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,5 +371,111 @@ mod tests {
             let wire = render::quota_limits(owner, limits);
             assert_eq!(quota_limits(&wire), (owner, limits));
         }
+    }
+
+    const WORKLOAD: Workload = Workload {
+        run: 3,
+        group: Group::Mixed,
+        policy: Policy::Nofault,
+        nodes: 4,
+        index: 3,
+        tasks: 2,
+        files: 12,
+        io_pages: 8,
+        part_ios: 3,
+        seed: 1 << 40,
+        reads_percent: 100,
+        length_us: 5,
+    };
+
+    #[test]
+    fn a_workload_round_trips() {
+        for group in Group::ALL {
+            for policy in Policy::ALL {
+                let one = Workload {
+                    group,
+                    policy,
+                    ..WORKLOAD
+                };
+                assert_eq!(workload(&render::workload(&one)), Ok(one));
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_workload_is_refused_with_the_parameters_name() {
+        let refused = |change: fn(&mut wire::Workload)| {
+            let mut wire = render::workload(&WORKLOAD);
+            change(&mut wire);
+            workload(&wire).unwrap_err().to_string()
+        };
+        for (change, says) in [
+            ((|wire| wire.nodes = 0) as fn(&mut wire::Workload), "nodes"),
+            (|wire| wire.index = 4, "index"),
+            (|wire| wire.tasks = 33, "tasks"),
+            (|wire| wire.files = 1, "files"),
+            (|wire| wire.io_pages = 0, "pages in one I/O"),
+            (|wire| wire.part_ios = 1, "part of a file"),
+            (|wire| wire.part_ios = 2049, "part of a file"),
+            (|wire| wire.reads_percent = 101, "reads"),
+            (|wire| wire.group = 99, "workload"),
+            (|wire| wire.policy = 0, "policy"),
+            (
+                |wire| (wire.tasks, wire.files, wire.io_pages) = (32, 256, 1024),
+                "pages of a node",
+            ),
+        ] {
+            let said = refused(change);
+            assert!(said.contains(says), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_result_round_trips_and_an_invalid_one_is_refused() {
+        let legal = Legal {
+            certain: 3,
+            attempted: 4,
+        };
+        let mut tally = Tally {
+            ops: 3,
+            lock_cycles_max: 2,
+            elapsed_us: 9,
+            ..Tally::default()
+        };
+        tally.latency_us.record(1 << 33);
+        tally.data_errors.note(|| "wrong".into());
+        let result = WorkloadResult {
+            tally,
+            ledgers: vec![WorkloadLedger {
+                node: 3,
+                task: 1,
+                files: vec![vec![legal], vec![Legal::default()]],
+            }],
+            stall_us: 6,
+            stall_at_us: 7,
+            witness: Witnessed {
+                grants: 8,
+                stall_us: 9,
+                ..Witnessed::default()
+            },
+        };
+        for report in [
+            Report::Ended(Box::new(result.clone())),
+            Report::Progress(Progress {
+                first: 4,
+                ops: vec![1, 0],
+                elapsed_us: 5,
+            }),
+        ] {
+            let wire = render::workload_report(report.clone());
+            assert_eq!(workload_report(wire), Ok(report));
+        }
+        assert!(workload_report(wire::WorkloadReport::default()).is_err());
+        let mut wire = render::ledgers(result.ledgers.clone());
+        wire[0].files[0].certain[0] = 5;
+        assert!(ledgers(wire).is_err(), "`certain` exceeds `attempted`");
+        let mut wire = render::ledgers(result.ledgers);
+        wire[0].files[0].attempted.clear();
+        assert!(ledgers(wire).unwrap_err().to_string().contains("node 3"));
     }
 }

@@ -1,22 +1,64 @@
-//! Decodes the protobuf messages between lock servers: Raft traffic, lease renewals, relayed client calls, proposals to
-//! the leader, and the lock tables (*images*) of slots that move. A slot is a share of the resources.
+//! Decodes the protobuf messages between lock servers: the introductions with which they find or found their cluster,
+//! Raft traffic, lease renewals, relayed client calls, proposals to the leader, and moves of slots.
+//!
+//! A *slot* is a shard of the lock table. It moves to another server as an *image*, a copy of its table in chunks,
+//! and a *ledger*, the replies that its sessions may not have received.
+
+use std::collections::BTreeMap;
 
 use dlm_core::call::CallId;
 use dlm_core::cluster::ServerStarted;
-use dlm_core::peer::{PeerMessage, Proposal};
-use dlm_core::{Epoch, Incarnation, LogIndex, SessionId, Tick};
+use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage, Proposal};
+use dlm_core::recovery::{
+    IMAGE_ENTRIES_MAX, ImageChunk, ImageEntry, ImageLock, ImageResource, ImageStart, StreamPart,
+};
+use dlm_core::{
+    Epoch, Incarnation, LockId, LockspaceId, LogIndex, OpId, Owner, RequestFlags, ServerId,
+    SessionId, StatusFlags, Tick, Token, ValueBlock,
+};
 
-use super::call::{call, call_answer, versions};
-use super::cluster::{serving, started};
+use super::cluster::{call, call_answer, serving, started};
 use super::cluster_state::death;
-use super::fields::{all, required, slot_id, text};
-use super::founding::{identity, server};
-use super::peer_image::image;
+use super::fields::{all, identity, required, server, slot_id, text, unknown, versions};
+use super::from_server::event;
+use super::{mode, mode_or_none, queue, resource_name, value};
 use crate::error::WireError;
+use crate::founding::{Introduction, Standing};
 use crate::limits::PEER_MESSAGES_MAX;
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::version::VersionRange;
 use crate::wire;
+
+/// Decodes a server's introduction.
+///
+/// # Errors
+/// [`WireError::IdentityLength`], [`WireError::Missing`] if the server or a founder has no id, or
+/// [`WireError::Enumeration`].
+pub fn introduction(wire: wire::Introduction) -> Result<Introduction, WireError> {
+    let cluster = wire.cluster.as_deref();
+    let cluster = cluster.map(|cluster| identity("a cluster's identity", cluster));
+    let you = match wire::Standing::try_from(wire.you) {
+        Ok(wire::Standing::Unspecified) => None,
+        Ok(wire::Standing::Stranger) => Some(Standing::Stranger),
+        Ok(wire::Standing::OtherStorage) => Some(Standing::OtherStorage),
+        Ok(wire::Standing::Member) => Some(Standing::Member),
+        Err(_) => return Err(unknown("a standing", wire.you)),
+    };
+    let founders: BTreeMap<_, _> = all(wire.founders, founder)?;
+    Ok(Introduction {
+        server: server(wire.server)?,
+        identity: identity("a server's identity", &wire.identity)?,
+        cluster: cluster.transpose()?,
+        you,
+        founders: (!founders.is_empty()).then_some(founders),
+    })
+}
+
+fn founder(wire: wire::Founder) -> Result<(ServerId, Option<u128>), WireError> {
+    let known = wire.identity.as_deref();
+    let known = known.map(|known| identity("a founder's identity", known));
+    Ok((server(wire.server)?, known.transpose()?))
+}
 
 /// Decodes a frame from another server.
 ///
@@ -122,6 +164,114 @@ fn check_started(started: ServerStarted) -> Result<ServerStarted, WireError> {
     server(started.server.0)?;
     versions(started.versions.min, started.versions.max)?;
     Ok(started)
+}
+
+fn image(wire: wire::SlotImage) -> Result<PeerMessage, WireError> {
+    let count = wire.entries.len();
+    if count > IMAGE_ENTRIES_MAX {
+        return Err(WireError::ImageTooLong { count });
+    }
+    Ok(PeerMessage::Image {
+        slot: slot_id(wire.slot)?,
+        epoch: Epoch(wire.epoch),
+        chunk: ImageChunk {
+            number: wire.chunk,
+            last: wire.last,
+            start: wire.start.map(start),
+            entries: all(wire.entries, entry)?,
+        },
+        ledger: wire.ledger.map(ledger).transpose()?,
+    })
+}
+
+fn start(wire: wire::ImageStart) -> ImageStart {
+    let streams = wire.streams.into_iter().map(|part| StreamPart {
+        session: SessionId(part.session),
+        bytes: part.bytes.as_ref().into(),
+    });
+    let unknown = wire.unknown.into_iter().map(|one| {
+        let lockspaces = one.lockspaces.into_iter().map(LockspaceId);
+        (SessionId(one.session), lockspaces.collect())
+    });
+    ImageStart {
+        streams: streams.collect(),
+        unknown: unknown.collect(),
+    }
+}
+
+fn entry(wire: wire::ImageEntry) -> Result<ImageEntry, WireError> {
+    use wire::image_entry::Kind;
+
+    Ok(match required("an entry of a table", wire.kind)? {
+        Kind::Resource(one) => ImageEntry::Resource(resource(&one)?),
+        Kind::Lock(one) => ImageEntry::Lock(lock(&one)?),
+        Kind::Order(one) => ImageEntry::Order(SessionId(one.session), LockId(one.lock)),
+        Kind::Remnant(one) => ImageEntry::Remnant(
+            LockspaceId(one.lockspace),
+            resource_name(&one.name)?,
+            one.age_us,
+        ),
+    })
+}
+
+fn resource(wire: &wire::ImageResource) -> Result<ImageResource, WireError> {
+    let stored = |one: &wire::ImageValue| -> Result<(u64, ValueBlock), WireError> {
+        Ok((one.sequence, value(&one.bytes)?))
+    };
+    Ok(ImageResource {
+        lockspace: LockspaceId(wire.lockspace),
+        name: resource_name(&wire.name)?,
+        token: Token(wire.token),
+        token_modes: bits("modes", wire.token_modes)?,
+        value: wire.value.as_ref().map(stored).transpose()?,
+        value_invalid: wire.value_invalid,
+    })
+}
+
+fn lock(wire: &wire::ImageLock) -> Result<ImageLock, WireError> {
+    Ok(ImageLock {
+        session: SessionId(wire.session),
+        lock: LockId(wire.lock),
+        owner: Owner(wire.owner),
+        op: OpId(wire.op),
+        age_us: wire.age_us,
+        serial: wire.serial,
+        token: Token(wire.token),
+        flags: RequestFlags::from_bits_retain(wire.flags),
+        queue: queue(wire.queue)?,
+        granted: mode_or_none(wire.granted)?,
+        requested: mode_or_none(wire.requested)?,
+        told: mode(wire.told)?,
+        // Ignore unknown bits: they come from a newer server.
+        status: StatusFlags::from_bits_truncate(bits("status flags", wire.status_flags)?),
+        marks: bits("marks of a lock", wire.marks)?,
+        unstored: wire.unstored.as_deref().map(value).transpose()?,
+    })
+}
+
+fn bits(what: &'static str, bits: u32) -> Result<u8, WireError> {
+    u8::try_from(bits).map_err(|_| WireError::Bits { what, bits })
+}
+
+fn ledger(wire: wire::HandedLedger) -> Result<HandedLedger, WireError> {
+    Ok(HandedLedger {
+        sessions: all(wire.sessions, handed)?,
+    })
+}
+
+fn handed(wire: wire::HandedSession) -> Result<HandedSession, WireError> {
+    let answer = |one: wire::HandedAnswer| {
+        let answer = required("an event", one.event)?;
+        Ok((OpId(one.op), event(answer.kind)?))
+    };
+    let waiting = wire.waiting.into_iter();
+    let waiting = waiting.map(|one| (OpId(one.op), LockId(one.lock), one.serial));
+    Ok(HandedSession {
+        session: SessionId(wire.session),
+        answered: all(wire.answered, answer)?,
+        waiting: waiting.collect(),
+        notices: all(wire.notices, |one| event(one.kind))?,
+    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! Encodes the lock servers' messages about sessions, lockspaces and slots (shards), and their Raft log's entries.
+//! Encodes the protobuf messages of the lock servers' cluster service (sessions, lockspaces, membership): its calls,
+//! their replies, and the Raft log entries that they cause. A *slot* is a shard of the lock table.
 
+use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::{
     Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
 };
@@ -8,11 +10,122 @@ use dlm_core::{Epoch, Incarnation, ServerId, SessionId, SlotId};
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
-use super::fields::{nonce, options, slot_map};
+use super::fields::{options, slot_map, u128_bytes};
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
-use crate::wire;
+use crate::wire::call_asked::Kind;
 use crate::wire::cluster_refusal::Why;
-use crate::wire::log_entry;
+use crate::wire::{self, log_entry};
+
+/// Encodes a call. A client sends it to the method of the same name, and a follower relays it unchanged to the Raft
+/// leader.
+#[must_use]
+pub fn call(call: Call) -> Kind {
+    match call {
+        Call::Join {
+            nonce,
+            name,
+            versions,
+            attests,
+        } => Kind::Join(join(&Join {
+            nonce,
+            name,
+            versions,
+            attests,
+        })),
+        Call::KeepAlive { session, nonce } => Kind::KeepAlive(wire::KeepAliveRequest {
+            session: session.0,
+            nonce: u128_bytes(nonce),
+        }),
+        Call::Goodbye { session, nonce } => Kind::Goodbye(wire::GoodbyeRequest {
+            session: session.0,
+            nonce: u128_bytes(nonce),
+        }),
+        Call::OpenLockspace {
+            session,
+            nonce,
+            name,
+            options: wanted,
+        } => Kind::OpenLockspace(wire::OpenLockspaceRequest {
+            session: session.0,
+            nonce: u128_bytes(nonce),
+            name: name.into(),
+            options: wanted.map(options),
+        }),
+        Call::LeaveLockspace {
+            session,
+            nonce,
+            lockspace,
+        } => Kind::LeaveLockspace(wire::LeaveLockspaceRequest {
+            session: session.0,
+            nonce: u128_bytes(nonce),
+            lockspace: lockspace.0,
+        }),
+        Call::Replayed { replay, nonce } => Kind::Replayed(wire::ReplayedRequest {
+            dead: replay.dead.0,
+            lockspace: replay.lockspace.0,
+            by: replay.by.0,
+            nonce: u128_bytes(nonce),
+        }),
+        Call::Evict { session } => Kind::Evict(wire::EvictRequest { session: session.0 }),
+        Call::FenceConfirmed { session } => {
+            Kind::ConfirmFence(wire::ConfirmFenceRequest { session: session.0 })
+        }
+        Call::Map => Kind::Map(wire::MapRequest {}),
+        Call::AddServer {
+            server,
+            peer_endpoint,
+            identity,
+        } => Kind::AddServer(wire::AddServerRequest {
+            server: server.0,
+            peer_endpoint: peer_endpoint.into(),
+            identity: u128_bytes(identity),
+        }),
+        Call::RemoveServer { server } => {
+            Kind::RemoveServer(wire::RemoveServerRequest { server: server.0 })
+        }
+    }
+}
+
+/// Encodes the answer to a relayed call.
+#[must_use]
+pub fn call_answer(answer: CallAnswer) -> wire::CallAnswered {
+    use wire::call_answered::Kind;
+
+    let kind = match answer {
+        CallAnswer::Joined {
+            session,
+            joined,
+            version,
+            lease_us,
+        } => Kind::Join(join_reply(CallOutcome::Done(Joined {
+            session,
+            joined,
+            version,
+            lease_us,
+        }))),
+        CallAnswer::Alive { map_index, replays } => {
+            Kind::KeepAlive(keepalive_reply(CallOutcome::Done(Alive {
+                map_index,
+                replays,
+            })))
+        }
+        CallAnswer::Opened {
+            lockspace,
+            options,
+            replays,
+        } => Kind::OpenLockspace(open_lockspace_reply(CallOutcome::Done(Opened {
+            lockspace,
+            options,
+            replays,
+        }))),
+        CallAnswer::Map(map) => Kind::Map(map_reply(CallOutcome::Done(map))),
+        CallAnswer::Done => Kind::Plain(plain_reply(CallOutcome::Done(()))),
+        CallAnswer::NotLeader(leader) => Kind::Plain(plain_reply(CallOutcome::Leader(leader))),
+        CallAnswer::Refused(why) => Kind::Plain(plain_reply(CallOutcome::Refused(why))),
+        CallAnswer::Failed => Kind::Failed(wire::CallFailed {}),
+    };
+    wire::CallAnswered { kind: Some(kind) }
+}
 
 fn refusal(why: CommandRefusal) -> wire::ClusterRefusal {
     let mut wire = wire::ClusterRefusal::default();
@@ -77,10 +190,10 @@ fn answer<T>(answer: CallOutcome<T>) -> (Option<wire::ReplyHead>, Option<T>) {
 pub fn join(join: &Join) -> wire::JoinRequest {
     let attests = |attest: Attest| wire::Attest {
         session: attest.session.0,
-        nonce: nonce(attest.nonce),
+        nonce: u128_bytes(attest.nonce),
     };
     wire::JoinRequest {
-        nonce: nonce(join.nonce),
+        nonce: u128_bytes(join.nonce),
         name: join.name.as_str().to_owned(),
         version_min: join.versions.min,
         version_max: join.versions.max,
@@ -259,7 +372,7 @@ pub fn entry(command: &Command, lease_us: Option<u64>) -> Vec<u8> {
 pub(super) fn started(started: &ServerStarted) -> wire::ServerStartedCommand {
     wire::ServerStartedCommand {
         server: started.server.0,
-        nonce: nonce(started.nonce),
+        nonce: u128_bytes(started.nonce),
         endpoint: started.endpoint.as_str().to_owned(),
         peer_endpoint: started.peer_endpoint.as_str().to_owned(),
         version_min: started.versions.min,

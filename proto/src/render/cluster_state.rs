@@ -7,7 +7,7 @@ use dlm_core::cluster::{
 use dlm_core::{LockspaceBase, ServerId};
 use prost::Message;
 
-use super::fields::{nonce, options};
+use super::fields::{options, u128_bytes};
 use crate::wire;
 
 pub(super) const fn role(role: Role) -> wire::ServerRole {
@@ -65,7 +65,7 @@ fn server(id: ServerId, server: &Server) -> wire::ServerState {
         Life::Down => None,
         Life::Running(process) => Some(wire::ProcessState {
             incarnation: process.incarnation.0,
-            nonce: nonce(process.nonce),
+            nonce: u128_bytes(process.nonce),
             endpoint: process.endpoint.as_str().to_owned(),
         }),
     };
@@ -115,7 +115,7 @@ fn dead(phase: &Phase) -> Option<wire::DeadState> {
 fn session(id: u64, session: &Session, lease: Option<SessionLease>) -> wire::SessionState {
     wire::SessionState {
         session: id,
-        nonce: nonce(session.nonce),
+        nonce: u128_bytes(session.nonce),
         name: session.name.as_str().to_owned(),
         joined: session.joined.0,
         version: session.version,
@@ -168,7 +168,7 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
             .collect(),
         lockspaces: lockspaces.map(|(id, one)| lockspace(id.0, one)).collect(),
         slots: state.slots().map(|(_, one)| slot(one)).collect(),
-        evicted: state.evictions().map(nonce).collect(),
+        evicted: state.evictions().map(u128_bytes).collect(),
         lease_readers: state.lease_readers().map(|server| server.0).collect(),
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes as protobuf the requests to the container fencer, which kills a dead session's container, and its replies.
 
-use super::fields::nonce;
+use super::fields::u128_bytes;
 use crate::fence::{FenceAnswer, FenceOrder, FenceOutcome};
 use crate::wire;
 
@@ -9,7 +9,7 @@ pub fn fence_order(order: &FenceOrder) -> wire::FenceRequest {
     wire::FenceRequest {
         session: order.session.0,
         name: order.name.as_str().to_owned(),
-        cluster: order.cluster.map(nonce),
+        cluster: order.cluster.map(u128_bytes),
         age_us: order.age_us,
         lease_left_us: order.lease_left_us,
     }

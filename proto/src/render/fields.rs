@@ -3,17 +3,21 @@
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::deadlock::{Queue, Reason, Role};
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotMap};
-use dlm_core::{LockspaceOptions, Mode, Refusal, Status, ValueBlock};
+use dlm_core::{LockspaceOptions, Mode, Refusal, ResourceName, Status, ValueBlock};
 use prost::bytes::Bytes;
 
 use crate::wire;
 
-pub(crate) fn value_bytes(value: &ValueBlock) -> Bytes {
+pub(super) fn name_bytes(name: &ResourceName) -> Bytes {
+    Bytes::copy_from_slice(name.as_bytes())
+}
+
+pub(super) fn value_bytes(value: &ValueBlock) -> Bytes {
     Bytes::copy_from_slice(value.as_bytes())
 }
 
-pub(super) fn nonce(nonce: u128) -> Bytes {
-    Bytes::copy_from_slice(&nonce.to_be_bytes())
+pub(super) fn u128_bytes(number: u128) -> Bytes {
+    Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
 /// Encodes a lockspace's options.

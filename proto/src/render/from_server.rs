@@ -3,9 +3,8 @@
 
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 
-use super::fields::{self, slot_map};
+use super::fields::{self, slot_map, value_bytes};
 use super::reports::glocks_query;
-use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::FromServerFrame;
 use crate::wire;

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use dlm_core::deadlock::{Edge, Graph, HolderReport, LockView, NodeReport, ResourceView, Task};
 use dlm_core::{Epoch, LockspaceId, Owner, ResourceName, SessionId, Tick};
-use prost::bytes::Bytes;
 
-use super::fields;
+use super::fields::{self, name_bytes};
 use crate::coverage::Coverage;
 use crate::name::Name;
 use crate::wire;
@@ -122,7 +121,7 @@ fn graph_resource(resource: &ResourceView, names: &Names) -> wire::GraphResource
     wire::GraphResource {
         lockspace: names.lockspace(resource.lockspace),
         lockspace_id: resource.lockspace.0,
-        name: Bytes::copy_from_slice(resource.name.as_bytes()),
+        name: name_bytes(&resource.name),
         ..wire::GraphResource::default()
     }
 }
@@ -215,7 +214,7 @@ fn graph_edge(edge: &Edge, index: &TaskIndex<'_>, names: &Names) -> wire::GraphE
         waiter: Some(task(edge.waiter)),
         holder: Some(task(edge.holder)),
         lockspace: names.lockspace(edge.lockspace),
-        name: Bytes::copy_from_slice(edge.name.as_bytes()),
+        name: name_bytes(&edge.name),
         wants: fields::mode(edge.wants).into(),
         holds: fields::mode(edge.holds).into(),
         reason: fields::reason(edge.reason).into(),

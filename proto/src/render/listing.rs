@@ -4,11 +4,9 @@ use std::vec;
 
 use dlm_core::detail::{LockDetail, ResourceDetail};
 use dlm_core::{Epoch, ServerId, Tick};
-use prost::bytes::Bytes;
 
-use super::fields;
+use super::fields::{self, name_bytes, value_bytes};
 use super::graph::Names;
-use super::value_bytes;
 use crate::coverage::Coverage;
 use crate::events::{Event, EventKind, History};
 use crate::limits::LOCKS_PER_PAGE_MAX;
@@ -75,7 +73,7 @@ impl LocksPages {
         let locks = resource.locks.iter();
         let part = wire::LockedResource {
             lockspace: self.names.lockspace(resource.lockspace),
-            name: Bytes::copy_from_slice(resource.name.as_bytes()),
+            name: name_bytes(&resource.name),
             value: resource.value.as_ref().map(value_bytes),
             value_invalid: !resource.value_valid,
             locks: locks
@@ -172,7 +170,7 @@ pub fn event(event: Event) -> wire::Event {
         age_us: event.age_us,
         kind: event_kind(event.kind).into(),
         lockspace: event.lockspace,
-        name: Bytes::copy_from_slice(event.name.as_bytes()),
+        name: name_bytes(&event.name),
         session: event.session.0,
         session_name: event.session_name,
         lock: event.lock.0,

@@ -1,14 +1,18 @@
-//! Encodes the messages between lock servers, and the introductions with which they found or join a cluster.
+//! Encodes the protobuf messages between lock servers, and the introductions with which they found or join a cluster.
+//!
+//! A *slot* is a shard of the lock table. It moves to another server as an *image*, a copy of its table in chunks,
+//! and a *ledger*, the replies that its sessions may not have received.
 
-use dlm_core::peer::{PeerMessage, Proposal};
+use dlm_core::link::Event;
+use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage, Proposal};
+use dlm_core::recovery::{ImageEntry, ImageLock, ImageResource, ImageStart};
 use dlm_core::{Incarnation, Tick};
 use prost::bytes::Bytes;
 
-use super::call::{call, call_answer};
-use super::cluster::{on_slot, serving, started};
+use super::cluster::{call, call_answer, on_slot, serving, started};
 use super::cluster_state::death;
-use super::fields::nonce;
-use super::peer_image::image;
+use super::fields::{self, name_bytes, u128_bytes, value_bytes};
+use super::from_server::event;
 use crate::founding::{Introduction, Standing};
 use crate::limits::PEER_MESSAGES_MAX;
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
@@ -31,9 +35,9 @@ pub fn peer_frame(frame: PeerFrame) -> wire::PeerFrame {
 
 fn hello(hello: PeerHello) -> wire::PeerHello {
     wire::PeerHello {
-        cluster: nonce(hello.cluster),
+        cluster: u128_bytes(hello.cluster),
         server: hello.server.0,
-        identity: nonce(hello.identity),
+        identity: u128_bytes(hello.identity),
         version_min: hello.versions.min,
         version_max: hello.versions.max,
         endpoint: hello.endpoint.into(),
@@ -44,9 +48,9 @@ fn hello(hello: PeerHello) -> wire::PeerHello {
 #[must_use]
 pub fn peer_welcome(welcome: PeerWelcome) -> wire::PeerWelcome {
     wire::PeerWelcome {
-        cluster: nonce(welcome.cluster),
+        cluster: u128_bytes(welcome.cluster),
         server: welcome.server.0,
-        identity: nonce(welcome.identity),
+        identity: u128_bytes(welcome.identity),
         version: welcome.version,
     }
 }
@@ -86,7 +90,15 @@ fn item(message: PeerMessage) -> wire::PeerItem {
             epoch,
             chunk,
             ledger,
-        } => Kind::Image(image((slot, epoch), chunk, ledger)),
+        } => Kind::Image(wire::SlotImage {
+            slot: slot.number(),
+            epoch: epoch.0,
+            chunk: chunk.number,
+            last: chunk.last,
+            start: chunk.start.map(start),
+            entries: chunk.entries.into_iter().map(entry).collect(),
+            ledger: ledger.map(handed_ledger),
+        }),
     };
     wire::PeerItem { kind: Some(kind) }
 }
@@ -120,7 +132,7 @@ fn proposal(proposal: Proposal) -> wire::Proposed {
 /// Encodes the random number that identifies a server's storage.
 #[must_use]
 pub fn identity(identity: u128) -> Bytes {
-    nonce(identity)
+    u128_bytes(identity)
 }
 
 #[must_use]
@@ -134,14 +146,117 @@ pub fn introduction(of: &Introduction) -> wire::Introduction {
     let founders = of.founders.iter().flatten();
     wire::Introduction {
         server: of.server.0,
-        identity: nonce(of.identity),
-        cluster: of.cluster.map(nonce),
+        identity: u128_bytes(of.identity),
+        cluster: of.cluster.map(u128_bytes),
         you: you.into(),
         founders: founders
             .map(|(server, identity)| wire::Founder {
                 server: server.0,
-                identity: identity.map(nonce),
+                identity: identity.map(u128_bytes),
             })
             .collect(),
+    }
+}
+
+fn start(start: ImageStart) -> wire::ImageStart {
+    let streams = start.streams.into_iter().map(|part| wire::StreamPart {
+        session: part.session.0,
+        bytes: Bytes::from(part.bytes),
+    });
+    let unknown = start.unknown.into_iter();
+    let unknown = unknown.map(|(session, lockspaces)| wire::UnknownLocks {
+        session: session.0,
+        lockspaces: lockspaces.into_iter().map(|one| one.0).collect(),
+    });
+    wire::ImageStart {
+        streams: streams.collect(),
+        unknown: unknown.collect(),
+    }
+}
+
+fn entry(entry: ImageEntry) -> wire::ImageEntry {
+    use wire::image_entry::Kind;
+
+    let kind = match entry {
+        ImageEntry::Resource(one) => Kind::Resource(resource(&one)),
+        ImageEntry::Lock(one) => Kind::Lock(lock(&one)),
+        ImageEntry::Order(session, lock) => Kind::Order(wire::ImageOrder {
+            session: session.0,
+            lock: lock.0,
+        }),
+        ImageEntry::Remnant(lockspace, resource, age_us) => Kind::Remnant(wire::ImageRemnant {
+            lockspace: lockspace.0,
+            name: name_bytes(&resource),
+            age_us,
+        }),
+    };
+    wire::ImageEntry { kind: Some(kind) }
+}
+
+fn resource(image: &ImageResource) -> wire::ImageResource {
+    let value = image.value.as_ref();
+    wire::ImageResource {
+        lockspace: image.lockspace.0,
+        name: name_bytes(&image.name),
+        token: image.token.0,
+        token_modes: image.token_modes.into(),
+        value: value.map(|(sequence, value)| wire::ImageValue {
+            sequence: *sequence,
+            bytes: value_bytes(value),
+        }),
+        value_invalid: image.value_invalid,
+    }
+}
+
+fn lock(image: &ImageLock) -> wire::ImageLock {
+    wire::ImageLock {
+        session: image.session.0,
+        lock: image.lock.0,
+        owner: image.owner.0,
+        op: image.op.0,
+        age_us: image.age_us,
+        serial: image.serial,
+        token: image.token.0,
+        flags: image.flags.bits(),
+        queue: fields::queue(image.queue).into(),
+        granted: fields::mode_or_none(image.granted).into(),
+        requested: fields::mode_or_none(image.requested).into(),
+        told: fields::mode(image.told).into(),
+        status_flags: image.status.bits().into(),
+        marks: image.marks.into(),
+        unstored: image.unstored.as_ref().map(value_bytes),
+    }
+}
+
+fn handed_ledger(ledger: HandedLedger) -> wire::HandedLedger {
+    wire::HandedLedger {
+        sessions: ledger.sessions.into_iter().map(handed).collect(),
+    }
+}
+
+fn handed(part: HandedSession) -> wire::HandedSession {
+    let answered = part.answered.into_iter();
+    let answered = answered.map(|(op, answer)| wire::HandedAnswer {
+        op: op.0,
+        event: Some(told(answer)),
+    });
+    let waiting = part.waiting.into_iter();
+    let waiting = waiting.map(|(op, lock, serial)| wire::Queued {
+        op: op.0,
+        lock: lock.0,
+        serial,
+    });
+    wire::HandedSession {
+        session: part.session.0,
+        answered: answered.collect(),
+        waiting: waiting.collect(),
+        notices: part.notices.into_iter().map(told).collect(),
+    }
+}
+
+fn told(what: Event) -> wire::StreamEvent {
+    wire::StreamEvent {
+        kind: Some(event(what)),
+        ..wire::StreamEvent::default()
     }
 }

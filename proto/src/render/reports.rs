@@ -3,7 +3,7 @@
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use prost::bytes::Bytes;
 
-use super::fields;
+use super::fields::{self, name_bytes};
 use crate::caches::{Cache, CacheCounters, Caches};
 use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport};
 use crate::holders::HoldersReport;
@@ -26,7 +26,7 @@ pub(super) fn glocks_query(query: &GlocksQuery) -> wire::GlocksQuery {
     wire::GlocksQuery {
         query: query.query.0,
         lockspace: query.lockspace.0,
-        after: after.map_or_else(Bytes::new, |name| Bytes::copy_from_slice(name.as_bytes())),
+        after: after.map_or_else(Bytes::new, name_bytes),
         caches: query.caches,
     }
 }
@@ -43,7 +43,7 @@ pub(super) fn glocks_report(report: &GlocksReport) -> wire::GlocksReport {
 fn glock(glock: &Glock) -> wire::Glock {
     let object = glock.object.as_ref();
     wire::Glock {
-        name: Bytes::copy_from_slice(glock.name.as_bytes()),
+        name: name_bytes(&glock.name),
         state: fields::mode(glock.state).into(),
         target: fields::mode(glock.target).into(),
         demanded: fields::mode_or_none(glock.demanded).into(),
@@ -102,7 +102,7 @@ pub(super) fn holders_report(report: &HoldersReport) -> wire::HoldersReport {
 fn glock_holders(glock: &GlockReport) -> wire::GlockHolders {
     wire::GlockHolders {
         lockspace: glock.lockspace.0,
-        name: Bytes::copy_from_slice(glock.name.as_bytes()),
+        name: name_bytes(&glock.name),
         holders: glock.holders.iter().map(local_holder).collect(),
     }
 }

@@ -4,11 +4,9 @@
 use dlm_core::OpId;
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::recovery::{Claim, KnownValue, Stands};
-use prost::bytes::Bytes;
 
-use super::fields::{self, nonce};
+use super::fields::{self, name_bytes, u128_bytes, value_bytes};
 use super::reports::holders_report;
-use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
 use crate::trace::TraceContext;
@@ -94,7 +92,7 @@ pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
 fn trace((op, context): (OpId, TraceContext)) -> wire::OperationTrace {
     wire::OperationTrace {
         op: op.0,
-        trace: Bytes::copy_from_slice(&context.trace.to_be_bytes()),
+        trace: u128_bytes(context.trace),
         span: context.span,
     }
 }
@@ -104,7 +102,7 @@ fn hello(hello: &Hello) -> wire::StreamHello {
         version_min: hello.versions.min,
         version_max: hello.versions.max,
         session: hello.session.0,
-        nonce: nonce(hello.nonce),
+        nonce: u128_bytes(hello.nonce),
         generation: hello.generation,
         incarnation: hello.incarnation.map(|incarnation| incarnation.0),
         after: hello.after,
@@ -125,7 +123,7 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
         } => Kind::Request(wire::Request {
             lockspace: lockspace.0,
             lock: lock.0,
-            name: Bytes::copy_from_slice(name.as_bytes()),
+            name: name_bytes(&name),
             mode: fields::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
@@ -188,7 +186,7 @@ fn claim(claim: Claim) -> wire::Claim {
     wire::Claim {
         lock: claim.lock.0,
         lockspace: claim.lockspace.0,
-        name: Bytes::copy_from_slice(claim.name.as_bytes()),
+        name: name_bytes(&claim.name),
         owner: claim.owner.0,
         flags: claim.flags.bits(),
         stands: Some(stands(claim.stands)),

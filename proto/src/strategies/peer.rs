@@ -50,7 +50,7 @@ fn lockspace() -> impl Strategy<Value = LockspaceId> {
     any::<u32>().prop_map(LockspaceId)
 }
 
-fn cluster_options() -> impl Strategy<Value = ClusterOptions> {
+pub(crate) fn cluster_options() -> impl Strategy<Value = ClusterOptions> {
     (options(), any::<(bool, bool)>()).prop_map(|(locks, (fenced, replayed))| ClusterOptions {
         locks,
         fenced,

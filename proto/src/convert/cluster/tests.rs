@@ -1,32 +1,23 @@
-//! Round-trip tests of the protobuf encoding of the lock servers' Raft commands, snapshots and cluster service replies.
+//! Tests the protobuf encoding of the lock servers' cluster service (calls and replies), Raft commands and snapshots:
+//! round trips, and invalid messages. A *nonce* is a session's secret, and a *slot* is a shard of the lock table.
 
 use dlm_core::cluster::{
-    ClusterOptions, ClusterState, Death, Endpoint, Fenced, NAME_BYTES_MAX, Name, Reason, Role, Text,
+    ClusterOptions, ClusterState, Death, Fenced, NAME_BYTES_MAX, Name, Reason, Role, Text,
 };
 use dlm_core::ids::GENERATION_BITS;
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotPlace};
-use dlm_core::{LockspaceOptions, ValueLength};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use prost::bytes::Bytes;
 
 use super::*;
+use crate::strategies::peer::cluster_options;
 use crate::{convert, render, strategies};
 
 fn label<const BYTES_MAX: usize>() -> impl Strategy<Value = Text<BYTES_MAX>> {
     any::<String>().prop_map(|text| Text::lossy(&text))
-}
-
-fn kind() -> impl Strategy<Value = ClusterOptions> {
-    any::<(bool, bool, bool)>().prop_map(|(fenced, replayed, breaks_deadlocks)| ClusterOptions {
-        locks: LockspaceOptions {
-            value_length: ValueLength::new(64).unwrap(),
-            breaks_deadlocks,
-        },
-        fenced,
-        replayed,
-    })
 }
 
 fn versions() -> impl Strategy<Value = Versions> {
@@ -107,7 +98,7 @@ fn of_sessions() -> impl Strategy<Value = Command> {
             .prop_map(|(session, outcome)| Command::FenceResult { session, outcome }),
         1 => replay().prop_map(Command::Replayed),
         1 => replay().prop_map(Command::ReplayerFailed),
-        4 => (session(), label(), option::of(kind())).prop_map(|(session, name, options)| {
+        4 => (session(), label(), option::of(cluster_options())).prop_map(|(session, name, options)| {
             Command::OpenLockspace { session, name, options }
         }),
         1 => (session(), lockspace())
@@ -181,27 +172,17 @@ proptest! {
     }
 
     #[test]
-    fn an_answer_round_trips(
-        joined in any::<(u64, u64, u32, u64)>(),
-        opened in (any::<u32>(), kind(), vec(any::<u64>(), 0..4)),
-    ) {
-        let (session, at, version, lease_us) = joined;
-        let joined = CallOutcome::Done(Joined {
-            session: SessionId(session),
-            joined: LogIndex(at),
-            version,
-            lease_us,
-        });
-        let wire = render::join_reply(joined.clone());
-        prop_assert_eq!(join_reply(wire), Ok(joined));
-        let (lockspace, options, replays) = opened;
-        let opened = CallOutcome::Done(Opened {
-            lockspace: LockspaceId(lockspace),
-            options,
-            replays: replays.into_iter().map(SessionId).collect(),
-        });
-        let wire = render::open_lockspace_reply(opened.clone());
-        prop_assert_eq!(open_lockspace_reply(wire), Ok(opened));
+    fn a_call_round_trips(asked in strategies::peer::call()) {
+        let wire = wire::CallAsked { kind: Some(render::call(asked.clone())) };
+        let bytes = wire.encode_to_vec();
+        prop_assert_eq!(call(wire::CallAsked::decode(&bytes[..]).unwrap()), Ok(asked));
+    }
+
+    #[test]
+    fn an_answer_round_trips(answer in strategies::peer::call_answer()) {
+        let bytes = render::call_answer(answer.clone()).encode_to_vec();
+        let decoded = wire::CallAnswered::decode(&bytes[..]).unwrap();
+        prop_assert_eq!(call_answer(decoded), Ok(answer));
     }
 }
 
@@ -322,4 +303,92 @@ fn a_status_omits_nonces() {
         .iter()
         .filter_map(|server| server.process.as_ref());
     assert!(processes.clone().count() == 1 && processes.clone().all(|one| one.nonce.is_empty()));
+}
+
+fn join_of(change: impl FnOnce(&mut wire::JoinRequest)) -> Result<Call, WireError> {
+    let mut request = wire::JoinRequest {
+        nonce: Bytes::from_static(&[1; 16]),
+        name: "node 1".to_owned(),
+        version_min: 1,
+        version_max: 1,
+        attests: None,
+        lease_us: 0,
+    };
+    change(&mut request);
+    call_join(request)
+}
+
+#[test]
+fn a_join_has_a_nonce_a_name_and_versions() {
+    assert!(join_of(|_| {}).is_ok());
+    let nonce = join_of(|join| join.nonce = Bytes::from_static(&[1; 15]));
+    assert_eq!(nonce, Err(WireError::NonceLength { bytes: 15 }));
+    let nonce = join_of(|join| join.attests = Some(wire::Attest::default()));
+    assert_eq!(nonce, Err(WireError::NonceLength { bytes: 0 }));
+    let versions = join_of(|join| join.version_min = 2);
+    assert_eq!(versions, Err(WireError::VersionRange { min: 2, max: 1 }));
+    for name in [String::new(), "a\n".to_owned(), "x".repeat(65)] {
+        let refused = join_of(|join| join.name = name);
+        assert!(
+            matches!(refused, Err(WireError::Text { .. })),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn a_lockspace_needs_a_valid_name_and_options() {
+    let open = |name: &str, value_length| {
+        let locks = wire::LockspaceOptions {
+            value_length,
+            breaks_deadlocks: false,
+        };
+        call_open_lockspace(wire::OpenLockspaceRequest {
+            session: 1,
+            nonce: Bytes::from_static(&[1; 16]),
+            name: name.to_owned(),
+            options: Some(wire::ClusterOptions {
+                locks: Some(locks),
+                ..wire::ClusterOptions::default()
+            }),
+        })
+    };
+    assert!(open("data", 64).is_ok());
+    assert!(matches!(open("", 64), Err(WireError::Text { .. })));
+    let options = WireError::LockspaceOptions { bytes: 65 };
+    assert_eq!(open("data", 65), Err(options));
+}
+
+#[test]
+fn every_session_call_needs_a_full_nonce() {
+    let short = Bytes::from_static(&[1; 15]);
+    let refused = |call: Result<Call, WireError>| {
+        assert!(matches!(
+            call,
+            Err(WireError::NonceLength { bytes: 0 | 15 })
+        ));
+    };
+    for nonce in [Bytes::new(), short] {
+        refused(call_keep_alive(wire::KeepAliveRequest {
+            session: 1,
+            nonce: nonce.clone(),
+        }));
+        refused(call_goodbye(wire::GoodbyeRequest {
+            session: 1,
+            nonce: nonce.clone(),
+        }));
+        refused(call_leave_lockspace(wire::LeaveLockspaceRequest {
+            nonce: nonce.clone(),
+            ..wire::LeaveLockspaceRequest::default()
+        }));
+        refused(call_replayed(wire::ReplayedRequest {
+            nonce: nonce.clone(),
+            ..wire::ReplayedRequest::default()
+        }));
+        refused(call_open_lockspace(wire::OpenLockspaceRequest {
+            nonce,
+            name: "data".to_owned(),
+            ..wire::OpenLockspaceRequest::default()
+        }));
+    }
 }

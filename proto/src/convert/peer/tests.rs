@@ -1,7 +1,7 @@
 //! Tests the decoding of protobuf messages between lock servers: round trips, missing fields and limits.
 
-use dlm_core::ServerId;
-use dlm_core::recovery::IMAGE_ENTRIES_MAX;
+use proptest::collection::btree_map;
+use proptest::option;
 use proptest::prelude::*;
 use prost::Message;
 use prost::bytes::Bytes;
@@ -10,7 +10,28 @@ use wire::peer_item::Kind;
 use super::*;
 use crate::{render, strategies};
 
+prop_compose! {
+    fn introductions()(
+        server in 1_u64..,
+        identity: u128,
+        cluster in option::of(any::<u128>()),
+        you in option::of(prop_oneof![
+            Just(Standing::Stranger),
+            Just(Standing::OtherStorage),
+            Just(Standing::Member),
+        ]),
+        founders in option::of(btree_map((1_u64..).prop_map(ServerId), option::of(any::<u128>()), 1..8)),
+    ) -> Introduction {
+        Introduction { server: ServerId(server), identity, cluster, you, founders }
+    }
+}
+
 proptest! {
+    #[test]
+    fn an_introduction_round_trips(sent in introductions()) {
+        prop_assert_eq!(introduction(render::introduction(&sent)), Ok(sent));
+    }
+
     #[test]
     fn frames_round_trip(frame in strategies::peer::frame()) {
         let bytes = render::peer_frame(frame.clone()).encode_to_vec();
@@ -215,4 +236,26 @@ fn a_start_proposal_needs_a_server_id_and_a_valid_version_range() {
     let what = "a server's number";
     assert_eq!(started(0, 1), WireError::Missing { what });
     assert_eq!(started(3, 2), WireError::VersionRange { min: 2, max: 1 });
+}
+
+#[test]
+fn an_invalid_introduction_is_refused() {
+    let good = wire::Introduction {
+        server: 1,
+        identity: vec![7; 16].into(),
+        ..wire::Introduction::default()
+    };
+    assert!(introduction(good.clone()).is_ok());
+    let changes: [fn(&mut wire::Introduction); 5] = [
+        |message| message.server = 0,
+        |message| message.identity = vec![7; 15].into(),
+        |message| message.cluster = Some(vec![7; 17].into()),
+        |message| message.you = 9,
+        |message| message.founders = vec![wire::Founder::default()],
+    ];
+    for change in changes {
+        let mut bad = good.clone();
+        change(&mut bad);
+        assert!(introduction(bad.clone()).is_err(), "{bad:?}");
+    }
 }
