@@ -195,22 +195,13 @@ impl Graph {
 
 impl Edge {
     fn identity(&self) -> Identity<'_> {
-        let Self {
-            waiter,
-            holder,
-            lockspace,
-            name,
-            waiter_serial,
-            holder_serial,
-            ..
-        } = self;
         (
-            *waiter,
-            *holder,
-            *lockspace,
-            name,
-            *waiter_serial,
-            *holder_serial,
+            self.waiter,
+            self.holder,
+            self.lockspace,
+            &self.name,
+            self.waiter_serial,
+            self.holder_serial,
         )
     }
 }

@@ -74,7 +74,6 @@ impl LockspaceBase {
         (number < BASES).then_some(Self(number as u16))
     }
 
-    /// Returns the base's number.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.0 as u32
@@ -174,7 +173,6 @@ impl ResourceName {
         Ok(name)
     }
 
-    /// Returns the name's bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]

@@ -39,7 +39,7 @@ pub(crate) use resource::{check_always, check_resource};
 
 use crate::deadlock::Queue;
 use crate::table::LockTable;
-use crate::violation::Checked;
+use crate::violation::{Checked, violated};
 use resource::broken;
 
 /// Checks all invariants and returns the first violation. Walks all locks, and compares each with the six modes.
@@ -57,11 +57,8 @@ fn table_counts_agree(table: &LockTable) -> Checked {
     let (mut locks, mut waiting) = (0, 0);
     for (place, resource) in table.resources.iter() {
         if resource.is_empty() {
-            return broken(
-                "counts-agree",
-                resource,
-                "it has no lock and should be gone",
-            );
+            let detail = "it has no lock and should be gone";
+            return broken("counts-agree", resource, detail);
         }
         let name = resource.name.to_name();
         let found = table
@@ -79,18 +76,12 @@ fn table_counts_agree(table: &LockTable) -> Checked {
     );
     if counted != kept {
         let detail = format!("locks, waiting: counted {counted:?}, kept {kept:?}");
-        return Err(Violation {
-            property: "counts-agree",
-            detail,
-        });
+        return violated("counts-agree", detail);
     }
     let (there, found) = ((locks, table.resources.len()), table.index.len());
     if there != found {
         let detail = format!("locks, resources: {there:?}, and {found:?} in the index");
-        return Err(Violation {
-            property: "index-complete",
-            detail,
-        });
+        return violated("index-complete", detail);
     }
     Ok(())
 }
@@ -107,20 +98,17 @@ fn session_owns_its_locks(table: &LockTable) -> Checked {
             let found = table.index.lock(&table.locks, (session, lock.id));
             if lock.session != session {
                 let detail = format!("{session:?} has {lock:?}");
-                return Err(Violation { property, detail });
+                return violated(property, detail);
             }
             if found != Some(key) {
                 let detail = format!("{session:?} has {lock:?}, and finds {found:?}");
-                return Err(Violation {
-                    property: "index-complete",
-                    detail,
-                });
+                return violated("index-complete", detail);
             }
             counted += 1;
         }
         if counted != entry.locks {
             let detail = format!("{session:?} has {} locks, and not {counted}", entry.locks);
-            return Err(Violation { property, detail });
+            return violated(property, detail);
         }
         owned += counted;
     }
@@ -128,7 +116,7 @@ fn session_owns_its_locks(table: &LockTable) -> Checked {
         return Ok(());
     }
     let detail = format!("{} locks, of which sessions own {owned}", table.locks.len());
-    Err(Violation { property, detail })
+    violated(property, detail)
 }
 
 fn values_are_kept_for_conversions(table: &LockTable) -> Checked {
@@ -140,10 +128,10 @@ fn values_are_kept_for_conversions(table: &LockTable) -> Checked {
     };
     match table.unstored.keys().find(|&&key| !converts(key)) {
         None => Ok(()),
-        Some(key) => Err(Violation {
-            property: "value-in-shape",
-            detail: format!("a value is kept for {key:?}, which does not convert"),
-        }),
+        Some(key) => {
+            let detail = format!("a value is kept for {key:?}, which does not convert");
+            violated("value-in-shape", detail)
+        }
     }
 }
 
@@ -172,10 +160,7 @@ fn within_limits(table: &LockTable) -> Checked {
         None => Ok(()),
         Some((what, count, max)) => {
             let detail = format!("{count} {what}, of at most {max}");
-            Err(Violation {
-                property: "within-limits",
-                detail,
-            })
+            violated("within-limits", detail)
         }
     }
 }

@@ -21,3 +21,7 @@ impl fmt::Display for Violation {
 impl core::error::Error for Violation {}
 
 pub(crate) type Checked = Result<(), Violation>;
+
+pub(crate) fn violated(property: &'static str, detail: String) -> Checked {
+    Err(Violation { property, detail })
+}

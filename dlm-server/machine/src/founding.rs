@@ -70,19 +70,12 @@ const STORAGES_MAX: usize = 16;
 
 impl From<wire::Introduction> for Introduction {
     fn from(wire: wire::Introduction) -> Self {
-        let wire::Introduction {
-            server,
-            identity,
-            cluster,
-            you,
-            founders,
-        } = wire;
         Self {
-            server,
-            identity: ServerIdentity(identity),
-            cluster: cluster.map(ClusterId),
-            you,
-            founders: founders.map(|all| {
+            server: wire.server,
+            identity: ServerIdentity(wire.identity),
+            cluster: wire.cluster.map(ClusterId),
+            you: wire.you,
+            founders: wire.founders.map(|all| {
                 let identities = all.into_iter();
                 identities
                     .map(|(server, known)| (server, known.map(ServerIdentity)))

@@ -21,7 +21,6 @@
 
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::limits::{
@@ -33,13 +32,7 @@ use super::slots::{Master, Origin};
 use super::{ClusterState, EndedLockspace, Replay, Session};
 use crate::ids::{GENERATION_MAX, LockspaceBase, LockspaceId, SessionId};
 use crate::slot::{SLOTS, SlotId};
-use crate::violation::Violation;
-
-type Checked = Result<(), Violation>;
-
-fn broken(property: &'static str, detail: String) -> Checked {
-    Err(Violation { property, detail })
-}
+use crate::violation::{Checked, violated};
 
 /// Checks all invariants and returns the first violation. Costs a few passes over the whole state.
 pub fn check(state: &ClusterState) -> Checked {
@@ -56,11 +49,11 @@ pub fn check(state: &ClusterState) -> Checked {
 
 fn within_limits(state: &ClusterState) -> Checked {
     if state.slots.len() != usize::from(SLOTS) {
-        return broken("within-limits", format!("{} slots", state.slots.len()));
+        return violated("within-limits", format!("{} slots", state.slots.len()));
     }
     let moves = state.moves_under_way();
     if moves > MOVES_MAX {
-        return broken("few-moves", format!("{moves} of at most {MOVES_MAX}"));
+        return violated("few-moves", format!("{moves} of at most {MOVES_MAX}"));
     }
     let counts = [
         ("servers", state.servers.len(), SERVERS_MAX),
@@ -73,13 +66,13 @@ fn within_limits(state: &ClusterState) -> Checked {
         ),
     ];
     if let Some((what, count, max)) = counts.iter().find(|(_, count, max)| count > max) {
-        return broken("within-limits", format!("{count} {what}, of at most {max}"));
+        return violated("within-limits", format!("{count} {what}, of at most {max}"));
     }
     for &session in state.sessions.keys() {
         let open = state.lockspaces_of(session).count();
         if open > LOCKSPACES_OF_SESSION_MAX {
             let detail = format!("{session:?} has {open} lockspaces open");
-            return broken("within-limits", detail);
+            return violated("within-limits", detail);
         }
     }
     Ok(())
@@ -97,7 +90,7 @@ fn one_master_that_runs(state: &ClusterState) -> Checked {
         // A planned move needs a destination.
         let nowhere = slot.master.is_none() && slot.origin != Origin::Lost;
         if !master_runs || served || !from_runs || nowhere {
-            return broken("one-master-that-runs", format!("slot {id}: {slot:?}"));
+            return violated("one-master-that-runs", format!("slot {id}: {slot:?}"));
         }
     }
     Ok(())
@@ -110,7 +103,7 @@ fn no_slot_without_master(state: &ClusterState) -> Checked {
     let mut slots = state.slots();
     match slots.find(|(_, slot)| slot.master.is_none() && slot.epoch < EPOCH_MAX) {
         None => Ok(()),
-        Some((id, slot)) => broken("no-slot-without-master", format!("slot {id}: {slot:?}")),
+        Some((id, slot)) => violated("no-slot-without-master", format!("slot {id}: {slot:?}")),
     }
 }
 
@@ -137,10 +130,8 @@ fn even_when_settled(state: &ClusterState) -> Checked {
     if even && others.iter().all(|&master| count(master) == 0) {
         return Ok(());
     }
-    broken(
-        "even-when-settled",
-        format!("{counts:?}, leaving {others:?}"),
-    )
+    let detail = format!("{counts:?}, leaving {others:?}");
+    violated("even-when-settled", detail)
 }
 
 fn numbers_are_fresh(state: &ClusterState) -> Checked {
@@ -152,7 +143,7 @@ fn numbers_are_fresh(state: &ClusterState) -> Checked {
         };
         let in_order = session.joined <= died && died <= state.applied;
         if *id >= state.session_next || !in_order {
-            return broken(property, format!("{id:?}: {session:?}"));
+            return violated(property, format!("{id:?}: {session:?}"));
         }
     }
     lockspace_numbers_are_fresh(state)?;
@@ -160,12 +151,12 @@ fn numbers_are_fresh(state: &ClusterState) -> Checked {
         .running()
         .find(|one| one.incarnation.0 > state.applied.0)
     {
-        return broken(property, format!("{late:?}"));
+        return violated(property, format!("{late:?}"));
     }
     let late = |slot: &super::Slot| slot.since > state.applied || slot.epoch > EPOCH_MAX;
     match state.slots().find(|(_, slot)| late(slot)) {
         None => Ok(()),
-        Some((id, slot)) => broken(property, format!("slot {id}: {slot:?}")),
+        Some((id, slot)) => violated(property, format!("slot {id}: {slot:?}")),
     }
 }
 
@@ -177,19 +168,19 @@ fn lockspace_numbers_are_fresh(state: &ClusterState) -> Checked {
         next.is_some_and(|&next| id.generation() < next)
     };
     if let Some(id) = state.lockspaces.keys().find(|id| !given_out(id)) {
-        return broken(property, format!("{id:?}"));
+        return violated(property, format!("{id:?}"));
     }
     let fresh = |(base, one): &(&LockspaceBase, &EndedLockspace)| {
         numbers.generations.contains_key(base) && one.at <= state.applied
     };
     if let Some((base, one)) = numbers.ended.iter().find(|ended| !fresh(ended)) {
-        return broken(property, format!("{base:?}: {one:?}"));
+        return violated(property, format!("{base:?}: {one:?}"));
     }
     let nexts = numbers.generations.values();
     let mut nexts = nexts.chain([&numbers.generation_first]);
     match nexts.find(|&&next| next > GENERATION_MAX + 1) {
         None => Ok(()),
-        Some(next) => broken(property, format!("generation {next} of a lockspace")),
+        Some(next) => violated(property, format!("generation {next} of a lockspace")),
     }
 }
 
@@ -208,20 +199,20 @@ fn twice<T: Ord>(all: impl Iterator<Item = T>) -> Option<T> {
 fn one_of_each(state: &ClusterState) -> Checked {
     let property = "one-of-each";
     if let Some(incarnation) = twice(state.running().map(|one| one.incarnation)) {
-        return broken(property, format!("{incarnation:?} runs on two servers"));
+        return violated(property, format!("{incarnation:?} runs on two servers"));
     }
     if let Some(nonce) = twice(state.sessions.values().map(|session| session.nonce)) {
-        return broken(property, format!("two sessions of nonce {nonce:x}"));
+        return violated(property, format!("two sessions of nonce {nonce:x}"));
     }
     let open = state.lockspaces.values().map(|lockspace| &lockspace.name);
     let ended = state.numbers.ended.values().map(|ended| &ended.name);
     if let Some(name) = twice(open.chain(ended)) {
-        return broken(property, format!("two lockspaces {name}"));
+        return violated(property, format!("two lockspaces {name}"));
     }
     let open = state.lockspaces.keys().map(|id| id.base());
     match twice(open.chain(state.numbers.ended.keys().copied())) {
         None => Ok(()),
-        Some(base) => broken(property, format!("two lockspaces of {base:?}")),
+        Some(base) => violated(property, format!("two lockspaces of {base:?}")),
     }
 }
 
@@ -230,7 +221,7 @@ fn lockspaces_have_sessions(state: &ClusterState) -> Checked {
         let known = |session| state.sessions.contains_key(session);
         if lockspace.sessions.is_empty() || !lockspace.sessions.iter().all(known) {
             let detail = format!("{id:?}: {:?}", lockspace.sessions);
-            return broken("lockspaces-have-sessions", detail);
+            return violated("lockspaces-have-sessions", detail);
         }
     }
     Ok(())
@@ -244,7 +235,7 @@ fn replays_in_shape(state: &ClusterState) -> Checked {
         };
         let open: BTreeSet<_> = state.lockspaces_of(id).collect();
         if replays.is_empty() || !open.iter().eq(replays.keys()) {
-            return broken(property, format!("{id:?} is in {open:?}: {session:?}"));
+            return violated(property, format!("{id:?} is in {open:?}: {session:?}"));
         }
     }
     match state
@@ -252,7 +243,7 @@ fn replays_in_shape(state: &ClusterState) -> Checked {
         .find(|replay| !replay_in_shape(state, replay))
     {
         None => Ok(()),
-        Some(replay) => broken(property, format!("{replay:?}")),
+        Some(replay) => violated(property, format!("{replay:?}")),
     }
 }
 
@@ -288,7 +279,7 @@ fn versions_in_common(state: &ClusterState) -> Checked {
         None => Ok(()),
         Some((id, server)) => {
             let detail = format!("{version}: {id:?} speaks {:?}", server.versions);
-            broken("versions-in-common", detail)
+            violated("versions-in-common", detail)
         }
     }
 }
@@ -302,13 +293,13 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
     };
     let (a, b) = (numbers(before), numbers(after));
     if a.0 > b.0 || a.1 > b.1 || a.2 > b.2 {
-        return broken(property, format!("{a:?}, then {b:?}"));
+        return violated(property, format!("{a:?}, then {b:?}"));
     }
     for (base, was) in &before.numbers.generations {
         let is = after.numbers.generations.get(base);
         if is.is_none_or(|is| is < was) {
             let detail = format!("{base:?}: next generation {was}, then {is:?}");
-            return broken(property, detail);
+            return violated(property, detail);
         }
     }
     for id in SlotId::all() {
@@ -318,7 +309,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
         // In its last epoch, a slot loses its master without getting a new epoch.
         let allowed = !moved || is.epoch == EPOCH_MAX;
         if is.epoch < was.epoch || (same && !allowed) {
-            return broken(property, format!("slot {id}: {was:?}, then {is:?}"));
+            return violated(property, format!("slot {id}: {was:?}, then {is:?}"));
         }
     }
     let phase = |session: &Session| match session.phase {
@@ -332,7 +323,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
             None => *id < before.session_next,
         };
         if back {
-            return broken(property, format!("{id:?} came back as {:?}", is.phase));
+            return violated(property, format!("{id:?} came back as {:?}", is.phase));
         }
     }
     let given_out = |id: &LockspaceId| id.generation() < before.numbers.generation_next(id.base());
@@ -340,6 +331,6 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
     let reused = lockspaces.find(|id| given_out(id) && !before.lockspaces.contains_key(id));
     match reused {
         None => Ok(()),
-        Some(id) => broken(property, format!("{id:?} came back")),
+        Some(id) => violated(property, format!("{id:?} came back")),
     }
 }

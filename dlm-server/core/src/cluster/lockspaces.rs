@@ -40,7 +40,6 @@ impl From<LockspaceOptions> for ClusterOptions {
 pub struct Lockspace {
     /// Its unique name.
     pub name: Name,
-    /// Its options.
     pub options: ClusterOptions,
     /// The sessions that have it open: live ones, and dead ones until their locks in it are purged.
     pub sessions: BTreeSet<SessionId>,
@@ -111,14 +110,12 @@ impl ClusterState {
         let open = |base: LockspaceBase| self.lockspaces.keys().any(|id| id.base() == base);
         let id = self.numbers.take(&name, open);
         let id = id.ok_or(CommandRefusal::Exhausted)?;
-        self.lockspaces.insert(
-            id,
-            Lockspace {
-                name,
-                options,
-                sessions: BTreeSet::new(),
-            },
-        );
+        let lockspace = Lockspace {
+            name,
+            options,
+            sessions: BTreeSet::new(),
+        };
+        self.lockspaces.insert(id, lockspace);
         Ok(id)
     }
 

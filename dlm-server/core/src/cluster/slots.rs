@@ -120,7 +120,7 @@ impl ClusterState {
     #[must_use]
     pub fn moves_due(&self) -> Vec<(SlotId, Epoch, ServerId)> {
         let room = MOVES_MAX.saturating_sub(self.moves_under_way());
-        let mut plan = self.clone_slots();
+        let mut plan = self.slots.clone();
         let mut moves = Vec::new();
         while moves.len() < room {
             let Some((slot, to)) = self.next_move(&plan) else {
@@ -138,10 +138,6 @@ impl ClusterState {
     #[must_use]
     pub fn moves_under_way(&self) -> usize {
         self.slots.iter().filter(|slot| slot.is_moving()).count()
-    }
-
-    fn clone_slots(&self) -> Vec<Slot> {
-        self.slots.clone()
     }
 
     /// Returns whether a server may take slots: it is running and not leaving. If all running servers are leaving, they

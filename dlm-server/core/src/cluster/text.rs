@@ -93,7 +93,6 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
         Self(taken.into())
     }
 
-    /// Returns the text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

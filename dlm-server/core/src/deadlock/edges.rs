@@ -281,27 +281,14 @@ impl<'a> ResourceContext<'a> {
             blockers.push((Blocker::silent(lock, held), Reason::Holds));
             return;
         };
-        let known = blockers.len();
-        blockers.extend(queue.granted.iter().map(|holder| {
-            (
-                Blocker {
-                    holds: held,
-                    ..Blocker::local(lock.session, holder)
-                },
-                Reason::Holds,
-            )
-        }));
-        if blockers.len() == known && lock.queue == Queue::Converting {
-            let first = queue.waiting.first();
-            blockers.extend(first.map(|waiting| {
-                (
-                    Blocker {
-                        holds: held,
-                        ..Blocker::local(lock.session, waiting)
-                    },
-                    Reason::Holds,
-                )
-            }));
+        let blocker = |task: &&HolderReport| {
+            let mut blocker = Blocker::local(lock.session, task);
+            blocker.holds = held;
+            (blocker, Reason::Holds)
+        };
+        blockers.extend(queue.granted.iter().map(blocker));
+        if queue.granted.is_empty() && lock.queue == Queue::Converting {
+            blockers.extend(queue.waiting.first().map(blocker));
         }
     }
 

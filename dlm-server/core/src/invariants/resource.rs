@@ -12,7 +12,7 @@ use crate::mode::Mode;
 use crate::resource::queue::{ModeCounts, Queues};
 use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::table::LockTable;
-use crate::violation::{Checked, Violation};
+use crate::violation::{Checked, violated};
 
 /// Runs the constant-time checks, which follow every step even in release builds.
 pub(crate) fn check_always(table: &LockTable, place: ResourceKey) -> Checked {
@@ -42,10 +42,8 @@ pub(super) fn broken(
     detail: impl fmt::Display,
 ) -> Checked {
     let (lockspace, name) = (resource.lockspace, resource.name.to_name());
-    Err(Violation {
-        property,
-        detail: format!("lockspace {}, {name}: {detail}", lockspace.0),
-    })
+    let detail = format!("lockspace {}, {name}: {detail}", lockspace.0);
+    violated(property, detail)
 }
 
 /// Checks the same as [`compatible_grants`], using only the counts.
@@ -95,11 +93,8 @@ fn no_lost_waiter(table: &LockTable, resource: &Resource) -> Checked {
         return Ok(());
     }
     let Lock { session, id, .. } = lock;
-    broken(
-        "no-lost-waiter",
-        resource,
-        format!("nothing is in the way of {session:?} {id:?}"),
-    )
+    let detail = format!("nothing is in the way of {session:?} {id:?}");
+    broken("no-lost-waiter", resource, detail)
 }
 
 fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
@@ -129,11 +124,8 @@ fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
         let in_the_way = !converting.wanted.admit(mode) || !waiting.wanted.admit(mode);
         let passed = marks.contains(LockFlags::PASSED);
         if in_the_way && !passed && *told == Mode::Nl {
-            return broken(
-                "blockers-called",
-                resource,
-                format!("{session:?} {id:?} got no callback"),
-            );
+            let detail = format!("{session:?} {id:?} got no callback");
+            return broken("blockers-called", resource, detail);
         }
     }
     Ok(())
@@ -183,11 +175,8 @@ fn queues_in_shape(table: &LockTable, place: ResourceKey) -> Checked {
         // One extra element is enough to detect a cycle in the list.
         let keys: Vec<LockKey> = list.iter(&table.locks).take(list.len() + 1).collect();
         if keys.len() != list.len() {
-            return broken(
-                "queues-in-shape",
-                resource,
-                format!("{queue:?} has a wrong length"),
-            );
+            let detail = format!("{queue:?} has a wrong length");
+            return broken("queues-in-shape", resource, detail);
         }
         for key in keys {
             let lock = &table.locks[key];
@@ -198,11 +187,8 @@ fn queues_in_shape(table: &LockTable, place: ResourceKey) -> Checked {
                 Queue::Waiting => (false, true),
             };
             if lock.queue != queue || lock.resource != place || modes != expected {
-                return broken(
-                    "queues-in-shape",
-                    resource,
-                    format!("in {queue:?}: {lock:?}"),
-                );
+                let detail = format!("in {queue:?}: {lock:?}");
+                return broken("queues-in-shape", resource, detail);
             }
         }
     }
@@ -248,19 +234,13 @@ fn tokens_grow(table: &LockTable, place: ResourceKey) -> Checked {
     let mut shared = None;
     for lock in locks_of(table, place) {
         if lock.granted.is_some() != (lock.token.0 > 0) || lock.token > resource.token {
-            return broken(
-                "tokens-grow",
-                resource,
-                format!("{:?} for {lock:?}", resource.token),
-            );
+            let detail = format!("{:?} for {lock:?}", resource.token);
+            return broken("tokens-grow", resource, detail);
         }
         let shares = matches!(lock.granted, Some(Mode::Pr | Mode::Cw));
         if shares && *shared.get_or_insert(lock.token) != lock.token {
-            return broken(
-                "tokens-grow",
-                resource,
-                format!("the token is not shared: {lock:?}"),
-            );
+            let detail = format!("the token is not shared: {lock:?}");
+            return broken("tokens-grow", resource, detail);
         }
     }
     Ok(())
@@ -299,11 +279,8 @@ fn resource_counts_agree(table: &LockTable, place: ResourceKey) -> Checked {
         return Ok(());
     }
     let counted = (counted, out_of_turn);
-    broken(
-        "counts-agree",
-        resource,
-        format!("counted {counted:?}, kept {kept:?} {kept_out_of_turn:?}"),
-    )
+    let detail = format!("counted {counted:?}, kept {kept:?} {kept_out_of_turn:?}");
+    broken("counts-agree", resource, detail)
 }
 
 fn locks_of(table: &LockTable, place: ResourceKey) -> impl Iterator<Item = &Lock> {

@@ -21,7 +21,6 @@ use crate::resource::queue::ModeSet;
 use crate::resource::value::Stored;
 use crate::resource::{Lock, LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
-use crate::table::restore::blank;
 use crate::value::ValueBlock;
 
 /// The maximum number of entries in a piece: about 400 kB with the largest names and values, well within gRPC's message
@@ -368,7 +367,7 @@ fn put(table: &mut LockTable, now: Tick, place: ResourceKey, image: ImageLock) {
         told: image.told,
         status: image.status,
         marks: LockFlags::from_bits_truncate(image.marks),
-        ..blank(image.session, image.lock, place)
+        ..Lock::blank(image.session, image.lock, place)
     };
     table.restore_lock(place, lock, image.unstored, false);
 }

@@ -31,7 +31,6 @@ use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::status::Status;
 use crate::table::LockTable;
 use crate::table::chores::PIECE;
-use crate::table::restore::blank;
 
 /// The search for conflicting claims, resource by resource.
 #[derive(Clone, Debug)]
@@ -189,7 +188,7 @@ impl Rebuild<'_> {
             flags: claim.flags,
             granted: claim.held(),
             since: self.now,
-            ..blank(session, claim.lock, place)
+            ..Lock::blank(session, claim.lock, place)
         };
         lock.marks.set(LockFlags::ORPHAN, claim.orphan);
         let values = LockFlags::VALUE_SEEN | LockFlags::VALUE_ATTACHED;

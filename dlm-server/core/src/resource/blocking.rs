@@ -10,7 +10,7 @@
 //! (`dlm_add_lkb_callback`).
 
 use super::pending::Blocked;
-use super::{List, LockFlags, LockKey, Resource, ResourceKey, Step};
+use super::{LockFlags, LockKey, Resource, ResourceKey, Step};
 use crate::flags::RequestFlags;
 use crate::link::Event;
 use crate::mode::Mode;
@@ -45,7 +45,15 @@ impl Resource {
         self.call_granted(step, wanted, asking, |held, told| {
             is_news(held, told, wanted).then_some(wanted)
         });
-        call(&self.converting().list, step, wanted, asking);
+        let mut next = self.converting().list.head();
+        while let Some(key) = next {
+            let lock = &step.locks[key];
+            next = lock.next;
+            let Some(held) = lock.granted else { continue };
+            if Some(key) != asking && is_news(held, lock.told, wanted) {
+                step.call(key, wanted, wanted);
+            }
+        }
     }
 
     /// Sends callbacks for the strongest mode that still waits, after all possible grants.
@@ -147,19 +155,6 @@ impl Resource {
             // Record the callback, but do not send it (`dlm_rem_lkb_callback`).
             step.locks[key].told = wanted;
         } else {
-            step.call(key, wanted, wanted);
-        }
-    }
-}
-
-/// Sends the due callbacks for `wanted` to all locks of `list` except `asking`.
-fn call(list: &List, step: &mut Step<'_>, wanted: Mode, asking: Option<LockKey>) {
-    let mut next = list.head();
-    while let Some(key) = next {
-        let lock = &step.locks[key];
-        next = lock.next;
-        let Some(held) = lock.granted else { continue };
-        if Some(key) != asking && is_news(held, lock.told, wanted) {
             step.call(key, wanted, wanted);
         }
     }

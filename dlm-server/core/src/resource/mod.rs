@@ -140,6 +140,31 @@ pub(crate) struct Lock {
 const _: () = assert!(size_of::<Lock>() <= 88);
 
 impl Lock {
+    /// Makes an empty lock for the caller to fill in.
+    pub(crate) const fn blank(session: SessionId, id: LockId, resource: ResourceKey) -> Self {
+        Self {
+            session,
+            id,
+            owner: Owner(0),
+            op: OpId(0),
+            since: Tick(0),
+            serial: 0,
+            token: Token(0),
+            resource,
+            prev: None,
+            next: None,
+            older: None,
+            newer: None,
+            flags: RequestFlags::empty(),
+            queue: Queue::Granted,
+            granted: None,
+            requested: None,
+            told: Mode::Nl,
+            status: StatusFlags::empty(),
+            marks: LockFlags::empty(),
+        }
+    }
+
     /// Makes the reply to `op` from the lock's current state.
     pub(crate) const fn done(&self, op: OpId, status: Status, value_sequence: u64) -> Done {
         Done {

@@ -6,7 +6,7 @@ use super::pending;
 use super::{Lock, LockFlags, LockKey, Resource, ResourceKey, Step};
 use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
-use crate::ids::{LockId, OpId, Owner, SessionId, Tick, Token};
+use crate::ids::{LockId, OpId, Owner, SessionId, Tick};
 use crate::link::{Done, Event};
 use crate::mode::Mode;
 use crate::outputs::{Change, Outputs, Trace};
@@ -50,25 +50,11 @@ impl Request {
     /// Makes the new, unqueued lock.
     pub(crate) fn lock(&self, place: ResourceKey) -> Lock {
         let mut lock = Lock {
-            session: self.session,
-            id: self.lock,
             owner: self.owner,
             op: self.op,
-            since: Tick::default(),
-            serial: 0,
-            token: Token::default(),
-            resource: place,
-            prev: None,
-            next: None,
-            older: None,
-            newer: None,
-            flags: RequestFlags::empty(),
             queue: Queue::Waiting,
-            granted: None,
             requested: Some(self.mode),
-            told: Mode::Nl,
-            status: StatusFlags::empty(),
-            marks: LockFlags::empty(),
+            ..Lock::blank(self.session, self.lock, place)
         };
         let seen = self.flags.contains(RequestFlags::VALBLK);
         lock.marks.set(LockFlags::VALUE_SEEN, seen);

@@ -231,28 +231,3 @@ impl LockTable {
 pub(crate) const fn base(epoch: Epoch) -> u64 {
     (epoch.0 as u64) << TOKEN_COUNT_BITS
 }
-
-/// Makes an empty lock for the caller to fill in.
-pub(crate) const fn blank(session: SessionId, id: LockId, place: ResourceKey) -> Lock {
-    Lock {
-        session,
-        id,
-        owner: crate::ids::Owner(0),
-        op: OpId(0),
-        since: Tick(0),
-        serial: 0,
-        token: Token(0),
-        resource: place,
-        prev: None,
-        next: None,
-        older: None,
-        newer: None,
-        flags: crate::flags::RequestFlags::empty(),
-        queue: Queue::Granted,
-        granted: None,
-        requested: None,
-        told: Mode::Nl,
-        status: StatusFlags::empty(),
-        marks: LockFlags::empty(),
-    }
-}

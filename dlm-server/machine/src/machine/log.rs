@@ -143,7 +143,9 @@ impl ServerMachine {
         self.history.lost();
         self.streams.drop_all(out);
         self.lease.lose();
-        self.nonce = self.nonces.next();
+        // Adding an odd number never repeats a nonce, and each is as random as the first.
+        let increment = (u128::from(self.config.seed) << 64) | 1;
+        self.nonce = self.nonce.wrapping_add(increment);
         self.proposals.forget();
     }
 }

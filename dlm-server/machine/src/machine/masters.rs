@@ -493,7 +493,6 @@ impl ServerMachine {
             replies: ReplyCache::default(),
             arrival,
             departure: None,
-
             run_queue: self.backlog.run_queue(),
             purge: None,
         };
@@ -540,12 +539,9 @@ impl ServerMachine {
         for mastered in masters.all.into_values() {
             self.backlog.free(mastered.master);
         }
-        out.extend(
-            masters
-                .purges
-                .into_iter()
-                .map(|(order, it)| it.answer(order)),
-        );
+        for (order, purge) in masters.purges {
+            out.push(purge.answer(order));
+        }
     }
 
     /// Drops the pending work of a session that has ended.

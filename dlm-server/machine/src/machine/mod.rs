@@ -110,7 +110,6 @@ pub struct ServerMachine {
     lease_settings: LeaseSettings,
     /// The lease that the `Join` of the current step asks for.
     wanted_lease_us: u64,
-    nonces: Nonces,
     /// `None` until the announcement is applied.
     incarnation: Option<Incarnation>,
     /// This server's lease from the leader. Without it, the server grants nothing.
@@ -174,7 +173,6 @@ impl ServerMachine {
             nonce: config.nonce,
             lease_settings: LeaseSettings::of(&config.timing),
             wanted_lease_us: 0,
-            nonces: Nonces::new(config.nonce, config.seed),
             incarnation: None,
             lease: Lease::new(config.timing),
             leader: None,
@@ -464,25 +462,5 @@ impl ServerMachine {
             self.live = of;
         }
         lives
-    }
-}
-
-/// Nonces for the later incarnations of a process. The start is random, so each is as random as the first.
-#[derive(Debug)]
-struct Nonces {
-    nonce: u128,
-    seed: u64,
-}
-
-impl Nonces {
-    const fn new(nonce: u128, seed: u64) -> Self {
-        Self { nonce, seed }
-    }
-
-    /// Returns the next nonce. They never repeat, because each adds an odd number to the previous one.
-    const fn next(&mut self) -> u128 {
-        let step = ((self.seed as u128) << 64) | 1;
-        self.nonce = self.nonce.wrapping_add(step);
-        self.nonce
     }
 }

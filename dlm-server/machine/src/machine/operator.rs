@@ -55,14 +55,12 @@ impl ServerMachine {
         if !self.is_live(session) {
             return Ordered::NoSuchWait;
         }
-        self.start_master(
-            key,
-            SlotInput::EndWait {
-                session,
-                lock,
-                serial,
-            },
-        );
+        let input = SlotInput::EndWait {
+            session,
+            lock,
+            serial,
+        };
+        self.start_master(key, input);
         let ended = self.outputs.table.events.iter().any(|(to, event)| {
             matches!(event, Event::Done(done)
                 if (*to, done.lock, done.status) == (session, lock, Status::Deadlock))
@@ -136,15 +134,12 @@ impl ServerMachine {
             return self.purge_ended(key, order, None, out);
         };
         mastered.purge = Some((order, session));
-        self.step_master(
-            key,
-            SlotInput::PurgeOrphans {
-                session,
-                lockspace,
-                owner,
-            },
-            out,
-        );
+        let input = SlotInput::PurgeOrphans {
+            session,
+            lockspace,
+            owner,
+        };
+        self.step_master(key, input, out);
         // A master that considers the session dead ignores the purge. If it is idle without having replied, count 0
         // locks.
         let idle = self
@@ -189,12 +184,8 @@ impl ServerMachine {
         }
         purge.missing -= 1;
         if purge.missing == 0 {
-            out.extend(
-                self.masters
-                    .purges
-                    .remove(&order)
-                    .map(|it| it.answer(order)),
-            );
+            let finished = self.masters.purges.remove(&order);
+            out.extend(finished.map(|purge| purge.answer(order)));
         }
     }
 

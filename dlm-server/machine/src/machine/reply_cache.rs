@@ -51,15 +51,12 @@ impl ReplyCache {
     /// Records that an operation waits in the table.
     pub(super) fn queued(&mut self, session: SessionId, op: OpId, lock: LockId, serial: u64) {
         let known = self.sessions.entry(session).or_default();
-        let inherited = false;
-        known.waiting.insert(
-            op,
-            Waits {
-                lock,
-                serial,
-                inherited,
-            },
-        );
+        let waits = Waits {
+            lock,
+            serial,
+            inherited: false,
+        };
+        known.waiting.insert(op, waits);
     }
 
     /// Records that an operation has ended, and caches the reply if the operation came from the previous master. Other

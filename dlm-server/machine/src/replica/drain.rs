@@ -58,14 +58,13 @@ impl Replica {
             };
             // `now_sent` collects the messages that go out at once, and `then_sent` those that wait for the write.
             let mut now_sent = self.close(now, ready.take_messages());
-            let (at_once, then) = ready
+            let (at_once, then): (Vec<_>, Vec<_>) = ready
                 .take_persisted_messages()
                 .into_iter()
                 .partition(|one| {
                     let answers = one.get_msg_type() == MessageType::MsgHeartbeatResponse;
                     answers && one.term == self.term_on_disk
                 });
-            let at_once: Vec<_> = at_once;
             let then_sent = self.close(now, then);
             now_sent.extend(self.close(now, at_once));
             let committed = ready.take_committed_entries();

@@ -129,8 +129,7 @@ impl Replica {
             members: members.clone(),
             data,
         };
-        let members = self.members.split_off(&(index + 1));
-        self.members = members;
+        self.members = self.members.split_off(&(index + 1));
         self.members.insert(index, snapshot.members.clone());
         self.applied_bytes = 0;
         let kept = self.config.entries_kept;

@@ -109,16 +109,13 @@ impl Identity {
                 return Err(StorageError::io(what, source));
             }
         };
-        let found = text
+        let found: Option<u32> = text
             .lines()
             .next()
             .and_then(|line| line.strip_prefix("format ")?.parse().ok());
-        match found {
-            Some(found) if found > FORMAT => {
-                let known = FORMAT;
-                return Err(StorageError::Format { file, found, known });
-            }
-            _ => {}
+        if let Some(found) = found.filter(|&found| found > FORMAT) {
+            let known = FORMAT;
+            return Err(StorageError::Format { file, found, known });
         }
         let identity = parse(&text).filter(|identity| identity.render() == text);
         identity.ok_or_else(|| {

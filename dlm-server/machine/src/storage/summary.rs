@@ -60,10 +60,8 @@ impl Record {
         }
         let (batches, rest) = body.split_first_chunk()?;
         let (identity, rest) = rest.split_first_chunk()?;
-        let mut numbers = rest
-            .chunks_exact(8)
-            .map(|eight| u64::from_le_bytes(eight.try_into().expect("eight bytes")));
-        let mut next = || numbers.next();
+        let mut words = rest.as_chunks::<8>().0.iter();
+        let mut next = || words.next().copied().map(u64::from_le_bytes);
         Some(Self {
             batches: u64::from_le_bytes(*batches),
             identity: u128::from_le_bytes(*identity),
