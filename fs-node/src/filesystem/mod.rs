@@ -24,7 +24,26 @@ mod volume;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+
 /// Locks a mutex whose contents stay consistent if a thread panics.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Builds an operation's request for a glock (cluster lock).
+const fn glock_request(
+    name: GlockName,
+    state: State,
+    flags: HolderFlags,
+    owner: Owner,
+) -> HolderRequest {
+    HolderRequest {
+        name,
+        state,
+        flags,
+        owner,
+        role: Role::Operation,
+    }
 }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Glocks, Holder};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 
 use super::{IfHeld, LockKind};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::vfs::Filesystem;
 
 /// The delay before each retry of a non-blocking request, in milliseconds, as in gfs2's `do_flock`. Another node may
@@ -87,19 +88,15 @@ pub(super) const fn glock_of(number: u64) -> GlockName {
 }
 
 fn lock(glocks: &Glocks, number: u64, kind: LockKind, if_held: IfHeld) -> Result<Holder, IoError> {
+    let state = match kind {
+        LockKind::Shared => State::Sh,
+        LockKind::Exclusive => State::Ex,
+    };
     let ask = |flags| {
-        glocks.lock(HolderRequest {
-            name: glock_of(number),
-            state: match kind {
-                LockKind::Shared => State::Sh,
-                LockKind::Exclusive => State::Ex,
-            },
-            // A cached state stronger than the requested one would block other nodes.
-            flags: HolderFlags::EXACT | flags,
-            // It belongs to an open file and not to a task (gfs2's `GL_NOPID`).
-            owner: Owner(0),
-            role: Role::Operation,
-        })
+        // A cached state stronger than the requested one would block other nodes.
+        let flags = HolderFlags::EXACT | flags;
+        // The lock belongs to an open file and not to a task (gfs2's `GL_NOPID`).
+        glocks.lock(glock_request(glock_of(number), state, flags, Owner(0)))
     };
     if if_held == IfHeld::Wait {
         return Ok(ask(HolderFlags::empty())?);

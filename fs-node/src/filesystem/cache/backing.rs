@@ -8,11 +8,13 @@ use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, Once, OnceLock, PoisonError};
+use std::sync::{Mutex, Once, OnceLock};
 
 use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
+
+use crate::filesystem::locked;
 
 /// The size of a window. It is half of the address space: the node could hardly map more of one file.
 const WINDOW_BYTES: usize = 1 << 46;
@@ -51,12 +53,6 @@ pub(super) fn prepare() {
     }
 }
 
-impl SharedFile {
-    fn windows(&self) -> MutexGuard<'_, Windows> {
-        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The file, or the part of a file, that holds the bytes of one `Memory`.
 #[derive(Debug)]
 pub(super) enum Backing {
@@ -91,7 +87,7 @@ impl Backing {
             );
         });
         let shared = SHARED.get()?;
-        let mut windows = shared.windows();
+        let mut windows = locked(&shared.windows);
         let number = windows.free.pop().unwrap_or(windows.ever_used);
         (number < WINDOWS).then(|| {
             windows.ever_used = windows.ever_used.max(number + 1);
@@ -132,7 +128,7 @@ impl Drop for Backing {
             Self::Window(shared, number) => {
                 // The window's next user expects zeros.
                 if self.punch(0, WINDOW_BYTES).is_ok() {
-                    shared.windows().free.push(number);
+                    locked(&shared.windows).free.push(number);
                 }
             }
         }

@@ -79,7 +79,7 @@ impl CachedInode {
             volume: cache.volume.clone(),
             uffd: cache.uffd.clone(),
             counters: cache.counters.clone(),
-            resident: cache.resident_count(),
+            resident: cache.resident.clone(),
         })
     }
 
@@ -473,18 +473,17 @@ impl CachedInode {
     /// Drops every page, also from every mapping, before the glock is released. A page that is still dirty could not be
     /// written back, and is lost.
     pub(crate) fn invalidate(&self) {
-        let all = 0..usize::MAX / PAGE_BYTES;
         let there = 0..self.memory.len() / PAGE_BYTES;
         let mut inner = self.lock();
-        while inner.pages.busy(all.clone()) {
+        while inner.pages.busy(ALL) {
             inner = self.wait(inner);
         }
-        if inner.pages.unclean(all.clone()) {
+        if inner.pages.unclean(ALL) {
             let resident = inner.pages.resident();
             inner.pages.abandon();
             self.dropped(resident, there);
         } else {
-            let dropped = inner.pages.drop_range(all);
+            let dropped = inner.pages.drop_range(ALL);
             self.dropped(dropped, there);
         }
         drop(inner);

@@ -10,13 +10,14 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use fs_core::limits::PAGE_BYTES;
 
 use super::access;
 use super::backing::Backing;
 use crate::filesystem::error::BusError;
+use crate::filesystem::locked;
 use crate::filesystem::store::RawBuf;
 
 /// A memory file and the node's alias of it. It grows, and does not shrink.
@@ -60,9 +61,6 @@ pub enum Protection {
 
 impl Memory {
     /// Creates a memory file of `len` bytes, a multiple of the page size. It uses no memory until pages are filled.
-    ///
-    /// # Errors
-    /// If the system call fails.
     pub(crate) fn new(name: &'static CStr, len: usize) -> io::Result<Self> {
         let memory = Self {
             name,
@@ -76,14 +74,11 @@ impl Memory {
     }
 
     /// Grows the file and the alias to at least `bytes` bytes.
-    ///
-    /// # Errors
-    /// If the system call fails.
     pub(crate) fn grow(&self, bytes: usize) -> io::Result<()> {
         if bytes <= self.len() {
             return Ok(());
         }
-        let mut grown = self.grown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grown = locked(&self.grown);
         let old = self.len();
         if bytes <= old {
             return Ok(());
@@ -162,9 +157,6 @@ impl Memory {
 
     /// Discards whole pages and frees their memory. They disappear from every mapping of the file, except for the
     /// copies that private mappings have made.
-    ///
-    /// # Errors
-    /// If the system call fails.
     pub(crate) fn punch(&self, pages: Range<usize>) -> io::Result<()> {
         let pages = pages.start..pages.end.min(self.len() / PAGE_BYTES);
         if pages.is_empty() {
@@ -176,9 +168,6 @@ impl Memory {
 
     /// Maps a part of the file for user space. Forks do not inherit it: a child would read and write
     /// without any lock.
-    ///
-    /// # Errors
-    /// If the system call fails.
     pub(crate) fn map_user(
         &self,
         offset: usize,
@@ -188,7 +177,7 @@ impl Memory {
     ) -> io::Result<UserMemory> {
         // Extend the memory file over the whole mapping. The node, not the kernel, must decide whether to refuse a page
         // past the end of the file, because the file may have grown.
-        let mut grown = self.grown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grown = locked(&self.grown);
         self.lengthen(&mut grown, offset + len)?;
         drop(grown);
         let flags = match share {
@@ -321,7 +310,7 @@ impl UserMemory {
     /// Makes accesses to the page at `addr` raise `SIGSEGV`, or allows them again. Returns whether that succeeded.
     pub(crate) fn bar_page(&self, addr: usize, on: bool) -> bool {
         assert!((self.addr..self.addr + self.len).contains(&addr));
-        let access = self.access();
+        let access = locked(&self.access);
         let wanted = if on { libc::PROT_NONE } else { *access };
         // SAFETY: in the mapping, of which no Rust reference exists.
         unsafe { libc::mprotect(addr as *mut _, PAGE_BYTES, wanted) == 0 }
@@ -329,12 +318,9 @@ impl UserMemory {
 
     /// Moves the mapping `page`, with its entry in the page table, to `addr` in one step. Does nothing if this mapping
     /// is inaccessible.
-    ///
-    /// # Errors
-    /// If the system call fails.
     pub(crate) fn replace_page(&self, addr: usize, page: Self) -> io::Result<()> {
         assert!((self.addr..self.addr + self.len).contains(&addr) && page.len == PAGE_BYTES);
-        let access = self.access();
+        let access = locked(&self.access);
         if *access == libc::PROT_NONE {
             return Ok(());
         }
@@ -351,14 +337,10 @@ impl UserMemory {
 
     /// Revokes all access, so that a load or store raises `SIGSEGV` instead of finding a page of zeros.
     pub(crate) fn make_inaccessible(&self) {
-        let mut access = self.access();
+        let mut access = locked(&self.access);
         *access = libc::PROT_NONE;
         // SAFETY: the mapping is ours; a thread that loads from it afterwards receives a signal.
         unsafe { libc::mprotect(self.addr as *mut _, self.len, *access) };
-    }
-
-    fn access(&self) -> MutexGuard<'_, i32> {
-        self.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

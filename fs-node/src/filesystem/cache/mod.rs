@@ -16,7 +16,7 @@ mod write_back;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use fs_core::limits::PAGE_BYTES;
 
@@ -85,12 +85,13 @@ impl Cache {
         }
     }
 
+    fn inodes(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<CachedInode>>> {
+        self.inodes.lock().expect("the inode table")
+    }
+
     /// Finds or creates the cache entry for inode `number`. Whether that inode exists is known only under its glock.
-    ///
-    /// # Errors
-    /// If the kernel cannot create a memory file.
     pub(crate) fn inode(&self, number: u64) -> io::Result<Arc<CachedInode>> {
-        let mut inodes = self.inodes.lock().expect("the inode table");
+        let mut inodes = self.inodes();
         let now = self.clock.fetch_add(1, Ordering::Relaxed);
         if let Some(inode) = inodes.get(&number) {
             inode.used(now);
@@ -104,15 +105,7 @@ impl Cache {
 
     /// Returns inode `number` if it is already cached.
     pub(crate) fn cached(&self, number: u64) -> Option<Arc<CachedInode>> {
-        self.inodes
-            .lock()
-            .expect("the inode table")
-            .get(&number)
-            .cloned()
-    }
-
-    pub(crate) fn resident_count(&self) -> Arc<AtomicUsize> {
-        self.resident.clone()
+        self.inodes().get(&number).cloned()
     }
 
     /// Finds the mapping that contains `addr`.
@@ -159,14 +152,13 @@ impl Cache {
     }
 
     fn all(&self) -> Vec<Arc<CachedInode>> {
-        let inodes = self.inodes.lock().expect("the inode table");
-        inodes.values().cloned().collect()
+        self.inodes().values().cloned().collect()
     }
 
     /// Keeps the cache within its limits. Writes back and drops pages of the least recently used inodes, and evicts
     /// inodes without pages or users. `spare`, the inode in use, comes last. The caller must hold no page lock.
     pub(crate) fn reclaim(&self, spare: u64) {
-        let inodes = self.inodes.lock().expect("the inode table").len();
+        let inodes = self.inodes().len();
         let is_full = self.resident.load(Ordering::Relaxed) > self.pages_max;
         let has_too_many = inodes > self.inodes_max.load(Ordering::Relaxed);
         if !is_full && !has_too_many {
@@ -197,7 +189,7 @@ impl Cache {
         drop(oldest);
         // An inode that only the table references has no mapping and no user. Keep it if it has an unwritten time,
         // which would otherwise be lost.
-        let mut inodes = self.inodes.lock().expect("the inode table");
+        let mut inodes = self.inodes();
         inodes.retain(|_, inode| {
             Arc::strong_count(inode) > 1 || inode.resident() > 0 || inode.touched().is_some()
         });
@@ -207,7 +199,7 @@ impl Cache {
 
     /// Checks that an inode has no user on this node. It may still be cached.
     pub(crate) fn is_idle(&self, number: u64) -> bool {
-        let inodes = self.inodes.lock().expect("the inode table");
+        let inodes = self.inodes();
         let inode = inodes.get(&number);
         inode.is_none_or(|inode| Arc::strong_count(inode) == 1)
     }
@@ -215,7 +207,7 @@ impl Cache {
     /// Evicts an unlinked inode if it has no user, and discards its dirty pages, which will never be read. Returns
     /// whether it is gone.
     pub(crate) fn forget_idle(&self, number: u64) -> bool {
-        let mut inodes = self.inodes.lock().expect("the inode table");
+        let mut inodes = self.inodes();
         let Some(inode) = inodes.get(&number) else {
             return true;
         };
@@ -235,7 +227,7 @@ impl Cache {
         };
         inode.reclaim(usize::MAX);
         drop(inode);
-        let mut inodes = self.inodes.lock().expect("the inode table");
+        let mut inodes = self.inodes();
         let inode = inodes.get(&number);
         let idle = inode.is_none_or(|inode| {
             Arc::strong_count(inode) == 1 && inode.resident() == 0 && inode.touched().is_none()

@@ -75,8 +75,7 @@ struct ApiArg {
 
 #[repr(C)]
 struct RegisterArg {
-    start: u64,
-    len: u64,
+    range: RangeArg,
     mode: u64,
     ioctls: u64,
 }
@@ -87,24 +86,31 @@ struct RangeArg {
     len: u64,
 }
 
+impl RangeArg {
+    const fn new(addr: usize, len: usize) -> Self {
+        Self {
+            start: addr as u64,
+            len: len as u64,
+        }
+    }
+}
+
 #[repr(C)]
 struct ProtectArg {
-    start: u64,
-    len: u64,
+    range: RangeArg,
     mode: u64,
 }
 
 /// `uffdio_continue` and `uffdio_poison` have the same shape.
 #[repr(C)]
 struct CountedArg {
-    start: u64,
-    len: u64,
+    range: RangeArg,
     mode: u64,
     count: i64,
 }
 
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Message {
     event: u8,
     reserved1: u8,
@@ -228,8 +234,7 @@ impl Userfaultfd {
             return Err(io::Error::new(io::ErrorKind::Unsupported, why.clone()));
         }
         let mut arg = RegisterArg {
-            start: addr as u64,
-            len: len as u64,
+            range: RangeArg::new(addr, len),
             mode: MODE_MISSING_WP_MINOR,
             ioctls: 0,
         };
@@ -238,14 +243,7 @@ impl Userfaultfd {
 
     /// Unregisters a mapping, and wakes the threads that wait for its pages.
     pub(crate) fn unregister(&self, addr: usize, len: usize) -> io::Result<()> {
-        call(
-            self.raw(),
-            IOC_UNREGISTER,
-            &mut RangeArg {
-                start: addr as u64,
-                len: len as u64,
-            },
-        )
+        call(self.raw(), IOC_UNREGISTER, &mut RangeArg::new(addr, len))
     }
 
     /// Maps the cached page for `addr`, optionally write-protected. Leaves an already mapped page unchanged. Wakes no
@@ -253,8 +251,7 @@ impl Userfaultfd {
     pub(crate) fn map_page(&self, addr: usize, len: usize, protect: bool) -> io::Result<()> {
         let mode = CONTINUE_DONTWAKE | if protect { CONTINUE_WP } else { 0 };
         let mut arg = CountedArg {
-            start: addr as u64,
-            len: len as u64,
+            range: RangeArg::new(addr, len),
             mode,
             count: 0,
         };
@@ -267,35 +264,24 @@ impl Userfaultfd {
     /// Sets or lifts the write protection of a range. Wakes no thread.
     pub(crate) fn protect(&self, addr: usize, len: usize, on: bool) -> io::Result<()> {
         let mode = if on { PROTECT_WP } else { PROTECT_DONTWAKE };
+        let range = RangeArg::new(addr, len);
         call(
             self.raw(),
             IOC_WRITEPROTECT,
-            &mut ProtectArg {
-                start: addr as u64,
-                len: len as u64,
-                mode,
-            },
+            &mut ProtectArg { range, mode },
         )
     }
 
     /// Wakes the threads that wait for a page in the range, so that they retry their access.
     pub(crate) fn wake(&self, addr: usize, len: usize) -> io::Result<()> {
-        call(
-            self.raw(),
-            IOC_WAKE,
-            &mut RangeArg {
-                start: addr as u64,
-                len: len as u64,
-            },
-        )
+        call(self.raw(), IOC_WAKE, &mut RangeArg::new(addr, len))
     }
 
     /// Makes accesses to an absent page fail: SIGBUS for a load or store, EFAULT for a system call. Returns `false` if
     /// the kernel cannot do that.
     pub(crate) fn poison(&self, addr: usize, len: usize) -> bool {
         let mut arg = CountedArg {
-            start: addr as u64,
-            len: len as u64,
+            range: RangeArg::new(addr, len),
             mode: 0,
             count: 0,
         };
@@ -304,16 +290,7 @@ impl Userfaultfd {
 
     /// Appends up to 32 pending faults to `faults`, without blocking.
     pub(crate) fn read(&self, faults: &mut Vec<Fault>) -> io::Result<()> {
-        let mut messages = [Message {
-            event: 0,
-            reserved1: 0,
-            reserved2: 0,
-            reserved3: 0,
-            flags: 0,
-            address: 0,
-            thread: 0,
-            reserved4: 0,
-        }; 32];
+        let mut messages = [Message::default(); 32];
         // SAFETY: the buffer is valid for its whole size, and any bytes are a valid `Message`.
         let got = unsafe {
             libc::read(

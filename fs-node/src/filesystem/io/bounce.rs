@@ -3,16 +3,16 @@
 
 use std::ffi::CStr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use dlm_locks::glocks::HolderRequest;
-use dlm_locks::{GlockName, HolderFlags, Role};
+use dlm_locks::HolderFlags;
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
 use super::pieces::{MemoryKind, Piece};
 use super::{IoContext, IoError};
 use crate::filesystem::cache::{CachedInode, Memory, Share, Vma, page_of};
+use crate::filesystem::locked;
 
 const NAME: &CStr = c"glockwork-bounce";
 
@@ -43,7 +43,7 @@ impl Bounce {
 
     /// Takes [`CHUNK_BYTES`] from the pool. They contain old data, so the caller must write before it reads.
     pub(super) fn chunk() -> Result<Self, IoError> {
-        let spare = spare().pop();
+        let spare = locked(&SPARE).pop();
         let memory = match spare {
             Some(memory) => memory,
             None => Arc::new(Memory::new(NAME, CHUNK_BYTES)?),
@@ -67,10 +67,8 @@ impl Bounce {
         let mut block = vec![0; piece.len];
         match &piece.kind {
             MemoryKind::Plain => {
-                return Ok(self
-                    .memory
-                    .fetch_user(to, piece.addr, piece.len)
-                    .unwrap_or(0));
+                let fetched = self.memory.fetch_user(to, piece.addr, piece.len);
+                return Ok(fetched.unwrap_or(0));
             }
             MemoryKind::Mapped(vma) if vma.share() == Share::Private => {
                 vma.memory().copy_to(piece.addr - vma.addr(), &mut block)?;
@@ -95,10 +93,8 @@ impl Bounce {
         from: usize,
     ) -> Result<usize, IoError> {
         if let MemoryKind::Plain = piece.kind {
-            return Ok(self
-                .memory
-                .store_user(from, piece.addr, piece.len)
-                .unwrap_or(0));
+            let stored = self.memory.store_user(from, piece.addr, piece.len);
+            return Ok(stored.unwrap_or(0));
         }
         let mut block = vec![0; piece.len];
         self.memory.copy_to(from, &mut block);
@@ -116,16 +112,11 @@ impl Bounce {
 
 impl Drop for Bounce {
     fn drop(&mut self) {
-        let mut spare = spare();
+        let mut spare = locked(&SPARE);
         if self.is_kept && spare.len() < SPARE_MAX {
             spare.push(Arc::clone(&self.memory));
         }
     }
-}
-
-fn spare() -> MutexGuard<'static, Vec<Arc<Memory>>> {
-    // A panic cannot leave the pool inconsistent.
-    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A page, and the hold on the glock that protects it.
@@ -142,14 +133,8 @@ fn hold<'a>(
     piece: &Piece,
     access: Access,
 ) -> Result<LockedPage<'a>, IoError> {
-    let filesystem = task.filesystem;
-    let holder = filesystem.glocks.lock(HolderRequest {
-        name: GlockName::inode(vma.inode()),
-        state: access.state(),
-        flags: HolderFlags::empty(),
-        owner: task.owner,
-        role: Role::Fault,
-    })?;
+    let (filesystem, flags) = (task.filesystem, HolderFlags::empty());
+    let holder = filesystem.hold_for_fault(task.owner, vma.inode(), access.state(), flags)?;
     let offset = vma.offset_at(piece.addr);
     debug_assert_eq!(page_of(offset), page_of(offset + piece.len - 1));
     filesystem.reach_page(task.owner, vma.cached(), page_of(offset), access)?;
@@ -182,7 +167,7 @@ mod tests {
         let new = Bounce::new(CHUNK_BYTES).expect("memory");
         assert_eq!(word(&new), [0; 4]);
         drop(new);
-        let kept = spare().iter().all(|one| one.len() == CHUNK_BYTES);
-        assert!(kept && spare().len() <= SPARE_MAX);
+        let kept = locked(&SPARE).iter().all(|one| one.len() == CHUNK_BYTES);
+        assert!(kept && locked(&SPARE).len() <= SPARE_MAX);
     }
 }

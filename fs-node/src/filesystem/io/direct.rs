@@ -9,8 +9,7 @@
 
 mod pass;
 
-use dlm_locks::glocks::HolderRequest;
-use dlm_locks::{GlockName, HolderFlags, Role, State};
+use dlm_locks::{HolderFlags, State};
 use fs_core::direct_io::{Direction, Why};
 
 use super::buffered;
@@ -105,13 +104,7 @@ fn length(
 ) -> Result<usize, IoError> {
     let wanted = buffered::bytes(bufs);
     let filesystem = task.filesystem;
-    let _holder = filesystem.glocks.lock(HolderRequest {
-        name: GlockName::inode(number),
-        state: State::Df,
-        flags: HolderFlags::ANY,
-        owner: task.owner,
-        role: Role::Operation,
-    })?;
+    let _holder = filesystem.hold_with(task.owner, number, State::Df, HolderFlags::ANY)?;
     let size = filesystem.regular(number)?.size;
     Ok(match direction {
         Direction::Write => wanted,

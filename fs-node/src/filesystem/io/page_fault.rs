@@ -14,8 +14,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Holder};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
@@ -93,29 +93,15 @@ impl PageFaultHandler {
 impl Shared {
     fn run(self: &Arc<Self>, stop: &PipeReader) {
         let _guard = AbortOnPanic;
-        let mut faults = Vec::new();
-        while self
-            .filesystem
-            .cache
-            .uffd
-            .wait(stop)
-            .expect("polling userfaultfd")
-        {
+        let (cache, mut faults) = (&self.filesystem.cache, Vec::new());
+        while cache.uffd.wait(stop).expect("polling userfaultfd") {
             faults.clear();
-            self.filesystem
-                .cache
-                .uffd
-                .read(&mut faults)
-                .expect("reading userfaultfd");
+            cache.uffd.read(&mut faults).expect("reading userfaultfd");
             let count = faults.len() as u64;
-            self.filesystem
-                .cache
-                .counters
-                .faults
-                .fetch_add(count, Ordering::Relaxed);
+            cache.counters.faults.fetch_add(count, Ordering::Relaxed);
             // Before Linux 6.4, a worker in `Vma::map_protected` holds a page's lock until this thread has read a
             // userfaultfd message. Serving a fault here could then deadlock, so all faults go to the workers.
-            let may_serve = self.filesystem.cache.uffd.maps_protected();
+            let may_serve = cache.uffd.maps_protected();
             for &fault in &faults {
                 if !(may_serve && self.serve_at_once(fault)) {
                     self.dispatch(fault);
@@ -262,13 +248,8 @@ impl Shared {
         access: Access,
         flags: HolderFlags,
     ) -> Result<Holder, GlockError> {
-        self.filesystem.glocks.lock(HolderRequest {
-            name: GlockName::inode(vma.inode()),
-            state: access.state(),
-            flags,
-            owner: self.owner(fault.thread),
-            role: Role::Fault,
-        })
+        let (filesystem, owner) = (&self.filesystem, self.owner(fault.thread));
+        filesystem.hold_for_fault(owner, vma.inode(), access.state(), flags)
     }
 
     fn owner(&self, thread: i32) -> Owner {

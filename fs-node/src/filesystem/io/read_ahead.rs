@@ -7,8 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use dlm_locks::glocks::HolderRequest;
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
@@ -79,13 +78,7 @@ impl Wanted {
     /// Reads the first run of absent pages and advances past it. Holds the glock for this run only.
     fn read(&mut self, filesystem: &Filesystem) -> Result<(), IoError> {
         let number = self.inode.number();
-        let _holder = filesystem.glocks.lock(HolderRequest {
-            name: GlockName::inode(number),
-            state: State::Sh,
-            flags: HolderFlags::NOBLOCK,
-            owner: Owner(0),
-            role: Role::Operation,
-        })?;
+        let _holder = filesystem.hold_with(Owner(0), number, State::Sh, HolderFlags::NOBLOCK)?;
         // The file may have been truncated meanwhile.
         let size = self.inode.dinode()?.size;
         let end = (size.div_ceil(PAGE_BYTES as u64) as usize).min(self.pages.end);

@@ -198,9 +198,8 @@ impl Call {
             };
             self.note_changed(renamed, [inode, other]);
         };
-        let moved = self.change(|fs, owner, old| {
-            fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &note)
-        })?;
+        let moved =
+            self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
         self.daemon.note_change(to.0);
         let renamed = kernel_places::Input::Renamed {
             from: self.place(from),

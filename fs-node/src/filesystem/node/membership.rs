@@ -8,7 +8,6 @@
 //! volume. If it fails, the try sends the holders a blocking callback, which they answer by writing a beat. The new
 //! node joins once it has seen that beat on its own device. This rejects a copy of the volume, which has the same UUID,
 //! journals and tenure, but on which no beat arrives.
-//! but no beat arrives on it.
 //!
 //! The tenure lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace for it,
 //! the node could be assigned a replay before it has proved that it has the right device.

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::RESERVED_VALUE_BYTES;
-use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder};
 use dlm_locks::{
-    Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
+    Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner,
     SessionId, State, ValueLength,
 };
 use fs_core::gfs2::JournalFiles;
@@ -31,6 +31,7 @@ use super::recover::{Clean, MOUNT};
 use super::{Cancel, NodeConfig, NodeError};
 use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::store::VolumeError;
 use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, QuotaMode, Quotas, Retirement};
 use crate::filesystem::volume::{Log, Uncached, Volume, now};
@@ -168,13 +169,7 @@ fn lock_in(
     flags: HolderFlags,
     cancel: &Cancel,
 ) -> Result<Holder, GlockError> {
-    let asking = glocks.lock_async(HolderRequest {
-        name,
-        state,
-        flags,
-        owner: Owner(0),
-        role: Role::Operation,
-    });
+    let asking = glocks.lock_async(glock_request(name, state, flags, Owner(0)));
     let answer = Handle::current().block_on(cancel.or(asking));
     answer.unwrap_or(Err(GlockError::Interrupted))
 }

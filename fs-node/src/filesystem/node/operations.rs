@@ -149,8 +149,7 @@ impl Task {
     /// # Errors
     /// As `unlink`.
     pub fn unlink(&self, directory: u64, name: impl AsRef<[u8]>) -> Result<(), IoError> {
-        self.filesystem()
-            .unlink(self.owner(), directory, name.as_ref())
+        self.remove_name(directory, name.as_ref(), false)
     }
 
     /// Removes an empty directory.
@@ -158,8 +157,13 @@ impl Task {
     /// # Errors
     /// As `rmdir`.
     pub fn remove_directory(&self, parent: u64, name: impl AsRef<[u8]>) -> Result<(), IoError> {
-        self.filesystem()
-            .remove_directory(self.owner(), parent, name.as_ref())
+        self.remove_name(parent, name.as_ref(), true)
+    }
+
+    fn remove_name(&self, parent: u64, name: &[u8], is_directory: bool) -> Result<(), IoError> {
+        let filesystem = self.filesystem();
+        let removed = filesystem.remove_name(self.owner(), parent, name, is_directory, &|_| ());
+        removed.map(|gone| filesystem.free_later(gone))
     }
 
     /// Renames `from` in the directory `old` to `to` in the directory `new`, which may be the same.
@@ -173,7 +177,9 @@ impl Task {
         mode: RenameMode,
     ) -> Result<(), IoError> {
         let (from, to) = ((old, from.as_ref()), (new, to.as_ref()));
-        self.filesystem().rename(self.owner(), from, to, mode)
+        let filesystem = self.filesystem();
+        let renamed = filesystem.rename(self.owner(), from, to, mode, None, &|_| ());
+        renamed.map(|moved| filesystem.free_later(moved.gone))
     }
 
     /// Returns a symbolic link's target.

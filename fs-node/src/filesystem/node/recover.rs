@@ -7,7 +7,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use dlm_admin::inspect::{self, Resource};
@@ -21,6 +21,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Cancel, NodeError};
+use crate::filesystem::locked;
 use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
@@ -103,11 +104,7 @@ impl Recovery {
     /// that replay only when the session ends. Until then the dead node's locks can block any node, including this one.
     pub(super) fn stop(&self, runtime: &Runtime) {
         self.shared.stopping.notify_one();
-        let task = self
-            .task
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let task = locked(&self.task).take();
         if let Some(task) = task {
             // A panic of the task has already been printed.
             let _ = runtime.block_on(task);

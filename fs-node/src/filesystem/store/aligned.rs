@@ -97,9 +97,6 @@ pub(crate) fn read_block(store: &dyn Store, offset: u64, bytes: usize) -> io::Re
 }
 
 /// Writes blocks, which must be sorted by number.
-///
-/// # Errors
-/// If the device fails.
 pub(crate) fn write_blocks<'a>(
     store: &dyn Store,
     block_bytes: usize,

@@ -1,7 +1,9 @@
 //! Tracks what the node's background threads are doing, to detect a thread that hangs.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::filesystem::locked;
 
 type Begun = (Instant, &'static str);
 
@@ -19,7 +21,7 @@ impl Duties {
     /// Notes the start of `what`, which completes the sentence "the node has been …".
     pub(crate) fn begin(&self, what: &'static str) -> Duty<'_> {
         let begun = (Instant::now(), what);
-        self.all().push(begun);
+        locked(&self.0).push(begun);
         Duty {
             duties: self,
             begun,
@@ -28,18 +30,14 @@ impl Duties {
 
     /// Returns the oldest job and its age.
     pub(crate) fn oldest(&self) -> Option<(&'static str, Duration)> {
-        let (since, what) = *self.all().iter().min()?;
+        let (since, what) = *locked(&self.0).iter().min()?;
         Some((what, since.elapsed()))
-    }
-
-    fn all(&self) -> MutexGuard<'_, Vec<Begun>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Duty<'_> {
     fn drop(&mut self) {
-        let mut all = self.duties.all();
+        let mut all = locked(&self.duties.0);
         if let Some(at) = all.iter().position(|&begun| begun == self.begun) {
             all.swap_remove(at);
         }

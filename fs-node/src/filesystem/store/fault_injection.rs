@@ -3,11 +3,12 @@
 mod unflushed;
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use self::unflushed::Unflushed;
 use super::{RawBuf, Store};
+use crate::filesystem::locked;
 
 /// An injected failure of the storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,19 +63,19 @@ impl FaultyStore {
     /// Injects `fault` until `length` has passed or another fault replaces it.
     pub fn fail(&self, fault: StoreFault, length: Option<Duration>) {
         let until = length.map(|length| Instant::now() + length);
-        *self.state() = State { fault, until };
+        *locked(&self.state) = State { fault, until };
         self.changed.notify_all();
     }
 
     /// Returns the active fault.
     #[must_use]
     pub fn fault(&self) -> StoreFault {
-        self.state().now()
+        locked(&self.state).now()
     }
 
     /// Applies the active fault to one operation.
     fn apply_fault(&self) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         let delayed = |now: StoreFault| match now {
             StoreFault::Delay(by) => Some(Instant::now() + by),
             _ => None,
@@ -106,11 +107,6 @@ impl FaultyStore {
                 }
             };
         }
-    }
-
-    /// Locks the state, which a panic cannot leave inconsistent.
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,10 +9,13 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, MemfdFlags, Mode, OFlags, fallocate, memfd_create};
+use fs_core::limits::PAGE_BYTES;
+use rustix::fs::{
+    AtFlags, FallocateFlags, MemfdFlags, Mode, OFlags, StatxFlags, fallocate, memfd_create, statx,
+};
 
 use super::temporary::is_path_error;
-use super::{RawBuf, Store, VolumeError};
+use super::{RawBuf, Store, VolumeError, part_of};
 
 /// The kernel's limit on buffers in one call (`IOV_MAX`).
 const PIECES_PER_CALL_MAX: usize = 1024;
@@ -151,7 +154,7 @@ impl DeviceFile {
         let mut done = 0;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
         while done < wanted {
-            let rest = after(bufs, done);
+            let rest = part_of(bufs, done..wanted);
             match self.once(offset + done as u64, &rest, call) {
                 Ok(0) => break,
                 Ok(bytes) => done += bytes,
@@ -256,54 +259,15 @@ enum Call {
     Write,
 }
 
-/// Returns the part of `bufs` after the first `done` bytes.
-fn after(bufs: &[RawBuf], mut done: usize) -> Vec<RawBuf> {
-    let mut rest = Vec::with_capacity(bufs.len());
-    for buf in bufs {
-        let skip = done.min(buf.len);
-        done -= skip;
-        if skip < buf.len {
-            rest.push(RawBuf {
-                addr: buf.addr + skip,
-                len: buf.len - skip,
-            });
-        }
-    }
-    rest
-}
-
 /// Returns the alignment that direct I/O on this file requires. If the kernel does not report it, returns the page
 /// size, which always works.
 fn alignment(file: &File) -> usize {
-    // SAFETY: all zeros are a valid statx structure.
-    let mut answer: libc::statx = unsafe { std::mem::zeroed() };
-    // SAFETY: an empty path with AT_EMPTY_PATH means the descriptor; the structure is ours.
-    let result = unsafe {
-        libc::statx(
-            file.as_raw_fd(),
-            c"".as_ptr(),
-            libc::AT_EMPTY_PATH,
-            libc::STATX_DIOALIGN,
-            &raw mut answer,
-        )
+    let Ok(answer) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) else {
+        return PAGE_BYTES;
     };
     let (memory, offset) = (answer.stx_dio_mem_align, answer.stx_dio_offset_align);
-    if result < 0 || answer.stx_mask & libc::STATX_DIOALIGN == 0 || offset == 0 {
-        return fs_core::limits::PAGE_BYTES;
+    if answer.stx_mask & StatxFlags::DIOALIGN.bits() == 0 || offset == 0 {
+        return PAGE_BYTES;
     }
-    (memory.max(offset) as usize).clamp(SECTOR_BYTES, fs_core::limits::PAGE_BYTES)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn partial_transfer_resumes_where_it_stopped() {
-        let bufs = [RawBuf { addr: 100, len: 10 }, RawBuf { addr: 300, len: 20 }];
-        assert_eq!(after(&bufs, 0), bufs);
-        assert_eq!(after(&bufs, 10), bufs[1..]);
-        assert_eq!(after(&bufs, 15), [RawBuf { addr: 305, len: 15 }]);
-        assert!(after(&bufs, 30).is_empty());
-    }
+    (memory.max(offset) as usize).clamp(SECTOR_BYTES, PAGE_BYTES)
 }

@@ -1,9 +1,11 @@
 //! Barriers that block a node's threads while the volume is frozen, which means that no node may write to it.
 //! `node/freeze.rs` closes and opens them.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
+
+use crate::filesystem::locked;
 
 /// Guards a section of code. While the barrier is closed, only the thread that closed it can enter.
 #[derive(Debug, Default)]
@@ -29,14 +31,14 @@ impl FreezeBarrier {
                 .closed_by
                 .is_some_and(|by| by != thread::current().id())
         };
-        let woken = self.changed.wait_while(self.state(), is_closed);
+        let woken = self.changed.wait_while(locked(&self.state), is_closed);
         woken.unwrap_or_else(PoisonError::into_inner).inside += 1;
         BarrierGuard(self)
     }
 
     /// Blocks further threads, and returns whether those inside have left within `patience`.
     pub(crate) fn close(&self, patience: Duration) -> bool {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.closed_by = Some(thread::current().id());
         let woken = self
             .changed
@@ -45,22 +47,18 @@ impl FreezeBarrier {
     }
 
     pub(crate) fn open(&self) {
-        self.state().closed_by = None;
+        locked(&self.state).closed_by = None;
         self.changed.notify_all();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.state().closed_by.is_some()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state).closed_by.is_some()
     }
 }
 
 impl Drop for BarrierGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = locked(&self.0.state);
         state.inside -= 1;
         if state.inside == 0 && state.closed_by.is_some() {
             self.0.changed.notify_all();

@@ -44,6 +44,7 @@ pub use temporary::is_temporary;
 pub use tenure::{is_copy, live_owner, live_owner_asking};
 
 use std::io;
+use std::ops::Range;
 
 /// A buffer for a system call. The kernel checks the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,5 +87,43 @@ pub trait Store: Send + Sync + std::fmt::Debug {
     /// Returns whether every write fails, so that no change may begin.
     fn is_read_only(&self) -> bool {
         false
+    }
+}
+
+/// Returns the bytes `range` of the concatenation of `bufs`.
+pub(crate) fn part_of(bufs: &[RawBuf], range: Range<usize>) -> Vec<RawBuf> {
+    let mut parts = Vec::new();
+    let mut at = 0;
+    for buf in bufs {
+        let from = range.start.clamp(at, at + buf.len);
+        let to = range.end.clamp(at, at + buf.len);
+        if from < to {
+            parts.push(RawBuf {
+                addr: buf.addr + (from - at),
+                len: to - from,
+            });
+        }
+        at += buf.len;
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_buffers_is_cut_at_both_ends() {
+        let bufs = [RawBuf { addr: 100, len: 10 }, RawBuf { addr: 300, len: 20 }];
+        assert_eq!(part_of(&bufs, 0..30), bufs);
+        assert_eq!(
+            part_of(&bufs, 8..12),
+            [RawBuf { addr: 108, len: 2 }, RawBuf { addr: 300, len: 2 }]
+        );
+        assert_eq!(part_of(&bufs, 10..11), [RawBuf { addr: 300, len: 1 }]);
+        assert!(part_of(&bufs, 30..40).is_empty());
+        assert_eq!(part_of(&bufs, 10..30), bufs[1..]);
+        assert_eq!(part_of(&bufs, 15..30), [RawBuf { addr: 305, len: 15 }]);
+        assert!(part_of(&bufs, 30..30).is_empty());
     }
 }

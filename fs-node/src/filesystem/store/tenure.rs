@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -22,6 +22,7 @@ use tokio::runtime::Builder;
 
 use super::silence::{self, Silence};
 use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
+use crate::filesystem::locked;
 
 /// The interval between two reads of the recorded owner's beat.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
@@ -78,7 +79,7 @@ impl Tenure {
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
         // Repeat, because a slow beat may have expired by the time it completes. A second slow one lengthens the lease.
         while self.is_due() {
-            let mut beat = self.last();
+            let mut beat = locked(&self.beat);
             if self.is_due() {
                 self.renew(device, &mut beat)?;
             }
@@ -88,11 +89,7 @@ impl Tenure {
 
     /// Writes a beat, and checks that the volume's owner is still this tenure.
     pub(crate) fn beat(&self, device: &dyn Store) -> io::Result<()> {
-        self.renew(device, &mut self.last())
-    }
-
-    fn last(&self) -> MutexGuard<'_, Beat> {
-        self.beat.lock().unwrap_or_else(PoisonError::into_inner)
+        self.renew(device, &mut locked(&self.beat))
     }
 
     fn renew(&self, device: &dyn Store, beat: &mut Beat) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
+use fs_core::gfs2::disk::AttributeClass::Security;
 use fs_core::gfs2::disk::{AttributeClass, Dinode, DinodeFlags};
 use fs_core::gfs2::{Error, inode};
 
@@ -28,12 +29,7 @@ impl Filesystem {
         self.change(owner, number, |transaction| {
             let mut dinode = inode(transaction, number)?;
             if is_capable {
-                attribute::remove(
-                    transaction,
-                    &mut dinode,
-                    AttributeClass::Security,
-                    CAPABILITY,
-                )?;
+                attribute::remove(transaction, &mut dinode, Security, CAPABILITY)?;
             }
             dinode.mode &= !bits;
             dinode.changed = transaction.now();
@@ -53,12 +49,7 @@ impl Filesystem {
             // An append-only file loses them too, although no program may remove its attributes.
             let append_only = dinode.flags & DinodeFlags::APPEND_ONLY;
             dinode.flags.remove(append_only);
-            attribute::remove(
-                transaction,
-                &mut dinode,
-                AttributeClass::Security,
-                CAPABILITY,
-            )?;
+            attribute::remove(transaction, &mut dinode, Security, CAPABILITY)?;
             dinode.flags.insert(append_only);
             transaction.put_inode(&dinode)
         })
@@ -66,7 +57,7 @@ impl Filesystem {
 
     /// Checks whether a file has capabilities. Reads no block if it has no extended attributes.
     pub(super) fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
-        match attribute::get(&*self.volume, dinode, AttributeClass::Security, CAPABILITY) {
+        match attribute::get(&*self.volume, dinode, Security, CAPABILITY) {
             Ok(_) => Ok(true),
             Err(Error::NoAttribute) => Ok(false),
             Err(error) => Err(self.broken(error)),

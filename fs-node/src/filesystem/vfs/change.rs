@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Holder};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
@@ -22,8 +22,9 @@ use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
 use super::Filesystem;
 use super::orphans::Asking;
-use super::quotas::{HeldQuota, locked};
+use super::quotas::HeldQuota;
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 use crate::filesystem::volume::now;
 
 /// The state that an operation keeps between attempts.
@@ -354,14 +355,8 @@ impl<'a> Change<'a> {
     fn new_inodes(&mut self, new: &[u64]) -> Result<Option<Vec<Holder>>, IoError> {
         let mut holders = Vec::with_capacity(new.len());
         for &number in new {
-            let request = HolderRequest {
-                name: GlockName::inode(number),
-                state: State::Ex,
-                flags: HolderFlags::TRY_1CB,
-                owner: self.owner,
-                role: Role::Operation,
-            };
-            match self.filesystem.glocks.lock(request) {
+            let (filesystem, name) = (self.filesystem, GlockName::inode(number));
+            match filesystem.lock_glock(self.owner, name, State::Ex, HolderFlags::TRY_1CB) {
                 Ok(holder) => holders.push(holder),
                 Err(GlockError::TryFailed) => {
                     self.avoided.insert(number);

@@ -4,20 +4,20 @@
 //! spread: the node that replays its journal would hit the same block.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use fs_core::gfs2::Corrupt;
 use fs_core::gfs2::disk::IndexEntry;
+
+use crate::filesystem::locked;
 
 /// In each period, a block is logged only once, and at most this many blocks are logged.
 const LOGGED_MAX: usize = 100;
 const PERIOD: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Default)]
-pub(super) struct Damage {
-    inner: Mutex<Inner>,
-}
+pub(super) struct Damage(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -28,12 +28,8 @@ struct Inner {
 }
 
 impl Damage {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn log(&self, corrupt: Corrupt) {
-        let Some(nth) = self.lock().count(corrupt.block, Instant::now()) else {
+        let Some(nth) = locked(&self.0).count(corrupt.block, Instant::now()) else {
             return;
         };
         tracing::error!(%corrupt, "the volume is damaged; unmount it everywhere and run fsck.gfs2");
@@ -45,7 +41,7 @@ impl Damage {
     /// *Closes* the resource group with index `at`: the node neither allocates nor frees in it until the node stops.
     pub(super) fn close_group(&self, at: usize, group: IndexEntry, corrupt: Corrupt) {
         self.log(corrupt);
-        let mut inner = self.lock();
+        let mut inner = locked(&self.0);
         let is_logged = inner.groups.contains_key(&at) || inner.groups.len() >= LOGGED_MAX;
         inner.groups.entry(at).or_insert(corrupt);
         drop(inner);
@@ -59,12 +55,12 @@ impl Damage {
 
     /// Returns why a group is closed, if it is.
     pub(super) fn of_group(&self, at: usize) -> Option<Corrupt> {
-        self.lock().groups.get(&at).copied()
+        locked(&self.0).groups.get(&at).copied()
     }
 
     /// Returns why the first closed group is closed, if there is one.
     pub(super) fn of_any_group(&self) -> Option<Corrupt> {
-        self.lock().groups.values().next().copied()
+        locked(&self.0).groups.values().next().copied()
     }
 }
 

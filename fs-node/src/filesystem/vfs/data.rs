@@ -131,8 +131,7 @@ impl Filesystem {
     fn write_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;
         let dinode = self.inode(number)?;
-        let there = self.volume.is_writable_in_place(&dinode, range.clone());
-        if !there.map_err(|error| self.broken(error))? {
+        if !self.is_placed(&dinode, range.clone())? {
             // A hole already reads as zeros.
             return Ok(());
         }
@@ -303,9 +302,7 @@ impl Filesystem {
             let settled = cached.settle_times();
             settled.map_err(|error| self.failed(&error))?;
         }
-        let volume = &self.volume;
-        let flushed = volume.sync(GlockName::inode(number));
-        flushed.map_err(|error| self.failed(&error))
+        self.sync_changes(number)
     }
 
     /// Commits all completed operations by flushing the journal.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::Inum;
 use fs_core::gfs2::format::{FormatError, NewGroups};
 use fs_core::gfs2::journal::{Journal, add};
@@ -20,6 +20,7 @@ use fs_core::gfs2::{Block, Blocks, JournalFiles, Progress, Transaction};
 
 use super::Filesystem;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::store::{VolumeError, write_blocks};
 use crate::filesystem::volume::now;
 
@@ -63,13 +64,8 @@ impl Filesystem {
     }
 
     fn index_request(&self, owner: Owner, state: State, flags: HolderFlags) -> HolderRequest {
-        HolderRequest {
-            name: GlockName::inode(self.volume.system().group_index),
-            state,
-            flags,
-            owner,
-            role: Role::Operation,
-        }
+        let name = GlockName::inode(self.volume.system().group_index);
+        glock_request(name, state, flags, owner)
     }
 
     /// Catches up for a caller that holds the glock of `rindex`.
@@ -105,10 +101,7 @@ impl Filesystem {
         let volume = &*self.volume;
         let known = volume.index();
         let (first, index) = (known.groups().len(), Arc::new(new.after(&known)));
-        let _group = self.glocks.lock(HolderRequest {
-            name: index.glock(first),
-            ..self.index_request(owner, State::Ex, HolderFlags::empty())
-        })?;
+        let _group = self.lock_glock(owner, index.glock(first), State::Ex, HolderFlags::empty())?;
         // The index may grow into the first new group. Only a node in doubt accepts pointers to blocks there.
         volume.doubt();
         let space = Space {

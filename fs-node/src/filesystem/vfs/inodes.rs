@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::glocks::{Holder, HolderRequest};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags};
 use fs_core::gfs2::{Blocks, Error, inode};
 
 use super::Filesystem;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::volume::now;
 
 /// An access time older than this is always updated: a day, as with the kernel's `relatime`.
@@ -43,13 +44,8 @@ impl Filesystem {
         let mut open = cached.iopen();
         let is_new = open.is_none();
         if is_new {
-            *open = Some(self.glocks.lock(HolderRequest {
-                name: iopen(number),
-                state: State::Sh,
-                flags: HolderFlags::EXACT,
-                owner: Owner(0),
-                role: Role::Operation,
-            })?);
+            *open =
+                Some(self.lock_glock(Owner(0), iopen(number), State::Sh, HolderFlags::EXACT)?);
         }
         drop(open);
         if is_new {
@@ -71,21 +67,12 @@ impl Filesystem {
         numbers.retain(|&number| self.volume.contains(number) && !self.is_system_file(number));
         numbers.sort_unstable();
         let requests = |glock: fn(u64) -> GlockName, state, flags, owner| {
-            Vec::from_iter(numbers.iter().map(|&number| HolderRequest {
-                name: glock(number),
-                state,
-                flags,
-                owner,
-                role: Role::Operation,
-            }))
+            let request = |&number: &u64| glock_request(glock(number), state, flags, owner);
+            Vec::from_iter(numbers.iter().map(request))
         };
         if opens {
-            let tries = requests(
-                iopen,
-                State::Sh,
-                HolderFlags::TRY | HolderFlags::EXACT,
-                Owner(0),
-            );
+            let flags = HolderFlags::TRY | HolderFlags::EXACT;
+            let tries = requests(iopen, State::Sh, flags, Owner(0));
             self.glocks.fetch(&tries, Duration::ZERO);
         }
         let waits = requests(GlockName::inode, state, HolderFlags::empty(), asker);
@@ -106,13 +93,8 @@ impl Filesystem {
         // A reader must not block on a frozen volume.
         let is_freezing = || self.volume.barriers().removals.is_closed();
         let is_due = is_stale && !is_freezing() && !dinode.flags.contains(DinodeFlags::NO_ATIME);
-        is_due.then_some(HolderRequest {
-            name: GlockName::inode(dinode.inum.address),
-            state: State::Ex,
-            flags: HolderFlags::TRY,
-            owner,
-            role: Role::Operation,
-        })
+        let name = GlockName::inode(dinode.inum.address);
+        is_due.then_some(glock_request(name, State::Ex, HolderFlags::TRY, owner))
     }
 
     /// Updates the access time after a read, if [`Self::try_for_access`] succeeds.

@@ -34,7 +34,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
+use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::{Corrupt, Error, Flaw};
 
@@ -51,6 +51,7 @@ pub(crate) use self::vital::{Vital, VitalThread};
 pub(crate) use self::write::{WriteKind, WritePosition};
 use crate::filesystem::cache::Cache;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::volume::Volume;
 
 /// A mounted filesystem: the volume, the page cache, and the glocks that keep both coherent.
@@ -82,13 +83,32 @@ impl Filesystem {
         state: State,
         flags: HolderFlags,
     ) -> Result<Holder, IoError> {
-        Ok(self.glocks.lock(HolderRequest {
-            name: GlockName::inode(number),
-            state,
-            flags,
-            owner,
-            role: Role::Operation,
-        })?)
+        Ok(self.lock_glock(owner, GlockName::inode(number), state, flags)?)
+    }
+
+    /// Takes an inode's glock for a page fault, or for an I/O whose buffer is mapped from that inode.
+    pub(crate) fn hold_for_fault(
+        &self,
+        owner: Owner,
+        number: u64,
+        state: State,
+        flags: HolderFlags,
+    ) -> Result<Holder, GlockError> {
+        self.glocks.lock(HolderRequest {
+            role: Role::Fault,
+            ..glock_request(GlockName::inode(number), state, flags, owner)
+        })
+    }
+
+    /// Takes a glock of any type.
+    fn lock_glock(
+        &self,
+        owner: Owner,
+        name: GlockName,
+        state: State,
+        flags: HolderFlags,
+    ) -> Result<Holder, GlockError> {
+        self.glocks.lock(glock_request(name, state, flags, owner))
     }
 
     /// Converts a filesystem error, and logs any damage. If a bitmap contradicts a block's use, the node *closes* that

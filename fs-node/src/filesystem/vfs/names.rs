@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_locks::glocks::{Holder, HolderRequest};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::Holder;
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::directory::{self, Batch, Found};
 use fs_core::gfs2::disk::{BlockState, Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
@@ -18,7 +18,7 @@ use super::{Filesystem, acl};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 
-/// gfs2's `GFS2_RENAME_LOCK`.
+/// gfs2's `GFS2_RENAME_LOCK`, which serializes all renames between directories in the cluster.
 const RENAME: GlockName = GlockName {
     kind: GlockType::Nondisk,
     number: 3,
@@ -224,30 +224,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Removes a name of a non-directory.
-    ///
-    /// # Errors
-    /// As [`namespace::unlink`].
-    pub(crate) fn unlink(&self, owner: Owner, parent: u64, name: &[u8]) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, false, &|_| ())
-            .map(|gone| self.free_later(gone))
-    }
-
-    /// Removes an empty directory.
-    ///
-    /// # Errors
-    /// As [`namespace::remove_directory`].
-    pub(crate) fn remove_directory(
-        &self,
-        owner: Owner,
-        parent: u64,
-        name: &[u8],
-    ) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, true, &|_| ())
-            .map(|gone| self.free_later(gone))
-    }
-
-    fn free_later(&self, gone: Option<Inum>) {
+    /// Queues an inode that has lost its last name, if there is one.
+    pub(crate) fn free_later(&self, gone: Option<Inum>) {
         if let Some(inum) = gone {
             self.orphaned(inum);
         }
@@ -284,17 +262,6 @@ impl Filesystem {
         Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address, &self.glocks)))
     }
 
-    /// Takes the glock that serializes all renames between directories in the cluster.
-    fn hold_renames(&self, owner: Owner) -> Result<Holder, IoError> {
-        Ok(self.glocks.lock(HolderRequest {
-            name: RENAME,
-            state: State::Ex,
-            flags: HolderFlags::empty(),
-            owner,
-            role: Role::Operation,
-        })?)
-    }
-
     /// Takes an inode's glock in EX, unless the caller already holds it.
     fn hold_other(
         &self,
@@ -308,38 +275,10 @@ impl Filesystem {
             .transpose()
     }
 
-    /// Renames `from` to `to`. Each is a directory and a name.
-    ///
-    /// # Errors
-    /// As [`namespace::rename`].
+    /// Renames `from` to `to`, each a directory and a name. If `whiteout` names a user and a group, leaves a whiteout
+    /// that they own under the old name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names'
+    /// inodes before any other node can see the change. The caller must pass [`Moved::gone`] to [`Self::orphaned`].
     pub(crate) fn rename(
-        &self,
-        owner: Owner,
-        from: (u64, &[u8]),
-        to: (u64, &[u8]),
-        mode: RenameMode,
-    ) -> Result<(), IoError> {
-        self.move_name(owner, from, to, mode)
-            .map(|gone| self.free_later(gone))
-    }
-
-    /// Works like [`Self::rename`], and returns a replaced inode as [`Self::remove_name`] does.
-    pub(crate) fn move_name(
-        &self,
-        owner: Owner,
-        from: (u64, &[u8]),
-        to: (u64, &[u8]),
-        mode: RenameMode,
-    ) -> Result<Option<Inum>, IoError> {
-        Ok(self
-            .move_name_leaving(owner, from, to, mode, None, &|_| ())?
-            .gone)
-    }
-
-    /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout that they own under
-    /// the old name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names' inodes before any
-    /// other node can see the change.
-    pub(crate) fn move_name_leaving(
         &self,
         owner: Owner,
         (old, from): (u64, &[u8]),
@@ -350,7 +289,8 @@ impl Filesystem {
     ) -> Result<Moved, IoError> {
         let _inside = self.volume.barriers().removals.enter();
         // No directory moves without this glock, so ancestry stays stable.
-        let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
+        let hold_renames = || self.lock_glock(owner, RENAME, State::Ex, HolderFlags::empty());
+        let moves = (old != new).then(hold_renames).transpose()?;
         let moved = again(|| {
             let number = |found: Option<Found>| found.map(|found| found.inum.address);
             let inode = number(self.find(owner, old, from)?);

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
-use dlm_locks::glocks::{GlockError, HolderRequest};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::GlockError;
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
 
 use super::Filesystem;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 
 impl Filesystem {
     /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
@@ -44,14 +45,9 @@ impl Filesystem {
         if [inherited, self.volume.log().local()] == [StatfsChange::default(); 2] {
             return Ok(true);
         }
-        let request = HolderRequest {
-            name: GlockName::inode(all),
-            state: State::Ex,
-            // If this node died with the glock cached, no node could read the counts until it is fenced.
-            flags: HolderFlags::NOCACHE,
-            owner,
-            role: Role::Operation,
-        };
+        // If this node died with the glock cached, no node could read the counts until it is fenced.
+        let flags = HolderFlags::NOCACHE;
+        let request = glock_request(GlockName::inode(all), State::Ex, flags, owner);
         let _all = match self.glocks.lock_within(request, patience) {
             Err(GlockError::TimedOut) => return Ok(false),
             held => held?,
@@ -65,17 +61,12 @@ impl Filesystem {
 
     /// Publishes the statfs and quota changes of journal `number`'s last user. Returns false if its glock is held.
     pub(super) fn publish_left(&self, number: usize) -> Result<bool, IoError> {
-        let journal = self.glocks.lock(HolderRequest {
-            name: GlockName {
-                kind: GlockType::Journal,
-                number: number as u64,
-            },
-            state: State::Ex,
-            flags: HolderFlags::TRY | HolderFlags::NOCACHE,
-            owner: Owner(0),
-            role: Role::Operation,
-        });
-        let _journal = match journal {
+        let journal = GlockName {
+            kind: GlockType::Journal,
+            number: number as u64,
+        };
+        let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
+        let _journal = match self.lock_glock(Owner(0), journal, State::Ex, flags) {
             Err(GlockError::TryFailed) => return Ok(false),
             held => held?,
         };

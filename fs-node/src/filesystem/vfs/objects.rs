@@ -2,6 +2,7 @@
 //! like gfs2's glock operations. If a write-back fails, the node *withdraws*: it stops using the volume.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
 use dlm_locks::glocks::{Description, Objects, User};
@@ -77,7 +78,7 @@ impl Objects for Hooks {
         });
         if let Err(error) = data.and_then(|()| self.volume.sync_for_release(name)) {
             let counter = &self.cache.counters.io_errors;
-            counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
             let why = format!("glock {name} cannot be written back: {error}");
             self.retirement.withdraw(&self.volume, &why);
         }
@@ -86,13 +87,10 @@ impl Objects for Hooks {
     fn invalidate(&self, name: GlockName, to: State) {
         if let Some(inode) = inode_of(name).and_then(|number| self.cache.cached(number)) {
             let losses = &self.cache.counters.losses;
-            losses.fetch_add(
-                inode.is_unclean().into(),
-                std::sync::atomic::Ordering::SeqCst,
-            );
+            losses.fetch_add(inode.is_unclean().into(), Ordering::SeqCst);
             inode.invalidate();
             let counter = &self.cache.counters.invalidations;
-            counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
         }
         if let Some((number, kernel)) = inode_of(name).zip(self.retirement.kernel()) {
             kernel.invalidate(number);

@@ -38,12 +38,12 @@ impl Orphans {
             .expect("the threads start once");
         let sweeper = Sweeper::new(filesystem.glocks.task("orphans"));
         let free = move |work| {
-            let _vital = Vital::new(freeing.clone());
+            let _vital = Vital(freeing.clone());
             sweeper.run(&freeing, &work, &backlog);
         };
         orphans.free.start("orphans", free)?;
         let evict = move |wanted| {
-            let _vital = Vital::new(evicting.clone());
+            let _vital = Vital(evicting.clone());
             evict_wanted(&wanted, &evicting);
         };
         orphans.wanted.start("wanted", evict)

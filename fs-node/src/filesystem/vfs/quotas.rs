@@ -12,8 +12,8 @@ mod state;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use dlm_locks::glocks::{Holder, HolderRequest};
-use dlm_locks::{HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::Holder;
+use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::QuotaRecord;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
@@ -21,9 +21,10 @@ use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use super::Filesystem;
 use super::change::Change;
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 
 pub use state::QuotaMode;
-pub(crate) use state::{HeldQuota, Quotas, locked};
+pub(crate) use state::{HeldQuota, Quotas};
 
 /// The maximum number of quotas that are published together. They must fit into one transaction.
 const TOGETHER_MAX: usize = 32;
@@ -49,13 +50,7 @@ impl Filesystem {
     }
 
     fn lock_quota(&self, owner: Owner, id: QuotaId, state: State) -> Result<Holder, IoError> {
-        Ok(self.glocks.lock(HolderRequest {
-            name: id.glock(),
-            state,
-            flags: HolderFlags::empty(),
-            owner,
-            role: Role::Operation,
-        })?)
+        Ok(self.lock_glock(owner, id.glock(), state, HolderFlags::empty())?)
     }
 
     fn read_quota(&self, owner: Owner, id: QuotaId) -> Result<QuotaRecord, IoError> {

@@ -1,27 +1,20 @@
 //! Guards for a filesystem node's essential background threads. If such a thread panics, the node *withdraws*: it stops
 //! using the volume and abandons its session, so that the other nodes can recover.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 
 use super::Filesystem;
+use crate::filesystem::locked;
 
 /// A guard that withdraws the node if its thread panics. Otherwise the node would keep running without doing work that
 /// other nodes depend on.
-pub(crate) struct Vital {
-    filesystem: Weak<Filesystem>,
-}
-
-impl Vital {
-    pub(crate) const fn new(filesystem: Weak<Filesystem>) -> Self {
-        Self { filesystem }
-    }
-}
+pub(crate) struct Vital(pub(crate) Weak<Filesystem>);
 
 impl Drop for Vital {
     fn drop(&mut self) {
         if std::thread::panicking()
-            && let Some(filesystem) = self.filesystem.upgrade()
+            && let Some(filesystem) = self.0.upgrade()
         {
             let thread = std::thread::current();
             let why = format!("its thread {} has panicked", thread.name().unwrap_or("?"));
@@ -46,7 +39,7 @@ impl<Sender> VitalThread<Sender> {
         let filesystem = Arc::clone(filesystem);
         let thread = std::thread::Builder::new().name(name.into());
         let thread = thread.spawn(move || {
-            let _vital = Vital::new(Arc::downgrade(&filesystem));
+            let _vital = Vital(Arc::downgrade(&filesystem));
             run(&filesystem);
         })?;
         Ok(Self {
@@ -56,21 +49,17 @@ impl<Sender> VitalThread<Sender> {
 
     /// Calls `send` with the sender, unless the thread was stopped.
     pub(crate) fn with_sender(&self, send: impl FnOnce(&Sender)) {
-        if let Some((sender, _)) = &*self.running() {
+        if let Some((sender, _)) = &*locked(&self.running) {
             send(sender);
         }
     }
 
     /// Drops the sender and joins the thread.
     pub(crate) fn stop(&self) {
-        let running = self.running().take();
+        let running = locked(&self.running).take();
         if let Some((sender, thread)) = running {
             drop(sender);
             let _ = thread.join();
         }
-    }
-
-    fn running(&self) -> MutexGuard<'_, Option<(Sender, JoinHandle<()>)>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

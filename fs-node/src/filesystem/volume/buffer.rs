@@ -1,8 +1,9 @@
 //! A pool of aligned buffers for direct I/O. Faulting in a new buffer's pages would take longer than the transfer.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use crate::filesystem::locked;
 use crate::filesystem::store::AlignedBuf;
 
 /// The size of a reused buffer, and of the kernel's largest request to a FUSE mount.
@@ -19,14 +20,16 @@ pub(crate) struct Buffer(Option<AlignedBuf>);
 
 impl Buffer {
     pub(crate) fn at_least(bytes: usize) -> Self {
-        let spare = (bytes <= BUFFER_BYTES).then(|| spare().pop()).flatten();
+        let spare = (bytes <= BUFFER_BYTES)
+            .then(|| locked(&SPARE).pop())
+            .flatten();
         Self(spare.or_else(|| Some(AlignedBuf::new(bytes.max(BUFFER_BYTES)))))
     }
 }
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let mut spare = spare();
+        let mut spare = locked(&SPARE);
         if self.len() == BUFFER_BYTES && spare.len() < SPARE_MAX {
             spare.extend(self.0.take());
         }
@@ -45,8 +48,4 @@ impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
         self.0.as_deref_mut().unwrap_or_default()
     }
-}
-
-fn spare() -> MutexGuard<'static, Vec<AlignedBuf>> {
-    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -11,7 +11,7 @@ use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Blocks, Changes, Error, Transaction, file, inode};
 
 use super::Volume;
-use crate::filesystem::store::{RawBuf, Store};
+use crate::filesystem::store::{RawBuf, Store, part_of};
 
 /// A byte range of a file that is contiguous on the device, or is a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,15 +164,10 @@ impl Volume {
             None => Ok(bufs.iter().map(|buf| buf.len).sum()),
         })
     }
-}
 
-impl Volume {
     /// Writes back pages of a file with journaled data: only bytes that have blocks, up to the end of the file. The
     /// caller holds no glock, and another operation may be about to change the inode. Each piece is written entirely
     /// before or after that operation, to the blocks that the file has at that moment.
-    ///
-    /// # Errors
-    /// The device's error.
     pub(crate) fn write_back_journaled(
         &self,
         number: u64,
@@ -280,7 +275,7 @@ fn transfer(
     let mut done = 0;
     for segment in segments {
         let from = (segment.bytes.start - offset) as usize;
-        let part = part(bufs, from..from + length(segment) as usize);
+        let part = part_of(bufs, from..from + length(segment) as usize);
         match once(segment.at, &part) {
             Ok(bytes) => {
                 done += bytes;
@@ -293,39 +288,4 @@ fn transfer(
         }
     }
     Ok(done)
-}
-
-/// Returns the bytes `range` of the concatenation of `bufs`.
-fn part(bufs: &[RawBuf], range: Range<usize>) -> Vec<RawBuf> {
-    let mut parts = Vec::new();
-    let mut at = 0;
-    for buf in bufs {
-        let from = range.start.clamp(at, at + buf.len);
-        let to = range.end.clamp(at, at + buf.len);
-        if from < to {
-            parts.push(RawBuf {
-                addr: buf.addr + (from - at),
-                len: to - from,
-            });
-        }
-        at += buf.len;
-    }
-    parts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_of_buffers_is_cut_at_both_ends() {
-        let bufs = [RawBuf { addr: 100, len: 10 }, RawBuf { addr: 300, len: 20 }];
-        assert_eq!(part(&bufs, 0..30), bufs);
-        assert_eq!(
-            part(&bufs, 8..12),
-            [RawBuf { addr: 108, len: 2 }, RawBuf { addr: 300, len: 2 }]
-        );
-        assert_eq!(part(&bufs, 10..11), [RawBuf { addr: 300, len: 1 }]);
-        assert!(part(&bufs, 30..40).is_empty());
-    }
 }

@@ -581,14 +581,10 @@ impl<'a> Pass<'a> {
         ahead: usize,
     ) -> Result<(), IoError> {
         let filesystem = self.task.filesystem;
-        let _holder = filesystem.glocks.lock(HolderRequest {
-            name: GlockName::inode(inode.number()),
-            state: access.state(),
-            flags: HolderFlags::FAULT,
-            owner: self.task.owner,
-            role: Role::Fault,
-        })?;
-        let pages = filesystem.reach_page(self.task.owner, inode, index, access)?;
+        let (owner, number) = (self.task.owner, inode.number());
+        let _holder =
+            filesystem.hold_for_fault(owner, number, access.state(), HolderFlags::FAULT)?;
+        let pages = filesystem.reach_page(owner, inode, index, access)?;
         Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
     }
 }

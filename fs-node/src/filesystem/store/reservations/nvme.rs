@@ -230,31 +230,14 @@ mod tests {
     #[test]
     fn register_adds_removes_or_replaces_a_key_and_asks_for_persistence() {
         // CPTPL is bits 31 and 30, and RREGA bits 2 to 0. IEKEY, bit 3, would skip the check of the old key.
-        let register = |own, new| Call::Register { own, new };
-        assert_sends(
-            register(Key::NONE, OWN),
-            0x0d,
-            0xc000_0000,
-            &[[0; 8], OWN_BYTES],
-        );
-        assert_sends(
-            register(OWN, Key::NONE),
-            0x0d,
-            0xc000_0001,
-            &[OWN_BYTES, [0; 8]],
-        );
-        assert_sends(
-            register(OTHER, OWN),
-            0x0d,
-            0xc000_0002,
-            &[OTHER_BYTES, OWN_BYTES],
-        );
-        assert_sends(
-            register(OWN, OWN),
-            0x0d,
-            0xc000_0002,
-            &[OWN_BYTES, OWN_BYTES],
-        );
+        for (own, new, word_10, keys) in [
+            (Key::NONE, OWN, 0xc000_0000, [[0; 8], OWN_BYTES]),
+            (OWN, Key::NONE, 0xc000_0001, [OWN_BYTES, [0; 8]]),
+            (OTHER, OWN, 0xc000_0002, [OTHER_BYTES, OWN_BYTES]),
+            (OWN, OWN, 0xc000_0002, [OWN_BYTES, OWN_BYTES]),
+        ] {
+            assert_sends(Call::Register { own, new }, 0x0d, word_10, &keys);
+        }
     }
 
     #[test]

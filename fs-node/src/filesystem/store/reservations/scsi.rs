@@ -318,18 +318,10 @@ mod tests {
     fn a_read_asks_for_the_keys_and_then_for_the_reservation() {
         let disk = reporting(empty(), empty());
         assert_eq!(read(&disk).unwrap(), State::default());
-        let expected: [Command; 2] = [
-            (
-                [0x5e, 0x00, 0, 0, 0, 0, 0, 0x40, 0x00, 0],
-                vec![0; 0x4000],
-                true,
-            ),
-            (
-                [0x5e, 0x01, 0, 0, 0, 0, 0, 0x40, 0x00, 0],
-                vec![0; 0x4000],
-                true,
-            ),
-        ];
+        let expected: [Command; 2] = [0x00, 0x01].map(|action| {
+            let block = [0x5e, action, 0, 0, 0, 0, 0, 0x40, 0x00, 0];
+            (block, vec![0; 0x4000], true)
+        });
         assert_eq!(disk.commands.into_inner(), expected);
     }
 

@@ -1,8 +1,8 @@
 //! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks. The operation's *goal* is
 //! the block that it wants to allocate near.
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{HolderFlags, Role, State};
+use dlm_locks::glocks::{GlockError, Holder};
+use dlm_locks::{HolderFlags, State};
 use fs_core::gfs2::disk::{Group, GroupFlags, GroupValue, LogFlags};
 use fs_core::gfs2::{Blocks, Error};
 
@@ -23,13 +23,9 @@ impl Change<'_> {
     }
 
     pub(super) fn lock(&self, group: usize, flags: HolderFlags) -> Result<Holder, GlockError> {
-        self.filesystem.glocks.lock(HolderRequest {
-            name: self.filesystem.volume.index().glock(group),
-            state: State::Ex,
-            flags,
-            owner: self.owner,
-            role: Role::Operation,
-        })
+        let filesystem = self.filesystem;
+        let name = filesystem.volume.index().glock(group);
+        filesystem.lock_glock(self.owner, name, State::Ex, flags)
     }
 
     /// Locks another group with free blocks. Tries the goal's group, then the others from this node's *home* group on.

@@ -6,12 +6,12 @@
 use std::mem::take;
 use std::time::Duration;
 
-use dlm_locks::glocks::HolderRequest;
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::{Error, Transaction};
 
 use super::Change;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::vfs::inodes::iopen;
 
@@ -77,18 +77,10 @@ impl Change<'_> {
         let Ok(found) = self.attempt(&|transaction| transaction.allocate(self.goal, BATCH)) else {
             return;
         };
-        self.filesystem
-            .groups
-            .spares()
-            .blocks
-            .extend(found.value.clone());
-        let request = |name, state| HolderRequest {
-            name,
-            state,
-            flags: HolderFlags::TRY_1CB | HolderFlags::EXACT,
-            owner: Owner(0),
-            role: Role::Operation,
-        };
+        let groups = &self.filesystem.groups;
+        groups.spares().blocks.extend(found.value.clone());
+        let flags = HolderFlags::TRY_1CB | HolderFlags::EXACT;
+        let request = |name, state| glock_request(name, state, flags, Owner(0));
         let both = |number| {
             [
                 request(GlockName::inode(number), State::Ex),

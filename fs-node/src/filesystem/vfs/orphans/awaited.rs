@@ -5,12 +5,14 @@
 //! gives up only after it has had that glock in EX and has searched once more.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State as GlockState};
+use dlm_locks::glocks::{GlockError, Glocks, Holder};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State as GlockState};
+
+use crate::filesystem::{glock_request, locked};
 
 /// How long an allocation waits after the last unlink or freed block. An inode that takes longer is probably open.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -44,7 +46,7 @@ impl Asking {
             Self::Over => return Ok(false),
         };
         let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
-        *self = match glocks.lock(request(GlockState::Ex, flags, owner)) {
+        *self = match glocks.lock(glock_request(FREEING, GlockState::Ex, flags, owner)) {
             Err(GlockError::TryFailed) if since.elapsed() < ASKING_MAX => {
                 sleep(since.elapsed().min(ASKING_PAUSE_MAX));
                 Self::Since(since)
@@ -53,16 +55,6 @@ impl Asking {
             Err(error) => return Err(error),
         };
         Ok(true)
-    }
-}
-
-const fn request(state: GlockState, flags: HolderFlags, owner: Owner) -> HolderRequest {
-    HolderRequest {
-        name: FREEING,
-        state,
-        flags,
-        owner,
-        role: Role::Operation,
     }
 }
 
@@ -88,21 +80,18 @@ struct State {
 }
 
 impl Awaited {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes an unlinked inode, and tells other nodes that space is coming. The caller holds no glock.
     pub(crate) fn add(&self, number: u64, glocks: &Glocks) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         state.inodes.insert(number);
         state.last = Some(Instant::now());
         if state.announcement.is_some() {
             return;
         }
         drop(state);
-        let holder = glocks.lock(request(GlockState::Sh, HolderFlags::empty(), Owner(0)));
-        let mut state = self.lock();
+        let request = glock_request(FREEING, GlockState::Sh, HolderFlags::empty(), Owner(0));
+        let holder = glocks.lock(request);
+        let mut state = locked(&self.state);
         if !state.is_closed && !state.inodes.is_empty() {
             // The unlink has happened, so a failure only leaves other nodes uninformed.
             state.announcement = state.announcement.take().or_else(|| holder.ok());
@@ -110,7 +99,7 @@ impl Awaited {
     }
 
     pub(super) fn remove(&self, number: u64) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         state.inodes.remove(&number);
         if state.inodes.is_empty() {
             state.announcement = None;
@@ -120,7 +109,7 @@ impl Awaited {
 
     /// Stops other nodes from waiting for inodes that are probably open.
     pub(crate) fn retract_if_stuck(&self) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         if !state.is_busy && state.last.is_some_and(|last| last.elapsed() > PATIENCE) {
             state.announcement = None;
         }
@@ -128,14 +117,14 @@ impl Awaited {
 
     /// Releases the glock permanently.
     pub(super) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         state.is_closed = true;
         state.announcement = None;
     }
 
     /// Runs a part of the freeing that waits only for the device, and keeps allocations waiting meanwhile.
     pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.lock().is_busy = true;
+        locked(&self.state).is_busy = true;
         let result = work();
         self.step();
         result
@@ -143,7 +132,7 @@ impl Awaited {
 
     /// Records progress.
     pub(super) fn step(&self) {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         state.is_busy = false;
         state.steps += 1;
         state.last = Some(Instant::now());
@@ -152,13 +141,13 @@ impl Awaited {
 
     /// Waits for the next step, if any is expected, and returns whether there was one.
     pub(crate) fn wait_for_next(&self) -> bool {
-        let mut seen = self.lock().steps;
+        let mut seen = locked(&self.state).steps;
         self.wait(&mut seen)
     }
 
     /// Waits for a step after the one `seen`, if any is expected, and returns whether there was one.
     pub(crate) fn wait(&self, seen: &mut u64) -> bool {
-        let state = self.lock();
+        let state = locked(&self.state);
         let left = state
             .last
             .map(|last| PATIENCE.saturating_sub(last.elapsed()));

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Holder};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{BlockState, InodeValue};
 use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{
@@ -13,6 +13,7 @@ use fs_core::gfs2::{
 };
 
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::vfs::inodes::iopen;
 
@@ -41,14 +42,8 @@ impl Filesystem {
         if !self.close_idle(number) {
             return Ok(Attempt::UsedHere);
         }
-        let alone = self.glocks.lock(HolderRequest {
-            name: iopen(number),
-            state: State::Ex,
-            flags: HolderFlags::TRY_1CB | HolderFlags::NOCACHE,
-            owner,
-            role: Role::Operation,
-        });
-        let attempt = match alone {
+        let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
+        let attempt = match self.lock_glock(owner, iopen(number), State::Ex, flags) {
             Ok(_alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
@@ -70,13 +65,8 @@ impl Filesystem {
                 && self.settle(owner, number).is_ok()
                 && self.close_idle(number)
         });
-        let request = |&number: &u64| HolderRequest {
-            name: iopen(number),
-            state: State::Ex,
-            flags: HolderFlags::TRY_1CB,
-            owner,
-            role: Role::Operation,
-        };
+        let request =
+            |&number: &u64| glock_request(iopen(number), State::Ex, HolderFlags::TRY_1CB, owner);
         let requests = Vec::from_iter(numbers.iter().map(request));
         let mut granted = self.glocks.fetch(&requests, Duration::MAX).into_iter();
         numbers.retain(|_| granted.next() == Some(false));
@@ -184,13 +174,8 @@ impl Filesystem {
 
     /// Locks a group for reading its bitmap. Fails if it is damaged.
     pub(crate) fn hold_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
-        let holder = self.glocks.lock(HolderRequest {
-            name: self.volume.index().glock(at),
-            state: State::Sh,
-            flags: HolderFlags::empty(),
-            owner,
-            role: Role::Operation,
-        })?;
+        let name = self.volume.index().glock(at);
+        let holder = self.lock_glock(owner, name, State::Sh, HolderFlags::empty())?;
         self.check_group(at).map(|()| holder)
     }
 

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::QuotaRecord;
 use fs_core::gfs2::quota::{Pending, QuotaId};
 
+use crate::filesystem::locked;
 use crate::filesystem::volume::Volume;
 
 /// The quota mode, like gfs2's mount option `quota`.
@@ -130,8 +131,4 @@ impl Quotas {
 
 fn limit(record: &QuotaRecord) -> i64 {
     i64::try_from(record.limit).unwrap_or(i64::MAX)
-}
-
-pub(crate) fn locked(pending: &Mutex<Pending>) -> MutexGuard<'_, Pending> {
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
