@@ -4,17 +4,15 @@
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
 use dlm_core::{LockspaceId, LockspaceOptions, Mode, SessionId};
 use glockwork_proto::cluster::Answer;
-use glockwork_proto::peer::{PeerFrame, PeerHello};
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
-use glockwork_proto::wire::peer_client::PeerClient;
-use glockwork_proto::{VersionRange, convert, render, wire};
+use glockwork_proto::{VersionRange, convert, wire};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::raw::{
-    Raw, SessionCalls, VERSIONS, channel, connect, fails_with, join_request, nonce, of_table,
-    plain, serve,
+    Raw, SessionCalls, VERSIONS, channel, fails_with, greet, introduction, join_request, nonce,
+    of_table, peer_hello, plain, serve,
 };
 
 #[tokio::test]
@@ -190,31 +188,21 @@ async fn a_join_negotiates_the_newest_common_version() {
 /// Sends the hello of another server of the same cluster, which supports `versions`.
 async fn greeted_with(channel: &Channel, versions: VersionRange) -> Result<u32, Status> {
     let mut founding = FoundingClient::new(channel.clone());
-    let ours = wire::Introduction {
-        server: 2,
-        identity: render::identity(5),
-        ..wire::Introduction::default()
+    let theirs = founding.introduce(introduction()).await.unwrap();
+    let hello = wire::PeerHello {
+        cluster: theirs.into_inner().cluster.expect("a cluster id"),
+        version_min: versions.min,
+        version_max: versions.max,
+        ..peer_hello(0)
     };
-    let theirs = founding.introduce(ours).await.unwrap().into_inner();
-    let cluster = theirs.cluster.expect("a cluster id");
-    let mut peer = PeerClient::new(channel.clone());
-    let hello = PeerHello {
-        cluster: u128::from_be_bytes(cluster[..].try_into().unwrap()),
-        server: dlm_core::ServerId(2),
-        identity: 5,
-        versions,
-        endpoint: dlm_core::cluster::Endpoint::new("127.0.0.1:2").unwrap(),
-    };
-    let first = render::peer_frame(PeerFrame::from(hello));
-    let mut replies = peer.stream(tokio_stream::iter([first])).await?.into_inner();
-    let welcome = replies.message().await?.expect("a welcome");
+    let welcome = greet(channel, Some(hello)).await?;
     Ok(convert::peer_welcome(&welcome).unwrap().version)
 }
 
 #[tokio::test]
 async fn servers_of_a_rolling_upgrade_understand_each_other() {
     let server = serve().await;
-    let channel = connect(server.addr()).await;
+    let channel = channel(&server).await;
     let ours = VersionRange::OURS;
     let newer = VersionRange { min: 1, max: 9 };
     for both in [ours, newer] {
@@ -231,30 +219,16 @@ async fn servers_of_a_rolling_upgrade_understand_each_other() {
 #[tokio::test]
 async fn a_server_of_another_cluster_is_refused() {
     let server = serve().await;
-    let mut peer = PeerClient::new(channel(&server).await);
-    let hello = wire::PeerHello {
-        cluster: render::identity(77),
-        server: 2,
-        identity: render::identity(5),
-        version_min: 1,
-        version_max: 1,
-        endpoint: "127.0.0.1:2".into(),
-    };
-    let greet = |hello| {
-        let first = wire::PeerFrame {
-            hello,
-            ..wire::PeerFrame::default()
-        };
-        tokio_stream::iter([first])
-    };
-    let reply = peer.stream(greet(Some(hello.clone()))).await;
+    let channel = channel(&server).await;
+    let hello = peer_hello(77);
+    let reply = greet(&channel, Some(hello.clone())).await;
     fails_with(reply, Code::FailedPrecondition, "correct the address");
-    let reply = peer.stream(greet(None)).await;
+    let reply = greet(&channel, None).await;
     fails_with(reply, Code::InvalidArgument, "no hello");
-    let nobody = wire::PeerHello { server: 0, ..hello };
-    let reply = peer.stream(greet(Some(nobody))).await;
+    let without_id = wire::PeerHello { server: 0, ..hello };
+    let reply = greet(&channel, Some(without_id)).await;
     assert_eq!(reply.unwrap_err().code(), Code::InvalidArgument);
     // The server still serves its clients.
-    let mut other = SessionCalls::new(&channel(&server).await, SessionId(1), nonce());
+    let mut other = SessionCalls::new(&channel, SessionId(1), nonce());
     other.keep_alive().await;
 }

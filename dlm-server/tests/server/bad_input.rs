@@ -1,13 +1,17 @@
 //! Tests of invalid frames from a client to a lock server. A stream that breaks a rule ends with a one-line error or a
 //! refusal. Its session keeps all its locks, and other sessions are unaffected.
 //!
+//! A stream's first frame is the *hello*. It has the session's id, its secret (the *nonce*), and a *generation*, which
+//! must grow with each new stream of the session.
+//!
 //! Resources are hashed into 256 slots. A slot's epoch grows when it gets a new master, which recovers the slot from
 //! claims: the sessions' reports of their locks. `Raw` is a test client that speaks the wire protocol directly.
 
 use dlm_core::link::{Event, OperationKind, StreamRefusal, ToServer};
 use dlm_core::recovery::{Claim, Stands};
 use dlm_core::{
-    Epoch, LockId, LockspaceId, Mode, Owner, Refusal, RequestFlags, SlotId, Status, Token,
+    Epoch, LockId, LockspaceId, Mode, Owner, Refusal, RequestFlags, SessionId, SlotId, Status,
+    Token,
 };
 use dlm_server::ServeError;
 use dlm_server::embedded::Server;
@@ -17,7 +21,10 @@ use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
-use crate::raw::{Ended, Raw, Received, channel, fails_with, first_frame, frame, resource, serve};
+use crate::raw::{
+    Ended, Link, Raw, Received, VERSIONS, channel, fails_with, first_frame, frame, hello, nonce,
+    resource, serve,
+};
 
 type Item = wire::to_server_item::Kind;
 
@@ -87,19 +94,16 @@ async fn an_oversized_frame_ends_the_stream() {
         };
         let request = wire::slot_operation::Kind::Request(request);
         items(bad, [operation(Some(request))])
-    });
-    ended
-        .await
-        .fails_with(Code::ResourceExhausted, "4194304 bytes");
+    })
+    .await;
+    ended.fails_with(Code::ResourceExhausted, "4194304 bytes");
 }
 
 #[tokio::test]
 async fn a_frame_with_too_many_items_ends_the_stream() {
     let many = OPERATIONS_PER_FRAME_MAX + 1;
-    let ended = ends_stream(|bad| items(bad, vec![operation(cancel()); many]));
-    ended
-        .await
-        .fails_with(Code::ResourceExhausted, "2049 operations");
+    let ended = ends_stream(|bad| items(bad, vec![operation(cancel()); many])).await;
+    ended.fails_with(Code::ResourceExhausted, "2049 operations");
 
     // Each claim counts as two.
     let ended = ends_stream(|bad| {
@@ -109,10 +113,9 @@ async fn a_frame_with_too_many_items_ends_the_stream() {
             ..wire::SlotClaims::default()
         };
         items(bad, [Some(Item::Claims(claims))])
-    });
-    ended
-        .await
-        .fails_with(Code::ResourceExhausted, "2050 operations");
+    })
+    .await;
+    ended.fails_with(Code::ResourceExhausted, "2050 operations");
 }
 
 #[tokio::test]
@@ -130,10 +133,9 @@ async fn an_oversized_report_ends_the_stream() {
             }),
             ..wire::ToServerFrame::default()
         }
-    });
-    ended
-        .await
-        .fails_with(Code::ResourceExhausted, "32769 entries");
+    })
+    .await;
+    ended.fails_with(Code::ResourceExhausted, "32769 entries");
 }
 
 #[tokio::test]
@@ -343,4 +345,69 @@ async fn starting_on_a_port_in_use_fails() {
     let error = Server::start(server.addr()).await.unwrap_err();
     assert!(matches!(error, ServeError::AddressInUse { addr } if addr == server.addr()));
     assert!(error.to_string().contains("--listen"), "{error}");
+}
+
+/// Opens a stream with the given first frame, and returns how it ended. Asserts that a live session is unaffected.
+async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
+    let server = serve().await;
+    let mut other = Raw::join(&server, "other").await;
+    other.hold(1, "r", Mode::Ex).await;
+    let ended = Link::open(&channel(&server).await, made(&other))
+        .await
+        .ended()
+        .await;
+    // The old stream still works.
+    other.release(1).await;
+    ended
+}
+
+#[tokio::test]
+async fn the_first_frame_must_be_a_valid_hello_alone() {
+    let empty = begins_with(|_| wire::ToServerFrame::default());
+    empty.await.fails_with(Code::InvalidArgument, "no hello");
+    let early = begins_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
+    early.await.fails_with(Code::InvalidArgument, "no hello");
+    let with_more = begins_with(|of| wire::ToServerFrame {
+        acknowledge: Some(0),
+        ..first_frame(of.next_hello())
+    })
+    .await;
+    with_more.fails_with(Code::InvalidArgument, "hello alone");
+    let short = begins_with(|of| {
+        let mut first = first_frame(of.next_hello());
+        first.hello.as_mut().unwrap().nonce = vec![1; 15].into();
+        first
+    });
+    short.await.fails_with(Code::InvalidArgument, "15 bytes");
+}
+
+#[tokio::test]
+async fn a_hello_with_an_unknown_session_or_wrong_nonce_is_refused() {
+    let unknown = begins_with(|_| first_frame(hello(SessionId(999), nonce())));
+    assert_eq!(unknown.await.refusal(), StreamRefusal::SessionUnknown);
+    // A correct session id with the wrong nonce gets the same refusal.
+    let foreign = begins_with(|of| first_frame(hello(of.session, nonce())));
+    assert_eq!(foreign.await.refusal(), StreamRefusal::SessionUnknown);
+}
+
+#[tokio::test]
+async fn a_hello_with_an_unsupported_version_or_old_generation_is_refused() {
+    let speaking = |min, max| {
+        begins_with(move |of| {
+            let mut hello = of.next_hello();
+            (hello.versions.min, hello.versions.max) = (min, max);
+            first_frame(hello)
+        })
+    };
+    let newer = VERSIONS.max + 1;
+    for (min, max) in [(newer, newer + 8), (2, 1), (0, 0)] {
+        let ended = speaking(min, max).await;
+        assert_eq!(ended.refusal(), StreamRefusal::Version, "{min} to {max}");
+    }
+    let same = begins_with(|of| {
+        let mut hello = of.next_hello();
+        hello.generation = of.generation;
+        first_frame(hello)
+    });
+    assert_eq!(same.await.refusal(), StreamRefusal::OlderGeneration);
 }

@@ -1,26 +1,31 @@
-//! Tests of founding, restarting and extending a cluster of lock servers. The servers run in one process, with real
-//! sockets and Raft logs in files. They share the resources, which are hashed into 256 slots.
+//! Tests of a cluster of lock servers: founding, restarting and extending it, and the cost of a lock in it. The servers
+//! run in one process, with real sockets and Raft logs in files. They share the resources, which are hashed into 256
+//! *slots*. A slot's *master* is the server that keeps its locks. `Raw` is a test client with one session.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::convert::identity;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use dlm_core::ServerId;
 use dlm_core::cluster::Timing;
+use dlm_core::{Mode, ServerId};
 use dlm_server::error::ServeError;
 use dlm_server::founding::FoundingError;
 use dlm_server::runtime::{Cluster, Server};
 use dlm_server::settings::Settings;
 use glockwork_proto::wire;
 use glockwork_proto::wire::cluster_client::ClusterClient;
+use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::raw::connect;
+use crate::raw::{ANY_PORT, PATIENCE, Raw, connect, join_request};
 
 /// Far longer than any step takes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Lengthens the timeouts, so that a busy machine causes no election and no lost lease.
-pub(crate) fn patient(settings: Settings) -> Settings {
+fn patient(settings: Settings) -> Settings {
     let timing = Timing {
         election_us_min: 2_000_000,
         election_us_max: 3_000_000,
@@ -34,11 +39,19 @@ pub(crate) fn patient(settings: Settings) -> Settings {
     Settings { timing, ..settings }
 }
 
-pub(crate) async fn client(cluster: &Cluster, server: u64) -> ClusterClient<Channel> {
+/// Starts three servers with the settings that `change` returns, and waits until they are ready.
+pub(crate) async fn start(change: impl Fn(Settings) -> Settings) -> (TempDir, Cluster) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start_with(3, dir.path(), change).await.unwrap();
+    timeout(PATIENCE, cluster.ready()).await.expect("ready");
+    (dir, cluster)
+}
+
+async fn client(cluster: &Cluster, server: u64) -> ClusterClient<Channel> {
     ClusterClient::new(connect(cluster.addr(ServerId(server))).await)
 }
 
-pub(crate) async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply {
+async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply {
     let request = wire::ClusterStatusRequest::default();
     client.status(request).await.expect("a status").into_inner()
 }
@@ -60,7 +73,7 @@ async fn until(
     timeout(WAIT_MAX, asked).await.expect("the expected status")
 }
 
-pub(crate) fn master_of(slot: &wire::SlotState) -> u64 {
+fn master_of(slot: &wire::SlotState) -> u64 {
     slot.master.as_ref().map_or(0, |master| master.server)
 }
 
@@ -72,35 +85,27 @@ fn served_by(status: &wire::ClusterStatusReply, servers: &[u64]) -> bool {
     slots.len() == 256 && slots.iter().all(is_served) && servers.iter().all(serves)
 }
 
-async fn join(client: &mut ClusterClient<Channel>, nonce: u8) -> wire::JoinReply {
-    let request = wire::JoinRequest {
-        nonce: vec![nonce; 16].into(),
-        name: "test".into(),
-        version_min: 1,
-        version_max: 1,
-        attests: None,
-        lease_us: 0,
-    };
+/// Joins, always with the same nonce (the session's secret).
+async fn join(client: &mut ClusterClient<Channel>) -> wire::JoinReply {
+    let request = join_request(7, "test");
     client.join(request).await.expect("an answer").into_inner()
 }
 
 #[tokio::test]
 async fn three_servers_found_a_cluster_and_agree_on_a_session() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::start(3, dir.path()).await.expect("started");
-    timeout(WAIT_MAX, cluster.ready()).await.expect("ready");
+    let (_dir, cluster) = start(identity).await;
     let mut first = client(&cluster, 1).await;
     until(&mut first, |status| served_by(status, &[1, 2, 3])).await;
 
     // A follower answers with the leader's address.
     let leader = status(&mut first).await.leader;
     let other = leader % 3 + 1;
-    let reply = join(&mut client(&cluster, other).await, 7).await;
+    let reply = join(&mut client(&cluster, other).await).await;
     let at = reply.head.expect("a head").leader.expect("the leader");
     assert_eq!(at, cluster.addr(ServerId(leader)).to_string());
-    let joined = join(&mut client(&cluster, leader).await, 7).await;
+    let joined = join(&mut client(&cluster, leader).await).await;
     assert_eq!(joined.head.unwrap_or_default(), wire::ReplyHead::default());
-    let again = join(&mut client(&cluster, leader).await, 7).await;
+    let again = join(&mut client(&cluster, leader).await).await;
     assert_eq!(again.session, joined.session, "joining is idempotent");
     for server in 1..=3 {
         let mut client = client(&cluster, server).await;
@@ -118,9 +123,7 @@ async fn three_servers_found_a_cluster_and_agree_on_a_session() {
 
 #[tokio::test]
 async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut cluster = Cluster::start(3, dir.path()).await.expect("started");
-    timeout(WAIT_MAX, cluster.ready()).await.expect("ready");
+    let (dir, mut cluster) = start(identity).await;
     for server in 1..=3 {
         cluster.stop_server(ServerId(server)).await;
     }
@@ -153,10 +156,7 @@ async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
 
 #[tokio::test]
 async fn a_fourth_server_is_added_and_takes_its_share() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::start_with(3, dir.path(), patient).await;
-    let cluster = cluster.expect("started");
-    timeout(WAIT_MAX, cluster.ready()).await.expect("ready");
+    let (dir, cluster) = start(patient).await;
     let settings = cluster.settings(ServerId(1));
     let settings = Settings {
         server: ServerId(4),
@@ -164,7 +164,7 @@ async fn a_fourth_server_is_added_and_takes_its_share() {
         data: Some(dir.path().join("4")),
         peers: settings.peers.clone(),
         timing: settings.timing,
-        ..Settings::alone(([127, 0, 0, 1], 0).into())
+        ..Settings::alone(ANY_PORT)
     };
     let fourth = Server::start_with(&settings).await.expect("started");
     let mut first = client(&cluster, 1).await;
@@ -180,5 +180,81 @@ async fn a_fourth_server_is_added_and_takes_its_share() {
     timeout(WAIT_MAX, fourth.announced()).await.expect("known");
     until(&mut first, |status| served_by(status, &[1, 2, 3, 4])).await;
     fourth.stop().await;
+    cluster.stop().await;
+}
+
+/// Returns whether all three servers serve their share of the slots.
+fn is_settled(status: &wire::ClusterStatusReply) -> bool {
+    let state = status.state.as_ref().expect("a state");
+    let mut shares = BTreeMap::new();
+    for slot in &state.slots {
+        *shares.entry(master_of(slot)).or_insert(0) += i32::from(slot.serving);
+    }
+    shares.len() == 3 && shares.values().all(|share| (85..=86).contains(share))
+}
+
+/// Waits until the log has stopped growing, and returns each server's position in it.
+async fn at_rest(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
+    let asked = async {
+        let mut before = Vec::new();
+        loop {
+            let status = status(client).await;
+            let reports = status.reports.iter();
+            let now: Vec<_> = reports.map(|one| (one.term, one.applied)).collect();
+            if is_settled(&status) && now.len() == 3 && now == before {
+                return now;
+            }
+            before = now;
+            sleep(Duration::from_millis(300)).await;
+        }
+    };
+    timeout(PATIENCE, asked)
+        .await
+        .expect("the log stops growing")
+}
+
+/// Lists every file under a directory, with its length and modification time.
+fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let known = path.metadata().unwrap();
+        if known.is_dir() {
+            found.extend(files(&path));
+        } else {
+            found.insert(path, (known.len(), known.modified().unwrap()));
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
+    const PAIRS: u64 = 1000;
+    let (dir, cluster) = start(patient).await;
+    let mut client = client(&cluster, 1).await;
+    at_rest(&mut client).await;
+    let leads = ServerId(status(&mut client).await.leader);
+    let mut a = Raw::join_over(&connect(cluster.addr(leads)).await, "a", "test").await;
+    let status = status(&mut client).await;
+    let slots = &status.state.expect("a state").slots;
+    let name = (0..)
+        .map(|number| format!("r{number}"))
+        .find(|name| master_of(&slots[a.slot_of(name).index()]) == leads.0)
+        .expect("the leader masters some slot");
+
+    let log = at_rest(&mut client).await;
+    let written = files(dir.path());
+    assert!(written.len() >= 3, "{written:?}");
+    let (sent, read) = (a.link.sent, a.link.read);
+    for lock in 1..=PAIRS {
+        a.hold(lock, &name, Mode::Ex).await;
+        a.release(lock).await;
+    }
+    let each = 2 * PAIRS as usize;
+    assert_eq!(a.link.sent - sent, each, "a frame for each operation");
+    assert_eq!(a.link.read - read, each, "and one for its answer");
+    assert_eq!(at_rest(&mut client).await, log, "the log did not grow");
+    assert_eq!(files(dir.path()), written, "nothing was written");
     cluster.stop().await;
 }

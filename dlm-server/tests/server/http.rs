@@ -11,14 +11,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::raw::{PATIENCE, Raw, Received, deadlock};
-
-const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
+use crate::raw::{ANY_PORT, PATIENCE, Raw, Received, deadlock};
 
 async fn with_page() -> (Server, SocketAddr) {
     let settings = Settings {
-        http_listen: Some(ANY.into()),
-        ..Settings::alone(ANY.into())
+        http_listen: Some(ANY_PORT),
+        ..Settings::alone(ANY_PORT)
     };
     let server = Server::start_with(&settings).await.unwrap();
     let at = server.http_addr().expect("an HTTP port");
@@ -136,7 +134,7 @@ async fn unknown_paths_and_bad_requests_are_refused() {
 async fn the_metrics_port_serves_no_page() {
     let settings = Settings {
         metrics_listen: Some(free_addresses(1)[0]),
-        ..Settings::alone(ANY.into())
+        ..Settings::alone(ANY_PORT)
     };
     let at = settings.metrics_listen.expect("given");
     let server = Server::start_with(&settings).await.unwrap();

@@ -18,6 +18,7 @@ use tonic::Code;
 use crate::raw::{Raw, Received, channel, of_table, serve, two_sessions};
 
 const VALBLK: RequestFlags = RequestFlags::VALBLK;
+const PERSISTENT: RequestFlags = RequestFlags::PERSISTENT;
 
 fn options(value_length: usize, breaks_deadlocks: bool) -> LockspaceOptions {
     LockspaceOptions {
@@ -26,9 +27,10 @@ fn options(value_length: usize, breaks_deadlocks: bool) -> LockspaceOptions {
     }
 }
 
-/// Builds a request for the resource `r`. `with` has the flags and the id of the task that owns the lock.
-fn request(of: &Raw, lock: u64, mode: Mode, with: (RequestFlags, u64)) -> OperationKind {
-    of.request_with(lock, "r", mode, with)
+/// Requests a lock on the resource `r` with these flags, on behalf of the task `owner`.
+async fn request(raw: &mut Raw, lock: u64, mode: Mode, flags: RequestFlags, owner: u64) {
+    let request = raw.request_with(lock, "r", mode, (flags, owner));
+    raw.send(request).await;
 }
 
 fn unlock(lock: u64, flags: RequestFlags, value: &[u8]) -> OperationKind {
@@ -65,7 +67,7 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
     let refused = b.open("wide", other).await;
     assert_eq!(refused, Err(CommandRefusal::Options(wide)));
 
-    a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
+    request(&mut a, 1, Mode::Ex, VALBLK, 0).await;
     a.received().await;
     a.send(unlock(1, VALBLK, &[7; 65])).await;
     let refused = Status::Refused(Refusal::ValueLength);
@@ -77,7 +79,7 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
     b.hold(2, "r", Mode::Nl).await;
     a.send(unlock(1, VALBLK, &[7; 64])).await;
     let stored = a.done().await.value_sequence;
-    b.send(request(&b, 1, Mode::Pr, (VALBLK, 0))).await;
+    request(&mut b, 1, Mode::Pr, VALBLK, 0).await;
     let read = b.done().await;
     let (number, value) = read.value.expect("a value");
     assert_eq!((number, value.as_bytes()), (stored, &[7; 64][..]));
@@ -88,7 +90,7 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
 async fn a_value_block_is_invalid_after_the_session_of_its_ex_holder_ends() {
     let (server, mut a, mut b) = two_sessions().await;
     b.hold(1, "r", Mode::Nl).await;
-    a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
+    request(&mut a, 1, Mode::Ex, VALBLK, 0).await;
     a.received().await;
     a.goodbye().await;
     b.convert(1, Mode::Pr, VALBLK).await;
@@ -118,8 +120,7 @@ async fn leave(of: &mut Raw) -> (u32, Answer<()>) {
 async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
     let (_server, mut a, mut b) = two_sessions().await;
     let lockspace = a.lockspace;
-    let persistent = RequestFlags::PERSISTENT;
-    a.send(request(&a, 1, Mode::Ex, (persistent, 1))).await;
+    request(&mut a, 1, Mode::Ex, PERSISTENT, 1).await;
     a.received().await;
     b.request(1, "r", Mode::Ex).await;
     assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
@@ -150,9 +151,8 @@ async fn the_leave_call_alone_releases_the_locks() {
 async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_or_purged() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
-    let persistent = RequestFlags::PERSISTENT;
     for (lock, mode) in [(1, Mode::Pr), (2, Mode::Pr), (3, Mode::Nl)] {
-        a.send(request(&a, lock, mode, (persistent, 5))).await;
+        request(&mut a, lock, mode, PERSISTENT, 5).await;
         a.received().await;
     }
     let owner = Owner(5);
@@ -164,8 +164,7 @@ async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_o
     }
     assert_eq!(a.purged().await, 0);
 
-    let adopt = (RequestFlags::ORPHAN, 6);
-    a.send(request(&a, 9, Mode::Pr, adopt)).await;
+    request(&mut a, 9, Mode::Pr, RequestFlags::ORPHAN, 6).await;
     let adopted = Received::Done(1, Status::Adopted, Some(Mode::Pr));
     assert_eq!(a.received().await, adopted, "under the orphan's own number");
     let purge = EverywhereKind::PurgeOrphans {
@@ -195,8 +194,7 @@ async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_o
 #[tokio::test]
 async fn orphans_are_released_when_their_session_ends() {
     let (_server, mut a, mut b) = two_sessions().await;
-    let persistent = RequestFlags::PERSISTENT;
-    a.send(request(&a, 1, Mode::Ex, (persistent, 5))).await;
+    request(&mut a, 1, Mode::Ex, PERSISTENT, 5).await;
     a.received().await;
     let owner = Owner(5);
     a.send_everywhere(EverywhereKind::OwnerEnded { owner })
@@ -211,7 +209,7 @@ async fn orphans_are_released_when_their_session_ends() {
 #[tokio::test]
 async fn a_listing_has_every_lock_and_lockspace() {
     let (server, mut a, mut b) = two_sessions().await;
-    a.send(request(&a, 1, Mode::Ex, (VALBLK, 3))).await;
+    request(&mut a, 1, Mode::Ex, VALBLK, 3).await;
     a.received().await;
     b.request(4, "r", Mode::Cr).await;
     assert_eq!(a.received().await, Received::Blocking(1, Mode::Cr));

@@ -2,11 +2,8 @@
 //! binary that links the server takes as long to build as all tests together.
 
 mod bad_calls;
-mod bad_hello;
 mod bad_input;
 mod cluster;
-mod counters;
-mod glocks;
 mod http;
 mod lockspaces;
 mod program;

@@ -5,10 +5,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
 use dlm_core::ServerId;
-use dlm_server::embedded::Server;
 use dlm_server::members::{Member, Members, ServerIdentity};
 use dlm_server::storage::{ClusterId, EngineStorage, Founding, Identity};
 use glockwork_testing::child::Killed;
+
+use crate::raw::serve;
 
 fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dlm-server"));
@@ -91,8 +92,7 @@ fn check_prints_the_effective_settings_and_exits() {
 
 #[tokio::test]
 async fn a_port_in_use_exits_with_1_and_one_line() {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(any).await.unwrap();
+    let server = serve().await;
     let listen = server.addr().to_string();
     let output = program(&["--log", "off", "--listen", &listen])
         .output()

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::raw::{
-    Ended, Link, PATIENCE, Raw, Received, channel, first_frame, frame, serve, two_sessions,
+    ANY_PORT, Ended, Link, PATIENCE, Raw, Received, channel, first_frame, frame, serve,
+    two_sessions,
 };
 
 /// Polls until the named session's status satisfies `so`.
@@ -56,14 +57,8 @@ async fn a_waiting_request_can_be_cancelled() {
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
     b.cancel(1).await;
-    assert_eq!(
-        b.received().await,
-        Received::Done(1, Status::Cancelled, None)
-    );
-    assert_eq!(
-        b.received().await,
-        Received::Done(1, Status::CancelDone, None)
-    );
+    b.ended_with(1, Status::Cancelled).await;
+    b.ended_with(1, Status::CancelDone).await;
 }
 
 #[tokio::test]
@@ -112,20 +107,14 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
     a.release(1).await;
     a.seen = 1;
     a.link_again().await;
-    assert_eq!(
-        a.received().await,
-        Received::Done(1, Status::Unlocked, None)
-    );
+    a.ended_with(1, Status::Unlocked).await;
     // An explicit acknowledgement works too.
     let sequence = a.seen;
     a.link
         .send(frame(vec![ToServer::Acknowledge { sequence }]))
         .await;
     a.request(2, "s", Mode::Ex).await;
-    assert!(matches!(
-        a.received().await,
-        Received::Done(2, Status::Granted, _)
-    ));
+    a.granted(2, Mode::Ex).await;
     a.seen = 0;
     let hello = a.next_hello();
     let mut link = Link::open(&channel(&server).await, first_frame(hello)).await;
@@ -157,10 +146,7 @@ async fn a_duplicate_operation_is_applied_once() {
     a.send_all(rest).await;
     let granted = |lock| Received::Done(lock, Status::Granted, Some(Mode::Ex));
     assert_eq!(a.received().await, granted(1));
-    assert_eq!(
-        a.received().await,
-        Received::Done(1, Status::Unlocked, None)
-    );
+    a.ended_with(1, Status::Unlocked).await;
     assert_eq!(a.received().await, granted(2), "no duplicate reply");
 }
 
@@ -233,10 +219,9 @@ const SHORT: Timing = Timing {
 
 async fn serve_short() -> Server {
     SHORT.check().expect("a valid timing");
-    let any = ([127, 0, 0, 1], 0).into();
     let settings = Settings {
         timing: SHORT,
-        ..Settings::alone(any)
+        ..Settings::alone(ANY_PORT)
     };
     Server::start_with(&settings).await.unwrap()
 }

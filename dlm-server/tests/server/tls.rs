@@ -7,22 +7,25 @@ use dlm_core::cluster::{CommandRefusal, Endpoint};
 use dlm_core::link::{Hello, StreamRefusal};
 use dlm_core::{Mode, ServerId};
 use dlm_server::access::{Access, Pattern, Rule};
-use dlm_server::embedded::{Cluster, Server, Settings};
+use dlm_server::embedded::{Server, Settings};
 use dlm_server::tls::{Tls, TlsFiles, to_server};
 use glockwork_proto::cluster::Answer;
+use glockwork_proto::wire;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
-use glockwork_proto::wire::peer_client::PeerClient;
-use glockwork_proto::{render, wire};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Status};
 
-use crate::raw::{Link, PATIENCE, Raw, SessionCalls, first_frame, hello, join_request, nonce};
+use crate::cluster;
+use crate::raw::{
+    ANY_PORT, Link, PATIENCE, Raw, SessionCalls, first_frame, greet, hello, introduction,
+    join_request, nonce, peer_hello,
+};
 
 /// A certificate authority, and the files that it issued.
 struct Authority {
@@ -81,7 +84,7 @@ async fn serve() -> (Authority, Server) {
     let settings = Settings {
         tls: Some(authority.server(1)),
         access: access(),
-        ..Settings::alone(([127, 0, 0, 1], 0).into())
+        ..Settings::alone(ANY_PORT)
     };
     (authority, Server::start_with(&settings).await.unwrap())
 }
@@ -229,28 +232,10 @@ async fn a_client_cannot_act_as_a_server() {
     let (authority, server) = serve().await;
     for name in ["node7", "operator", "dlm12"] {
         let channel = connect(server.addr(), &authority.issue(name, &[])).await;
-        let hello = wire::PeerHello {
-            cluster: render::identity(1),
-            server: 2,
-            identity: render::identity(2),
-            version_min: 1,
-            version_max: 1,
-            endpoint: "127.0.0.1:2".into(),
-        };
-        let first = wire::PeerFrame {
-            hello: Some(hello),
-            ..wire::PeerFrame::default()
-        };
-        let mut peer = PeerClient::new(channel.clone());
-        let opened = peer.stream(tokio_stream::iter([first])).await;
-        denied(opened, &[name, "`servers`"]);
-        let introduction = wire::Introduction {
-            server: 2,
-            identity: render::identity(2),
-            ..wire::Introduction::default()
-        };
+        let greeted = greet(&channel, Some(peer_hello(1))).await;
+        denied(greeted, &[name, "`servers`"]);
         let mut founding = FoundingClient::new(channel.clone());
-        denied(founding.introduce(introduction).await, &[name]);
+        denied(founding.introduce(introduction()).await, &[name]);
         let mut inspect = InspectClient::new(channel);
         let ended = inspect.end_wait(wire::EndWaitRequest::default()).await;
         denied(ended, &[name]);
@@ -260,14 +245,12 @@ async fn a_client_cannot_act_as_a_server() {
 #[tokio::test]
 async fn three_servers_found_a_cluster_over_mutual_tls() {
     let authority = Authority::new();
-    let dir = TempDir::new().unwrap();
     let secured = |settings: Settings| Settings {
         tls: Some(authority.server(settings.server.0)),
         access: access(),
         ..settings
     };
-    let cluster = Cluster::start_with(3, dir.path(), secured).await.unwrap();
-    timeout(PATIENCE, cluster.ready()).await.expect("ready");
+    let (_dir, cluster) = cluster::start(secured).await;
     let node = authority.issue("node7", &[]);
     let channel = connect(cluster.addr(ServerId(1)), &node).await;
     let mut client = ClusterClient::new(channel);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use dlm_core::link::EverywhereKind;
 use dlm_core::{Mode, Owner, RequestFlags, ServerId};
 use dlm_server::embedded::Server;
-use dlm_server::runtime::Cluster;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::{convert, wire};
 use tokio::time::timeout;
@@ -15,7 +14,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use wire::EventKind as Kind;
 
-use crate::raw::{Raw, Received, connect, deadlock, serve};
+use crate::cluster;
+use crate::raw::{Raw, Received, channel, connect, deadlock, serve};
 
 /// Far longer than it takes to detect a lost server and to move its slots to the others.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -104,21 +104,7 @@ impl fmt::Display for Watcher {
 
 async fn watch(server: &Server) -> Watcher {
     let request = wire::WatchRequest::default();
-    Watcher::new(connect(server.addr()).await, request).await
-}
-
-async fn history(channel: Channel, name: &str) -> wire::HistoryReply {
-    let request = wire::HistoryRequest {
-        lockspace: "test".into(),
-        name: name.as_bytes().to_vec().into(),
-        local: false,
-    };
-    let mut client = InspectClient::new(channel);
-    client
-        .history(request)
-        .await
-        .expect("an answer")
-        .into_inner()
+    Watcher::new(channel(server).await, request).await
 }
 
 #[tokio::test]
@@ -158,7 +144,13 @@ async fn every_lock_event_is_streamed_and_kept_in_the_history() {
     assert_eq!(of(Kind::Callback, "a").by_name, "b");
     assert_eq!(watcher.missed, 0);
 
-    let remembered = history(connect(server.addr()).await, "r").await;
+    let request = wire::HistoryRequest {
+        lockspace: "test".into(),
+        name: "r".into(),
+        local: false,
+    };
+    let mut client = InspectClient::new(channel(&server).await);
+    let remembered = client.history(request).await.unwrap().into_inner();
     let kinds = |events: &[wire::Event]| -> Vec<Kind> {
         let of_locks = events.iter().filter(|event| event.session != 0);
         of_locks.map(wire::Event::kind).collect()
@@ -206,7 +198,7 @@ async fn a_watcher_gets_only_matching_events() {
         kinds: vec![Kind::Released.into()],
         ..wire::WatchRequest::default()
     };
-    let mut watcher = Watcher::new(connect(server.addr()).await, request).await;
+    let mut watcher = Watcher::new(channel(&server).await, request).await;
     for (lock, name) in [(1, "other"), (2, "wanted1"), (3, "unwanted")] {
         a.hold(lock, name, Mode::Ex).await;
         a.release(lock).await;
@@ -218,7 +210,7 @@ async fn a_watcher_gets_only_matching_events() {
         kinds: vec![99],
         ..wire::WatchRequest::default()
     };
-    let mut client = InspectClient::new(connect(server.addr()).await);
+    let mut client = InspectClient::new(channel(&server).await);
     let refused = client.watch(request).await.expect_err("an unknown kind");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     server.stop().await;
@@ -245,7 +237,7 @@ async fn watchers_see_a_deadlock_begin_and_end() {
 #[tokio::test]
 async fn a_watcher_over_the_limit_is_refused() {
     let server = serve().await;
-    let channel = connect(server.addr()).await;
+    let channel = channel(&server).await;
     let mut there = Vec::new();
     for _ in 0..64 {
         there.push(Watcher::new(channel.clone(), wire::WatchRequest::default()).await);
@@ -259,9 +251,7 @@ async fn a_watcher_over_the_limit_is_refused() {
 
 #[tokio::test]
 async fn a_stopped_server_is_reported_unreachable_until_it_returns() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut cluster = Cluster::start(3, dir.path()).await.expect("started");
-    timeout(RECOVERY_MAX, cluster.ready()).await.expect("ready");
+    let (_dir, mut cluster) = cluster::start(|settings| settings).await;
     let channel = connect(cluster.addr(ServerId(1))).await;
     let mut watcher = Watcher::new(channel, wire::WatchRequest::default()).await;
     let missing = |it: &Watcher| -> Vec<u64> {

@@ -1,7 +1,7 @@
 //! The transport of the lock server's test client: a gRPC stream on which a test sends and reads single frames, and a
 //! session's unary calls.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use dlm_core::link::{FromServer, StreamRefusal};
@@ -11,6 +11,7 @@ use glockwork_proto::cluster::{Alive, Answer, Opened};
 use glockwork_proto::link::FromServerFrame;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::link_client::LinkClient;
+use glockwork_proto::wire::peer_client::PeerClient;
 use glockwork_proto::{convert, render, wire};
 pub(crate) use glockwork_testing::wait::PATIENCE;
 use tokio::sync::mpsc;
@@ -23,10 +24,12 @@ use tonic::{Code, Response, Status, Streaming};
 /// The interval between keepalives.
 const KEEPALIVE: Duration = Duration::from_millis(500);
 
+/// Lets the kernel pick a free port.
+pub(crate) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
 /// Starts a server on a free port.
 pub(crate) async fn serve() -> Server {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    Server::start(any).await.unwrap()
+    Server::start(ANY_PORT).await.unwrap()
 }
 
 /// Connects to the server.
@@ -38,6 +41,17 @@ pub(crate) async fn channel(server: &Server) -> Channel {
 pub(crate) async fn connect(addr: SocketAddr) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{addr}")).unwrap();
     endpoint.connect().await.unwrap()
+}
+
+/// Opens a stream to the server as another server would, and returns the server's welcome.
+pub(crate) async fn greet(
+    channel: &Channel,
+    hello: Option<wire::PeerHello>,
+) -> Result<wire::PeerWelcome, Status> {
+    let items = Vec::new();
+    let frames = tokio_stream::iter([wire::PeerFrame { hello, items }]);
+    let replies = PeerClient::new(channel.clone()).stream(frames).await?;
+    Ok(replies.into_inner().message().await?.expect("a welcome"))
 }
 
 /// Asserts that a call failed with this code, and with one line that contains `has`.
