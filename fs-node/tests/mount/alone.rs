@@ -4,7 +4,6 @@
 mod kernel;
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::thread;
 
@@ -14,7 +13,7 @@ use glockwork_testing::repository;
 use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
 
-use crate::stage::{Mounted, Plan, Stage, run, umount};
+use crate::stage::{Mounted, Plan, Stage, fails, run, umount};
 
 /// Mounts on `two`, prints the file `kept`, and unmounts.
 const VISIT: &str = r#"mkdir -p two; "$0" mount --alone volume two; cat two/kept; "$0" umount two"#;
@@ -55,14 +54,6 @@ fn in_namespaces(stage: &Stage, script: &str) -> Command {
     command
 }
 
-#[track_caller]
-fn refuses(command: &mut Command, why: &str) {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{command:?}: {said}");
-    assert!(said.contains(why), "{command:?}: {said}");
-}
-
 #[test]
 fn a_killed_mount_is_rescued_and_then_replayed() {
     let Some(stage) = lone() else { return };
@@ -98,7 +89,7 @@ fn a_volume_is_not_used_both_with_and_without_a_lock_server() {
     let second = |way| stage.fs_node(&["mount", "--foreground", way, "volume", "two"]);
     let all_refuse = |commands: Vec<Command>, why| {
         for mut command in commands {
-            refuses(&mut command, why);
+            fails(&mut command, 1, why);
         }
     };
     let one = stage.mount("one", &[]);
@@ -131,7 +122,7 @@ fn a_crashed_lone_mount_blocks_only_other_hosts_until_a_replay() {
     umount(&stage.path("one"));
     let elsewhere = |script: &str| in_namespaces(&stage, &format!("{REBOOT}; {RENAME}; {script}"));
     for script in [VISIT, &VISIT.replace("--alone", "")] {
-        refuses(&mut elsewhere(script), "another machine has it mounted");
+        fails(&mut elsewhere(script), 1, "another machine has it mounted");
     }
     let replayed = format!("\"$0\" replay volume >&2; {VISIT}");
     assert_eq!(run(&mut elsewhere(&replayed)), "safe\n");
@@ -160,11 +151,10 @@ fn a_rescue_needs_no_superblock() {
         stage.sh(&one.dir, "seq 200 | xargs mkdir; seq 9999 >7/old");
         one.unmount();
         crash(&stage);
-        let volume = File::options().write(true).open(&stage.volume).unwrap();
-        volume.write_all_at(&[0; 17 * 4096], 0).unwrap();
+        stage.overwrite(0, &[0; 17 * 4096]);
         let image = fs::read(&stage.volume).unwrap();
         let mut alone = stage.fs_node(&["mount", "--alone", "volume", "."]);
-        refuses(&mut alone, "fs-node mount --read-only");
+        fails(&mut alone, 1, "fs-node mount --read-only");
 
         let one = mount(&stage, "--read-only");
         let said = stage.sh(&one.dir, "seq 9999 | cmp - 7/old; ls | wc -l; cat kept");
@@ -176,7 +166,7 @@ fn a_rescue_needs_no_superblock() {
     let empty = File::create(&stage.volume).unwrap();
     empty.set_len(1 << 40).unwrap();
     let mut rescue = stage.fs_node(&["mount", "--read-only", "volume", "one"]);
-    refuses(&mut rescue, "the right device");
+    fails(&mut rescue, 1, "the right device");
 }
 
 /// Runs the shell commands in docs/damage.md.
@@ -192,8 +182,7 @@ fn the_manual_rescues_a_damaged_volume() {
     .replace("/backup", "backup")
     .replace("fs-node", "\"$0\"");
     crash(&stage);
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
-    volume.write_all_at(&[0; 4096], 16 * 4096).unwrap();
+    stage.overwrite(16 * 4096, &[0; 4096]);
     fs::create_dir(stage.path("backup")).unwrap();
     run(in_namespaces(&stage, &script).env_remove("GLOCKWORK_ENDPOINTS"));
     let one = mount(&stage, "--alone");
@@ -210,14 +199,13 @@ fn a_rescue_needs_no_system_file() {
     let device = Device::find(&stage.volume, Access::Read).unwrap();
     let files = device.system().unwrap();
     let journal = files.journals[0].journal;
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
     for block in [
         journal,
         files.group_index,
         files.statfs,
         files.journal_index,
     ] {
-        volume.write_all_at(&[0; 4096], block * 4096).unwrap();
+        stage.overwrite(block * 4096, &[0; 4096]);
         let one = mount(&stage, "--read-only");
         stage.sh(&one.dir, "seq 9999 | cmp - in/*");
         assert!(one.log().contains("may be missing"), "{}", one.log());

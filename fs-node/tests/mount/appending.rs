@@ -14,8 +14,8 @@ use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use crate::caller::{Caller, Memory};
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
-use crate::site::{Site, together};
-use crate::sizes::{letters, on_two_mounts};
+use crate::site::{Site, on_two_mounts, together};
+use crate::sizes::letters;
 use crate::stage::appender;
 
 const BYTES: usize = 9000;

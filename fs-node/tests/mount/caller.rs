@@ -1,7 +1,6 @@
 //! Lets tests make system calls in three ways: natively, as a 32-bit program, and through io_uring. A FUSE daemon that
 //! inspected its callers' threads would understand only native calls, so all three must be tested.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -50,11 +49,7 @@ impl Memory {
     }
 
     fn of_path(path: &Path) -> Self {
-        Self::of(
-            CString::new(path.as_os_str().as_bytes())
-                .expect("a path")
-                .as_bytes(),
-        )
+        Self::of(path.as_os_str().as_bytes())
     }
 
     pub(crate) const fn bytes(&mut self) -> &mut [u8] {

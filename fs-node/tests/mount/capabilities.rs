@@ -8,8 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use rustix::fs::{self as sys, FallocateFlags, IFlags, XattrFlags};
 use rustix::io::Errno;
 
-use crate::site::Site;
-use crate::sizes::on_two_mounts;
+use crate::site::{Site, on_two_mounts};
 use crate::stage::has_root;
 
 const NAME: &str = "security.capability";

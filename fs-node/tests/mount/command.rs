@@ -13,7 +13,7 @@ use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Plan, Stage, appender, is_mounted, run};
+use crate::stage::{Plan, Stage, appender, assert_eio, is_mounted, run};
 
 /// Gives a script its own /dev and /sbin, and drops its copies of other tests' mounts, which would keep their daemons
 /// from ending. `fails STATUS TEXT COMMAND` expects an error, and `says FILE TEXT` waits for a text.
@@ -365,10 +365,7 @@ fn a_failed_mount_stays_and_says_why() {
     run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
     assert!(receive(&systemd).contains("a drill"));
     assert!(one.log().contains("fsid=glockwork: withdrawn: "));
-    assert_eq!(
-        fs::read(one.path("file")).unwrap_err().raw_os_error(),
-        Some(libc::EIO)
-    );
+    assert_eio(fs::read(one.path("file")), "read");
     assert!(get(http, "/health").unwrap().contains("a drill"));
     assert!(metrics().contains("glockwork_node_mount_failed 1"));
     until("the list says why", || {

@@ -12,7 +12,7 @@ use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::stage::{Mounted, Stage, run};
+use crate::stage::{Mounted, Stage, assert_eio, run};
 
 /// The volume's blocks, while nothing has it mounted.
 struct Disk {
@@ -64,12 +64,6 @@ fn mount(stage: &Stage) -> Mounted {
 
 fn number(path: impl AsRef<Path>) -> u64 {
     fs::symlink_metadata(path).unwrap().ino()
-}
-
-#[track_caller]
-fn assert_eio<T>(result: io::Result<T>, what: &str) {
-    let errno = result.err().and_then(|error| error.raw_os_error());
-    assert_eq!(errno, Some(libc::EIO), "{what}");
 }
 
 #[track_caller]

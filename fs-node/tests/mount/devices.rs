@@ -17,7 +17,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, recvmsg};
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Stage, run};
+use crate::stage::{Device, Mounted, Stage, outcome, run};
 
 fn with_device() -> Option<(Stage, Device)> {
     let stage = Stage::small()?;
@@ -37,12 +37,8 @@ fn is_claimed(device: &Path) -> bool {
 
 #[track_caller]
 fn assert_refused(command: &mut Command, why: &str) {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(
-        !output.status.success() && said.contains(why),
-        "{command:?}: {said}"
-    );
+    let (code, said) = outcome(command);
+    assert!(code != Some(0) && said.contains(why), "{command:?}: {said}");
 }
 
 #[test]

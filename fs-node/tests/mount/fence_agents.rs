@@ -9,7 +9,7 @@ use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 
-use crate::stage::{Plan, Stage, run};
+use crate::stage::{Plan, Stage, outcome, run};
 
 #[test]
 fn a_dead_mount_gets_its_machine_powered_off_but_a_dead_dlm_lock_command_does_not() {
@@ -93,13 +93,7 @@ fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
     let tables = tables.collect::<String>();
     fs::write(&config, tables.replace("TOOL", script.to_str().unwrap())).unwrap();
     let mut command = Command::new(program("dlm-server"));
-    let output = command
-        .args(["try-fence", "m1", "--config"])
-        .arg(config)
-        .output()
-        .unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat());
-    (output.status.code(), said.unwrap())
+    outcome(command.args(["try-fence", "m1", "--config"]).arg(config))
 }
 
 /// Agent options for a mock IPMI controller.

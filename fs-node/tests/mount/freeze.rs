@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
-use dlm_locks::{Client, ConnectOptions, Servers};
+use dlm_locks::{Client, ConnectOptions};
 use fs_core::gfs2::disk::{LogFlags, SUPERBLOCK_OFFSET, StatfsChange, Time};
 use fs_core::gfs2::journal::{self, Journal};
 use glockwork_testing::gfs2_utils;
@@ -19,18 +19,10 @@ use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, is_mounted, run};
+use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, fails, is_mounted, run};
 
 /// A script that creates `frozen` once the freeze has begun, and ends when the test creates `over`.
 const WAITS: &str = "touch frozen; until [ -e over ]; do sleep 0.05; done; rm frozen over";
-
-fn short_lease() -> Option<Stage> {
-    Stage::with(Plan {
-        size: "64m",
-        session_lease_ms: 5_000,
-        ..Plan::default()
-    })
-}
 
 fn on_volume(stage: &Stage, arguments: &[&str]) -> Command {
     let mut command = stage.fs_node(arguments);
@@ -63,16 +55,6 @@ fn end(stage: &Stage, freezer: Child) -> (Option<i32>, String) {
         output.status.code(),
         String::from_utf8(output.stderr).unwrap(),
     )
-}
-
-#[track_caller]
-fn fails(command: &mut Command, words: &str) {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(1) && said.contains(words),
-        "{output:?}"
-    );
 }
 
 /// Reads the volume from the superblock on. The nodes keep writing their heartbeats to the sectors in front of it.
@@ -179,7 +161,9 @@ fn a_frozen_volumes_copy_is_clean_and_complete() {
 
 #[test]
 fn a_mount_of_the_copy_frees_the_files_that_were_removed_but_open() {
-    let Some(stage) = short_lease() else { return };
+    let Some(stage) = Stage::small_short_lease() else {
+        return;
+    };
     let one = stage.mount("one", &[]);
     let mut orphan = File::create(one.path("orphan")).unwrap();
     orphan.write_all(&content(3)).unwrap();
@@ -201,9 +185,13 @@ fn a_freeze_blocks_writers_but_not_readers() {
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("read"), content(3)).unwrap();
     let mut written = File::create(other.path("written")).unwrap();
-    fails(&mut on_volume(&stage, &["thaw"]), "it is not frozen");
+    fails(&mut on_volume(&stage, &["thaw"]), 1, "it is not frozen");
     run(&mut on_volume(&stage, &["freeze", "--timeout", "200"]));
-    fails(&mut on_volume(&stage, &["freeze"]), "it is frozen already");
+    fails(
+        &mut on_volume(&stage, &["freeze"]),
+        1,
+        "it is frozen already",
+    );
     let before = contents(&stage);
     thread::scope(|scope| {
         let writer = scope.spawn(move || written.write_all(b"late").unwrap());
@@ -223,7 +211,9 @@ fn a_freeze_blocks_writers_but_not_readers() {
 
 #[test]
 fn a_freeze_that_ends_early_fails_and_thaws() {
-    let Some(stage) = short_lease() else { return };
+    let Some(stage) = Stage::small_short_lease() else {
+        return;
+    };
     let one = stage.mount("one", &[]);
     let writes = |name: &str| fs::write(one.path(name), name).unwrap();
 
@@ -248,7 +238,7 @@ fn a_freeze_that_ends_early_fails_and_thaws() {
 
     let mut freezer = begin(&stage, "200");
     freezer.kill().unwrap();
-    fails(&mut on_volume(&stage, &["thaw"]), "do not trust");
+    fails(&mut on_volume(&stage, &["thaw"]), 1, "do not trust");
     writes("killed");
     end(&stage, freezer);
     stage.finish([one]);
@@ -274,7 +264,9 @@ fn nodes_thaw_at_the_timeout_if_a_dead_freezer_is_never_fenced() {
 
 #[test]
 fn a_freeze_holds_while_one_node_dies_and_another_mounts() {
-    let Some(stage) = short_lease() else { return };
+    let Some(stage) = Stage::small_short_lease() else {
+        return;
+    };
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("file"), content(3)).unwrap();
     let freezer = begin(&stage, "200");
@@ -298,7 +290,7 @@ fn a_freeze_holds_while_one_node_dies_and_another_mounts() {
 fn a_freeze_fails_beside_a_node_of_an_older_version() {
     let Some(stage) = Stage::small() else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let servers = Servers::parse(&stage.endpoints()).unwrap();
+    let servers = stage.servers();
     let name = "elder".to_owned();
     let elder = runtime
         .block_on(Client::connect(ConnectOptions { servers, name }))
@@ -322,7 +314,11 @@ fn a_freeze_fails_beside_a_node_of_an_older_version() {
     );
 
     let mut freeze = on_volume(&stage, &["freeze"]);
-    fails(freeze.args(["--", "touch", "ran"]), "elder does not freeze");
+    fails(
+        freeze.args(["--", "touch", "ran"]),
+        1,
+        "elder does not freeze",
+    );
     assert!(!stage.path("ran").exists());
 }
 
@@ -330,20 +326,27 @@ fn a_freeze_fails_beside_a_node_of_an_older_version() {
 fn a_freeze_fails_with_an_alone_mount_or_a_stopped_node() {
     let Some(stage) = Stage::small() else { return };
     let alone = stage.mount("alone", &["--alone"]);
-    fails(&mut on_volume(&stage, &["freeze"]), "mounted with --alone");
+    fails(
+        &mut on_volume(&stage, &["freeze"]),
+        1,
+        "mounted with --alone",
+    );
     fails(
         stage.fs_node(&["freeze"]).arg(&alone.dir),
+        1,
         "instead of a directory",
     );
     alone.unmount();
     let one = stage.mount("one", &[]);
     fails(
         &mut on_volume(&stage, &["freeze", "--lockspace", "wrong"]),
+        1,
         "by no node of the lockspace wrong",
     );
     one.signal(Signal::STOP);
     fails(
         &mut on_volume(&stage, &["freeze", "--timeout", "2"]),
+        1,
         "one did not freeze within 2 s",
     );
     one.signal(Signal::CONT);

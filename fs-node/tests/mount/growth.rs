@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use dlm_locks::{Client, ClusterOptions, ConnectOptions, Servers};
+use dlm_locks::{Client, ClusterOptions, ConnectOptions};
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::stage::{LOCKSPACE, Stage, run, succeeds};
+use crate::stage::{LOCKSPACE, Stage, fails, run, succeeds};
 
 /// Replaces the stage's volume by one of `mib` MiB with this number of journals.
 pub(crate) fn make_volume(stage: &Stage, journals: &str, mib: u64) {
@@ -26,14 +26,6 @@ pub(crate) fn make_volume(stage: &Stage, journals: &str, mib: u64) {
 pub(crate) fn enlarge(path: &Path, mib: u64) {
     let file = File::options().write(true).open(path).unwrap();
     file.set_len(mib << 20).unwrap();
-}
-
-#[track_caller]
-fn assert_refused(command: &mut Command, code: i32, words: &str) {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains(words), "{command:?}: {said}");
-    assert_eq!(output.status.code(), Some(code), "{said}");
 }
 
 fn size_mib(dir: &Path) -> u64 {
@@ -53,12 +45,12 @@ fn a_full_volume_grows_and_gets_a_journal_for_a_third_node() {
     let one = stage.mount_from("one", &first.path, &["--quota", "on"]);
     let other = stage.mount_from("other", &second.path, &["--quota", "on"]);
     stage.sh(&one.dir, "! cat /dev/zero > full 2> /dev/null; sync full");
-    assert_refused(&mut stage.fs_node(&["add-journals", "one"]), 1, "are free");
+    fails(&mut stage.fs_node(&["add-journals", "one"]), 1, "are free");
 
     enlarge(&stage.volume, 128);
     run(stage.command("losetup").arg("-c").arg(&first.path));
     let mut grow = stage.fs_node(&["grow", "one"]);
-    assert_refused(&mut grow, 1, "other does not see the device's new size");
+    fails(&mut grow, 1, "other does not see the device's new size");
     run(stage.command("losetup").arg("-c").arg(&second.path));
     assert_eq!(run(&mut grow), "the volume has grown from 32 to 128 MiB\n");
     assert_eq!([size_mib(&one.dir), size_mib(&other.dir)], [127, 127]);
@@ -99,8 +91,7 @@ fn growth_is_refused_beside_a_node_of_an_older_version() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // To the others, a node of an earlier version is a session that has only opened the volume's lockspace.
     let old = runtime.block_on(async {
-        let servers = Servers::parse(&stage.endpoints()).unwrap();
-        let name = "old".into();
+        let (servers, name) = (stage.servers(), "old".into());
         let client = Client::connect(ConnectOptions { servers, name }).await;
         let options = ClusterOptions {
             replayed: true,
@@ -114,7 +105,7 @@ fn growth_is_refused_beside_a_node_of_an_older_version() {
     thread::scope(|scope| {
         for words in commands {
             let mut command = stage.fs_node(&words);
-            scope.spawn(move || assert_refused(&mut command, 1, "old runs an earlier version"));
+            scope.spawn(move || fails(&mut command, 1, "old runs an earlier version"));
         }
     });
     assert_eq!(size_mib(&one.dir), 63);
@@ -140,7 +131,7 @@ fn an_unmounted_volume_grows_and_bad_requests_change_nothing() {
         (&["add-journals", "-J", "4", "volume"], 2, "8..=1024"),
         (&["add-journals", "-J", "64", "volume"], 1, "are free"),
     ] {
-        assert_refused(&mut stage.fs_node(words), code, why);
+        fails(&mut stage.fs_node(words), code, why);
     }
     assert!(said(&["grow", "--size", "80m", "volume"]).contains("from 64 to 80 MiB"));
     assert!(said(&["grow", "volume"]).contains("from 80 to 400 MiB"));
@@ -148,10 +139,10 @@ fn an_unmounted_volume_grows_and_bad_requests_change_nothing() {
     stage.fsck();
 
     let reader = stage.mount("reader", &["-o", "ro"]);
-    assert_refused(&mut stage.fs_node(&["grow", "reader"]), 1, "read-only");
+    fails(&mut stage.fs_node(&["grow", "reader"]), 1, "read-only");
     let Some(device) = stage.device() else { return };
     let mut beside = stage.fs_node(&["grow"]);
-    assert_refused(beside.arg(&device.path), 1, "one of its mounts");
+    fails(beside.arg(&device.path), 1, "one of its mounts");
     stage.finish([reader]);
 }
 

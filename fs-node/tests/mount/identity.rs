@@ -13,7 +13,7 @@ use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{LOCKSPACE, Mounted, Stage, run, succeeds, umount};
+use crate::stage::{LOCKSPACE, Mounted, Stage, fails, run, succeeds, umount};
 
 /// Shortens the lease, because refusing a mount and moving a volume to another cluster each take one.
 fn stage() -> Option<Stage> {
@@ -45,10 +45,8 @@ fn refusal(stage: &Stage, name: &str, volume: &str, flags: &[&str]) -> String {
 /// Checks that an offline command fails with one line. Returns that line.
 #[track_caller]
 fn failure(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let ending = (output.status.code(), said.lines().count());
-    assert_eq!(ending, (Some(1), 1), "{command:?}: {said}");
+    let said = fails(command, 1, "");
+    assert_eq!(said.lines().count(), 1, "{command:?}: {said}");
     said
 }
 
@@ -251,7 +249,7 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     }
     let one = stage.mount("one", &[]);
     save(&stage, &one, "before");
-    let mut strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
     let hangs = |said: String| assert!(said.contains("device does not answer"), "{said}");
     let (stage, endpoints) = (&stage, second.endpoints());
     thread::scope(|scope| {
@@ -287,8 +285,7 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     until("its session is over", || !sessions().contains(&name));
     kill_process(pid, Signal::CONT).unwrap();
     assert_eq!(replay.wait().unwrap().code(), Some(1));
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     save(stage, &one, "after");
     assert_eq!(stage.sh(&one.dir, "cat *"), "after\nbefore\n");
     stage.finish([one]);
@@ -316,10 +313,7 @@ fn a_copy_is_recognized_because_it_gets_no_beats() {
 fn a_node_withdraws_if_its_volume_is_reformatted() {
     let Some(stage) = stage() else { return };
     let one = stage.mount("one", &[]);
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
-    volume
-        .write_all_at(&[0; SECTOR_BYTES], OWNER_OFFSET)
-        .unwrap();
+    stage.overwrite(OWNER_OFFSET, &[0; SECTOR_BYTES]);
     until("the node says why", || {
         one.log().contains("overwritten the start of the volume")
     });

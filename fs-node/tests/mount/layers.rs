@@ -7,7 +7,7 @@ use glockwork_testing::needs::has;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use crate::sizes::on_two_mounts;
+use crate::site::on_two_mounts;
 use crate::stage::{Stage, run};
 
 /// The start of every script. A new mount namespace inherits other tests' mounts, which would keep their daemons from

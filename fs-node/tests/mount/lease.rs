@@ -7,6 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use glockwork_testing::child::Killed;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
@@ -40,11 +41,7 @@ impl Scene {
             .arg(program("fs-node"));
         command.args(["mount", "--foreground", "--name", "one"]);
         let one = stage.mount_by("one", command.arg(&device.path).arg(stage.path("one")));
-        let mut pid = one.pid();
-        if is_init {
-            let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-            pid = children.unwrap().trim().parse().expect("one child");
-        }
+        let pid = one.inner_pid();
         let other = stage.mount_from("other", &other_device.path, &[]);
         fs::create_dir(one.path("in")).unwrap();
         fill(&one, "old");
@@ -59,11 +56,11 @@ impl Scene {
     }
 
     /// Delays each device write of the daemon as strace's `how` says.
-    fn slow_down(&self, how: &str) -> Child {
+    fn slow_down(&self, how: &str) -> Killed {
         self.delay("pwritev", how)
     }
 
-    fn delay(&self, call: &str, how: &str) -> Child {
+    fn delay(&self, call: &str, how: &str) -> Killed {
         self.stage.inject(self.pid, call, how)
     }
 
@@ -94,13 +91,12 @@ impl Scene {
 
     /// Lets the survivor overwrite all files, and then `one` run freely to its end. Checks that `one` has written
     /// nothing since the replay, and returns its exit status as a shell shows it.
-    fn finish(self, mut reader: Child, mut strace: Child) -> i32 {
+    fn finish(self, mut reader: Child, strace: Killed) -> i32 {
         assert!(reader.wait().unwrap().success());
         let written = self.written();
         fill(&self.other, "new");
         run(self.stage.fs_node(&["umount"]).arg(&self.other.dir));
-        strace.kill().unwrap();
-        strace.wait().unwrap();
+        drop(strace);
         self.signal(Signal::CONT);
         until("the daemon has withdrawn or ended", || {
             fs::metadata(self.one.path("absent"))
@@ -186,15 +182,14 @@ fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
         return;
     };
     // The daemon is slow to empty the kernel's caches, and only then ends its session.
-    let mut strace = scene.delay("writev", "delay_exit=100ms");
+    let strace = scene.delay("writev", "delay_exit=100ms");
     run(&mut scene.stage.dlm(&["node", "withdraw", "one"]));
     until("the node has withdrawn", || {
         File::create(scene.one.path("probe")).is_err()
     });
     let names = fs::read_dir(scene.other.path("in")).unwrap();
     assert_eq!(names.count(), FILES);
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     scene.one.kill();
     scene.stage.finish([scene.other]);
 }
@@ -204,11 +199,10 @@ fn a_write_may_outlast_several_leases_while_they_are_renewed() {
     let Some(scene) = Scene::new(false) else {
         return;
     };
-    let mut strace = scene.slow_down("delay_exit=200s");
+    let strace = scene.slow_down("delay_exit=200s");
     let mut reader = scene.begin_write_back(1);
     std::thread::sleep(std::time::Duration::from_secs(10));
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     assert!(reader.wait().unwrap().success());
     scene.stage.finish([scene.one, scene.other]);
 }

@@ -11,12 +11,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::scope;
 
 use dlm_admin::inspect::{self, Lock};
-use dlm_locks::{HoldTime, Servers};
-use fs_core::direct_io::Policy;
 use fs_node::IfHeld::{Fail, Wait};
 use fs_node::LockKind::{Exclusive, Shared};
-use fs_node::node::{Cancel, OnWithdraw, Sharing};
-use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, QuotaMode};
+use fs_node::node::{Cancel, Sharing};
+use fs_node::{IoError, Node};
 use glockwork_testing::wait::until;
 use libc::{EAGAIN, EDEADLK, EINTR, EIO, ENOLCK};
 use rustix::process::Signal;
@@ -306,19 +304,7 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
     let mount = stage.mount("one", &[]);
     let mut program = Program::on(&stage, &mount);
     let file = mount.path("f").metadata().expect("a file").ino();
-    let config = NodeConfig {
-        name: "library".into(),
-        volume: stage.volume.clone(),
-        servers: servers(&stage),
-        lockspace: None,
-        fenced: false,
-        policy: Policy::Ordered,
-        hold: HoldTime::default(),
-        cache_pages_max: CACHE_PAGES_DEFAULT,
-        quotas: QuotaMode::default(),
-        allow_faults: false,
-        on_withdraw: OnWithdraw::default(),
-    };
+    let config = stage.node_config("library");
     let node = Node::start_for_mount(config, Sharing::Cluster, &Cancel::default()).expect("a node");
     let task = node.task("task");
     program.does("set f w 5 5, flock f w");
@@ -403,7 +389,7 @@ fn until_waiting(stage: &Stage, count: usize) {
 /// Lists the server's locks that stand for programs' locks. Their owner numbers begin at 2^52.
 #[tokio::main(flavor = "current_thread")]
 async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
-    let listing = inspect::locks(&servers(stage), None).await;
+    let listing = inspect::locks(&stage.servers(), None).await;
     let (mut listing, mut locks) = (listing.expect("a listing"), Vec::new());
     while let Some(resource) = listing.next_part().await.expect("a page") {
         // A wait for a file's serialization lock, whose name ends in " door", is not a wait for a program's lock.
@@ -412,8 +398,4 @@ async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
         locks.extend(resource.locks.into_iter().filter(counts));
     }
     locks
-}
-
-fn servers(stage: &Stage) -> Servers {
-    Servers::parse(&stage.endpoints()).expect("addresses")
 }

@@ -11,7 +11,7 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, run, umount};
+use crate::stage::{Mounted, Plan, Stage, assert_eio, run, umount};
 
 /// Shortens the lease, because the survivor waits for its end.
 fn stage() -> Option<Stage> {
@@ -116,8 +116,7 @@ impl Cached {
             ("fsync", self.file.sync_all()),
             ("mkdir", fs::create_dir(mount.path("new"))),
         ] {
-            let errno = result.err().and_then(|error| error.raw_os_error());
-            assert_eq!(errno, Some(libc::EIO), "{call}");
+            assert_eio(result, call);
         }
         until("the daemon says why", || mount.log().contains("EIO"));
         drop(self);

@@ -8,7 +8,7 @@ use std::process::Command;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 
-use crate::stage::{Stage, has_root, run, succeeds};
+use crate::stage::{Stage, fails, has_root, run, succeeds};
 
 const NOBODY: u32 = 65534;
 
@@ -31,11 +31,8 @@ fn command_of(stage: &Stage, user: u32, line: &str) -> Command {
 
 #[track_caller]
 fn is_refused(stage: &Stage, user: u32, line: &str) {
-    let output = command_of(stage, user, line).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
     let refusal = format!("user {user} may not give this node orders");
-    assert!(said.contains(&refusal), "{line}: {said}");
-    assert_eq!(output.status.code(), Some(1), "{line}");
+    fails(&mut command_of(stage, user, line), 1, &refusal);
 }
 
 #[test]

@@ -26,8 +26,7 @@ use rustix::process::Signal;
 use crate::caller::Caller;
 use crate::programs::git;
 use crate::python::Python;
-use crate::site::{Site, together};
-use crate::sizes::on_two_mounts;
+use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
 use crate::stage::Stage;
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
@@ -283,26 +282,23 @@ fn both_nodes_exchange_the_same_directories_at_once() {
 /// An exchange that races with another may fail with `ESTALE`, but later ones without a race must succeed.
 #[test]
 fn directories_can_be_renamed_after_a_burst_of_racing_exchanges() {
-    let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(&["--hold-ms", "0"]);
-    let site = Site::new(&stage, &mounts, "site");
-    site.sh(0, "mkdir -p left/x right/x");
-    let paths = |side| ["left/x", "right/x"].map(|name| site.path(side, name));
-    let open = [0, 1].map(|side| paths(side).map(|path| File::open(path).unwrap()));
-    let exchange = |side| {
-        let [x, y] = paths(side);
-        sys::renameat_with(sys::CWD, x, sys::CWD, y, sys::RenameFlags::EXCHANGE)
-    };
-    for _ in 0..if is_long() { 2000 } else { 20 } {
-        together::<2, _>(|side, _| {
-            for result in (0..10).map(|_| exchange(side)) {
-                assert!(matches!(result, Ok(()) | Err(Errno::STALE)), "{result:?}");
-            }
-        });
-        (0..2).for_each(|side| exchange(side).unwrap());
-    }
-    drop(open);
-    stage.finish(mounts);
+    on_two_mounts_with(NO_HOLD, |site| {
+        site.sh(0, "mkdir -p left/x right/x");
+        let paths = |side| ["left/x", "right/x"].map(|name| site.path(side, name));
+        let _open = [0, 1].map(|side| paths(side).map(|path| File::open(path).unwrap()));
+        let exchange = |side| {
+            let [x, y] = paths(side);
+            sys::renameat_with(sys::CWD, x, sys::CWD, y, sys::RenameFlags::EXCHANGE)
+        };
+        for _ in 0..if is_long() { 2000 } else { 20 } {
+            together::<2, _>(|side, _| {
+                for result in (0..10).map(|_| exchange(side)) {
+                    assert!(matches!(result, Ok(()) | Err(Errno::STALE)), "{result:?}");
+                }
+            });
+            (0..2).for_each(|side| exchange(side).unwrap());
+        }
+    });
 }
 
 #[test]
@@ -359,26 +355,24 @@ fn a_contended_name_can_always_be_created() {
 /// Side 1 removes the name as soon as it can, also before the call that made it has opened the file.
 #[test]
 fn each_exclusive_create_makes_one_file() {
-    let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(&["--hold-ms", "0"]);
-    let site = Site::new(&stage, &mounts, "site");
-    let [made, removed] = together(|side, goes_on| {
-        let (path, mut count) = (site.path(side, "file"), 0);
-        while goes_on(count >= 150) {
-            let (result, expected) = match side {
-                0 => (File::create_new(&path).map(drop), ErrorKind::AlreadyExists),
-                _ => (fs::remove_file(&path), ErrorKind::NotFound),
-            };
-            match result {
-                Ok(()) => count += 1,
-                Err(error) => assert_eq!(error.kind(), expected),
+    on_two_mounts_with(NO_HOLD, |site| {
+        let [made, removed] = together(|side, goes_on| {
+            let (path, mut count) = (site.path(side, "file"), 0);
+            while goes_on(count >= 150) {
+                let (result, expected) = match side {
+                    0 => (File::create_new(&path).map(drop), ErrorKind::AlreadyExists),
+                    _ => (fs::remove_file(&path), ErrorKind::NotFound),
+                };
+                match result {
+                    Ok(()) => count += 1,
+                    Err(error) => assert_eq!(error.kind(), expected),
+                }
             }
-        }
-        count
+            count
+        });
+        let is_left = fs::exists(site.path(0, "file")).unwrap();
+        assert_eq!(made, removed + u32::from(is_left));
     });
-    let is_left = fs::exists(site.path(0, "file")).unwrap();
-    assert_eq!(made, removed + u32::from(is_left));
-    stage.finish(mounts);
 }
 
 /// The kernel still has each directory under its old parent, and may not move it while a rename holds its locks.

@@ -17,7 +17,7 @@ use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, appender, is_mounted, run};
+use crate::stage::{Mounted, Plan, Stage, appender, assert_eio, fails, is_mounted, run};
 
 /// Copies a line from standard input, with `read` alone. Other programs ask for the attributes first, and would wait
 /// even if the page were cached.
@@ -228,7 +228,7 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
         return;
     };
     let one = stage.mount("one", &[]);
-    let mut strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
     let mut writer = start_waiting(
         &stage,
         "dd if=/dev/zero of=one/file count=9 conv=fsync",
@@ -237,8 +237,7 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
     stage.crash_server(0, || {
         await_pause(&stage, &one);
         let before = fs::read(&stage.volume).unwrap();
-        strace.kill().unwrap();
-        strace.wait().unwrap();
+        drop(strace);
         thread::sleep(Duration::from_secs(1));
         assert!(fs::read(&stage.volume).unwrap() == before);
     });
@@ -258,14 +257,13 @@ fn a_hung_device_read_does_not_block_other_requests() {
     let one = stage.mount("one", &[]);
     // The directory's glock is now cached, and its leaves are not.
     fs::metadata(one.path("many")).unwrap();
-    let mut strace = stage.inject(one.pid(), "preadv", "delay_enter=200s");
+    let strace = stage.inject(one.pid(), "preadv", "delay_enter=200s");
     let looker = start_waiting(&stage, "stat one/many/250", Stdio::null());
     // A pause can take dirty pages from the kernel only while the daemon reads its requests.
     run(stage
         .command("timeout")
         .args(["-sKILL", "90", "test", "!", "-e", "one/absent"]));
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     assert!(looker.wait_with_output().unwrap().status.success());
     stage.finish([one]);
 }
@@ -285,13 +283,9 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
         kill(storer);
         // Without `-c`, umount(8) looks at the mount first.
         run(stage.command("umount").arg(&one.dir));
-        let said = stage.fs_node(&["umount"]).arg(&other.dir).output().unwrap();
-        let error = String::from_utf8_lossy(&said.stderr);
-        assert_eq!(said.status.code(), Some(1), "{error}");
-        assert!(
-            error.contains("could not save") && error.contains("mapped pages"),
-            "{error}"
-        );
+        let mut unmount = stage.fs_node(&["umount"]);
+        let said = fails(unmount.arg(&other.dir), 1, "could not save");
+        assert!(said.contains("mapped pages"), "{said}");
         assert!(!is_mounted(&one.dir) && !is_mounted(&other.dir));
         assert!(one.wait().success());
         assert_eq!(other.wait().code(), Some(1));
@@ -318,8 +312,7 @@ fn a_paused_node_withdraws_if_another_machine_has_mounted_its_volume_meanwhile()
         volume.write_all_at(&fs::read(&afar).unwrap(), 0).unwrap();
         volume.sync_all().unwrap();
     });
-    let error = fs::read(one.path("file")).unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert_eio(fs::read(one.path("file")), "read");
     await_log(&one, "until you unmount it", 1);
     one.kill();
     stage.fsck();

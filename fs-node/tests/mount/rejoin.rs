@@ -9,9 +9,8 @@ use std::process::Stdio;
 use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 
-use crate::pause::lock;
-use crate::pause::{await_log, stage, start_storer};
-use crate::stage::{Stage, appender, run};
+use crate::pause::{await_log, lock, stage, start_storer};
+use crate::stage::{Stage, appender, assert_eio, run};
 
 /// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
 fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
@@ -22,14 +21,6 @@ fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
         !sessions.split_whitespace().any(|word| word == "one")
     });
     run(&mut stage.dlm(&["fault", "heal"]));
-}
-
-#[track_caller]
-fn assert_fails<T>(result: io::Result<T>) {
-    assert_eq!(
-        result.err().and_then(|error| error.raw_os_error()),
-        Some(libc::EIO)
-    );
 }
 
 #[test]
@@ -72,8 +63,8 @@ fn after_a_rejoin_only_open_files_that_lost_data_or_were_removed_fail() {
         "before\nafter\nmade\n"
     );
     for _ in 0..2 {
-        assert_fails(mapped.write_all_at(b"x", 0));
-        assert_fails(mapped.sync_all());
+        assert_eio(mapped.write_all_at(b"x", 0), "write");
+        assert_eio(mapped.sync_all(), "fsync");
         assert!(io::read_to_string(&removed).is_err());
         fs::write(one.path("mapped"), "through a new handle").unwrap();
     }
@@ -105,10 +96,10 @@ fn a_dead_mount_stays_out_until_programs_release_their_lost_locks() {
         1,
     );
     stage.sh(&other.dir, "flock lock sleep 2");
-    assert_fails(fs::write(one.path("guarded"), "by the lost lock"));
-    assert_fails(lock(&held, Unlock));
+    assert_eio(fs::write(one.path("guarded"), "by the lost lock"), "write");
+    assert_eio(lock(&held, Unlock), "unlock");
     await_log(&one, ": joined again", 1);
-    assert_fails(lock(&held, LockExclusive));
+    assert_eio(lock(&held, LockExclusive), "lock");
     stage.sh(&one.dir, "flock lock touch guarded");
     drop(held);
     stage.finish([one, other]);
@@ -124,7 +115,7 @@ fn a_mount_that_was_evicted_or_told_to_withdraw_stays_out() {
     run(&mut stage.dlm(&["node", "withdraw", "other"]));
     for mount in [one, other] {
         await_log(&mount, "until you unmount it", 1);
-        assert_fails(fs::metadata(mount.path("file")));
+        assert_eio(fs::metadata(mount.path("file")), "stat");
         mount.kill();
     }
     stage.sh(&third.dir, "touch file");

@@ -4,27 +4,20 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::process::Command;
 
 use fs_core::reservations::{SETTING_OFFSET, SETTING_ON};
 
-use crate::stage::{Stage, run};
-
-fn refusal(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    String::from_utf8(output.stderr).unwrap()
-}
+use crate::stage::{Stage, fails, run};
 
 #[test]
 fn a_device_without_reservations_is_refused_by_name() {
     let Some(stage) = Stage::small() else { return };
     let Some(device) = stage.device() else { return };
     for (path, why) in [(&stage.volume, "a file"), (&device.path, "neither a SCSI")] {
-        let said = refusal(stage.fs_node(&["reservations", "--on"]).arg(path));
         let name = path.display();
         let expected = format!("{name}: it cannot be reserved, because it is {why}");
-        assert!(said.contains(&expected), "{said}");
+        let mut turn_on = stage.fs_node(&["reservations", "--on"]);
+        fails(turn_on.arg(path), 1, &expected);
         let shown = run(stage.fs_node(&["reservations"]).arg(path));
         assert!(shown.starts_with("setting      off\n"), "{shown}");
     }
@@ -35,8 +28,8 @@ fn a_copy_of_a_reserved_volume_joins_a_cluster_only_with_the_setting_off() {
     let Some(stage) = Stage::small() else { return };
     set_as_older_version(&stage, SETTING_ON);
     fs::create_dir(stage.path("one")).unwrap();
-    let said = refusal(&mut stage.mount_command("one", &stage.volume, &[]));
-    assert!(said.contains("fs-node reservations --off"), "{said}");
+    let mut mount = stage.mount_command("one", &stage.volume, &[]);
+    fails(&mut mount, 1, "fs-node reservations --off");
 
     let alone = stage.mount("one", &["--alone"]);
     fs::write(alone.path("file"), "kept").unwrap();
@@ -50,8 +43,7 @@ fn a_copy_of_a_reserved_volume_joins_a_cluster_only_with_the_setting_off() {
 
 /// Writes the one sector that earlier versions know, as their `--on` or `--off` does.
 fn set_as_older_version(stage: &Stage, text: &[u8; 16]) {
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
-    volume.write_all_at(text, SETTING_OFFSET).unwrap();
+    stage.overwrite(SETTING_OFFSET, text);
 }
 
 /// Returns the setting that this version shows, and checks that earlier ones then see the same.

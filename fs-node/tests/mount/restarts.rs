@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dlm_locks::internal::Terms;
-use dlm_locks::{HoldTime, Servers};
 use fs_node::node::{Cancel, Sharing};
-use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
+use fs_node::{Node, NodeConfig};
 use glockwork_testing::child::Process;
 use glockwork_testing::machine::{disguise, may_disguise};
 use glockwork_testing::programs::program;
@@ -192,17 +191,8 @@ fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_w
     };
     let start = || {
         let config = NodeConfig {
-            name: "embedded".into(),
-            volume: stage.volume.clone(),
-            servers: Servers::parse(&stage.endpoints()).unwrap(),
-            lockspace: None,
             fenced: true,
-            policy: Policy::Ordered,
-            hold: HoldTime::default(),
-            cache_pages_max: CACHE_PAGES_DEFAULT,
-            quotas: QuotaMode::Off,
-            allow_faults: false,
-            on_withdraw: OnWithdraw::default(),
+            ..stage.node_config("embedded")
         };
         let terms = Terms {
             pause_max: Duration::MAX,

@@ -6,21 +6,11 @@ use std::{fs, thread};
 
 use glockwork_testing::effort::is_long;
 
-use crate::site::{Site, together};
+use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
 use crate::stage::{Plan, Stage};
 use crate::{contents, names, programs};
 
 type Workload = fn(&Site<'_>);
-
-/// Without a minimum hold time, glocks (cached cluster locks) move between the nodes as often as they can.
-const NO_HOLD: &[&str] = &["--hold-ms", "0"];
-
-fn run_alone(workload: Workload, flags: &[&str]) {
-    let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(flags);
-    workload(&Site::new(&stage, &mounts, "site"));
-    stage.finish(mounts);
-}
 
 macro_rules! workloads {
     ($($module:ident::$name:ident($flags:expr),)*) => {
@@ -28,7 +18,7 @@ macro_rules! workloads {
         $(
             #[test]
             fn $name() {
-                run_alone($module::$name, $flags);
+                on_two_mounts_with($flags, $module::$name);
             }
         )*
     };
@@ -57,17 +47,17 @@ workloads! {
 
 #[test]
 fn changes_show_at_once_without_the_name_cache() {
-    run_alone(names::changes_show_at_once, &["--no-name-cache"]);
+    on_two_mounts_with(&["--no-name-cache"], names::changes_show_at_once);
 }
 
 #[test]
 fn the_last_close_frees_an_unlinked_file() {
-    run_alone(names::the_last_close_frees_an_unlinked_file, &[]);
+    on_two_mounts(names::the_last_close_frees_an_unlinked_file);
 }
 
 #[test]
 fn a_reused_inode_number_is_a_new_file() {
-    run_alone(names::a_reused_inode_number_is_a_new_file, &[]);
+    on_two_mounts(names::a_reused_inode_number_is_a_new_file);
 }
 
 #[test]

@@ -9,6 +9,22 @@ use std::{array, fs, thread};
 
 use crate::stage::{Mounted, Stage};
 
+/// Without a minimum hold time, glocks (cached cluster locks) move between the nodes as often as they can.
+pub(crate) const NO_HOLD: &[&str] = &["--hold-ms", "0"];
+
+/// Runs a workload on two mounts of a new test cluster, and then checks the volume.
+pub(crate) fn on_two_mounts(workload: impl FnOnce(&Site<'_>)) {
+    on_two_mounts_with(&[], workload);
+}
+
+/// Works like [`on_two_mounts`], with these flags for `fs-node mount`.
+pub(crate) fn on_two_mounts_with(flags: &[&str], workload: impl FnOnce(&Site<'_>)) {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(flags);
+    workload(&Site::new(&stage, &mounts, "site"));
+    stage.finish(mounts);
+}
+
 /// Even sides are on one node, odd sides on the other.
 pub(crate) struct Site<'a> {
     pub(crate) stage: &'a Stage,

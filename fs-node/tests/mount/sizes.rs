@@ -19,20 +19,12 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
-use crate::site::{Site, together};
+use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
 use crate::stage::Stage;
 
 /// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
 /// the processors busy.
 const CROWD: usize = 8;
-
-/// Runs a workload on two mounts with default options.
-pub(crate) fn on_two_mounts(workload: impl FnOnce(&Site<'_>)) {
-    let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(&[]);
-    workload(&Site::new(&stage, &mounts, "site"));
-    stage.finish(mounts);
-}
 
 /// Runs side 2 or higher of [`CROWD`].
 fn disturb(site: &Site<'_>, side: usize, goes_on: &dyn Fn(bool) -> bool) {
@@ -172,15 +164,14 @@ fn a_call_waits_while_the_daemon_lacks_memory_to_correct_the_size() {
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("file"), letters(3 * CUT as usize)).unwrap();
     let file = File::open(other.path("file")).unwrap();
-    let mut strace = stage.inject(other.pid(), "close_range", "error=ENOMEM");
+    let strace = stage.inject(other.pid(), "close_range", "error=ENOMEM");
     fs::write(one.path("file"), letters(CUT as usize)).unwrap();
     let seeker = thread::spawn(move || seek_end(&file));
     until("the daemon has tried several times", || {
         let trace = fs::read_to_string(stage.path("trace")).unwrap();
         trace.matches("ENOMEM").count() > 5 || seeker.is_finished()
     });
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     seeker.join().unwrap();
     stage.finish([one, other]);
 }
@@ -389,30 +380,28 @@ fn silent_calls_see_the_size_after_a_page_fault() {
 /// The kernel puts up to 256 pages of memory into one request, and counts the pages of each iovec separately.
 #[test]
 fn an_appending_writev_of_256_pages_stays_whole() {
-    let Some(stage) = Stage::new() else { return };
-    let mounts = stage.pair(&["--hold-ms", "0"]);
-    let site = Site::new(&stage, &mounts, "site");
-    for (pieces, bytes) in [(256, 1), (128, PAGE_BYTES), (1, 255 * PAGE_BYTES)] {
-        let name = format!("{pieces} pieces");
-        together::<2, _>(|side, _| {
-            let path = site.path(side, &name);
-            let mut file = File::options()
-                .create(true)
-                .append(true)
-                .open(path)
-                .unwrap();
-            for number in 0..20 {
-                let memory = vec![(2 * number + side) as u8; bytes + PAGE_BYTES];
-                // A piece that begins in the last byte of a page touches the most pages.
-                let start = PAGE_BYTES - 1 - memory.as_ptr().addr() % PAGE_BYTES;
-                let record = vec![IoSlice::new(&memory[start..][..bytes]); pieces];
-                assert_eq!(file.write_vectored(&record).unwrap(), pieces * bytes);
-            }
-        });
-        let found = site.read(&name);
-        assert_eq!(found.len(), 40 * pieces * bytes);
-        let is_whole = |record: &[u8]| record[1..] == record[..record.len() - 1];
-        assert!(found.chunks(pieces * bytes).all(is_whole), "{name}");
-    }
-    stage.finish(mounts);
+    on_two_mounts_with(NO_HOLD, |site| {
+        for (pieces, bytes) in [(256, 1), (128, PAGE_BYTES), (1, 255 * PAGE_BYTES)] {
+            let name = format!("{pieces} pieces");
+            together::<2, _>(|side, _| {
+                let path = site.path(side, &name);
+                let mut file = File::options()
+                    .create(true)
+                    .append(true)
+                    .open(path)
+                    .unwrap();
+                for number in 0..20 {
+                    let memory = vec![(2 * number + side) as u8; bytes + PAGE_BYTES];
+                    // A piece that begins in the last byte of a page touches the most pages.
+                    let start = PAGE_BYTES - 1 - memory.as_ptr().addr() % PAGE_BYTES;
+                    let record = vec![IoSlice::new(&memory[start..][..bytes]); pieces];
+                    assert_eq!(file.write_vectored(&record).unwrap(), pieces * bytes);
+                }
+            });
+            let found = site.read(&name);
+            assert_eq!(found.len(), 40 * pieces * bytes);
+            let is_whole = |record: &[u8]| record[1..] == record[..record.len() - 1];
+            assert!(found.chunks(pieces * bytes).all(is_whole), "{name}");
+        }
+    });
 }

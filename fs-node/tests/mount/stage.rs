@@ -3,13 +3,16 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
-use std::thread;
+use std::{io, thread};
 
+use dlm_locks::{HoldTime, Servers};
+use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
+use glockwork_testing::child::Killed;
 use glockwork_testing::gfs2_utils::mentions_progress;
 use glockwork_testing::needs::{has, has_gfs2_utils};
 use glockwork_testing::net::free_addresses;
@@ -83,6 +86,15 @@ impl Stage {
         })
     }
 
+    /// Combines [`Self::small`] and [`Self::short_lease`].
+    pub(crate) fn small_short_lease() -> Option<Self> {
+        Self::with(Plan {
+            size: "64m",
+            session_lease_ms: 5_000,
+            ..Plan::default()
+        })
+    }
+
     pub(crate) fn with(plan: Plan) -> Option<Self> {
         if !has("fuse", may_mount()) || !has_gfs2_utils() {
             return None;
@@ -133,6 +145,33 @@ impl Stage {
         self.addresses.join(",")
     }
 
+    pub(crate) fn servers(&self) -> Servers {
+        Servers::parse(&self.endpoints()).expect("addresses")
+    }
+
+    /// Returns the settings for a node that runs in the test's own process.
+    pub(crate) fn node_config(&self, name: &str) -> NodeConfig {
+        NodeConfig {
+            name: name.into(),
+            volume: self.volume.clone(),
+            servers: self.servers(),
+            lockspace: None,
+            fenced: false,
+            policy: Policy::Ordered,
+            hold: HoldTime::default(),
+            cache_pages_max: CACHE_PAGES_DEFAULT,
+            quotas: QuotaMode::Off,
+            allow_faults: false,
+            on_withdraw: OnWithdraw::default(),
+        }
+    }
+
+    /// Writes straight to the volume's device, past all nodes.
+    pub(crate) fn overwrite(&self, offset: u64, bytes: &[u8]) {
+        let volume = File::options().write(true).open(&self.volume).unwrap();
+        volume.write_all_at(bytes, offset).unwrap();
+    }
+
     /// Prepares a process that knows the lock servers and ends with the stage.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
@@ -181,7 +220,8 @@ impl Stage {
         command
     }
 
-    /// Attaches a new loop device to the volume, as another machine would see it. Returns `None` if this machine cannot.
+    /// Attaches a new loop device to the volume, as another machine would see it. Returns `None` if this machine
+    /// cannot.
     pub(crate) fn device(&self) -> Option<Device> {
         if let Some(path) = self.disks.lock().unwrap().pop() {
             return Some(Device { path });
@@ -251,6 +291,15 @@ impl Stage {
         })
     }
 
+    /// Removes the mount that a dead daemon may have left on `dir`.
+    pub(crate) fn detach(&self, dir: &Path) {
+        let mut umount = self.command("umount");
+        umount.arg("-cil").arg(dir);
+        until("a dead daemon's mount is detached", || {
+            !is_mounted(dir) || umount.status().unwrap().success()
+        });
+    }
+
     /// Unmounts and checks the volume.
     pub(crate) fn finish(&self, mounts: impl IntoIterator<Item = Mounted>) {
         mounts.into_iter().for_each(Mounted::unmount);
@@ -267,7 +316,8 @@ impl Stage {
     }
 
     /// Makes each system call `call` of a process wait or fail as strace's `how` says, and logs it to the file `trace`.
-    pub(crate) fn inject(&self, pid: u32, call: &str, how: &str) -> Child {
+    /// Dropping the result ends that.
+    pub(crate) fn inject(&self, pid: u32, call: &str, how: &str) -> Killed {
         let mut strace = self.command("strace");
         strace.args(["-fqq", "-e", &format!("trace={call}")]);
         strace.args(["-p", &pid.to_string()]);
@@ -280,7 +330,7 @@ impl Stage {
                 !status.is_ok_and(|status| status.contains("TracerPid:\t0\n"))
             })
         });
-        strace.expect("strace starts")
+        Killed(strace.expect("strace starts"))
     }
 
     /// Kills a lock server, counted from 0, and starts it again after `meanwhile`.
@@ -449,6 +499,29 @@ pub(crate) fn run(command: &mut Command) -> String {
     let status = output.status;
     assert!(status.success(), "{command:?}: {status}\n{out}{errors}");
     out.into_owned()
+}
+
+/// Runs a command that must exit with `code` and have `words` in its standard error. Returns its standard error.
+#[track_caller]
+pub(crate) fn fails(command: &mut Command, code: i32, words: &str) -> String {
+    let output = command.output().expect("the program starts");
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {said}");
+    assert!(said.contains(words), "{command:?}: {said}");
+    said
+}
+
+/// Runs a command, and returns its exit code and all that it has printed.
+pub(crate) fn outcome(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.output().expect("the program starts");
+    let said = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.code(), said.expect("text"))
+}
+
+#[track_caller]
+pub(crate) fn assert_eio<T>(result: io::Result<T>, what: &str) {
+    let errno = result.err().and_then(|error| error.raw_os_error());
+    assert_eq!(errno, Some(libc::EIO), "{what}");
 }
 
 pub(crate) fn succeeds(command: &mut Command) -> bool {

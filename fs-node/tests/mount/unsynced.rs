@@ -9,7 +9,7 @@ use std::time::Duration;
 use glockwork_testing::wait::within;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Plan, Stage};
+use crate::stage::Stage;
 
 /// The node promises to write within 5 s. This leaves room for a busy machine, and ends before any other timer of the
 /// node or the kernel.
@@ -28,13 +28,8 @@ fn place(stage: &Stage, path: &Path) -> u64 {
 /// Changes a file's first word twice, so that the second change meets a page that was written back. Kills the daemon
 /// once the device has the second change, and reads the file on a new mount. `stores` uses a mapping.
 fn survives(flags: &[&str], stores: bool) {
-    let plan = Plan {
-        size: "64m",
-        // The next mount waits for the end of the lease.
-        session_lease_ms: 5_000,
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan) else {
+    // The next mount waits for the end of the lease.
+    let Some(stage) = Stage::small_short_lease() else {
         return;
     };
     let one = stage.mount("one", flags);

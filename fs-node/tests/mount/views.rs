@@ -2,22 +2,16 @@
 //! lock server, or has failed. A *stage* is a test cluster.
 
 use std::fs;
-use std::process::Child;
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
-use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{Plan, Stage, is_mounted, run};
+use crate::stage::{Plan, Stage, is_mounted, outcome, run};
 
 /// Returns all that a `dlm` command prints, whether it succeeds or not.
 fn said(stage: &Stage, line: &str) -> String {
-    let output = stage
-        .dlm(&Vec::from_iter(line.split(' ')))
-        .output()
-        .unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    outcome(&mut stage.dlm(&Vec::from_iter(line.split(' ')))).1
 }
 
 fn metric(http: &str, name: &str) -> f64 {
@@ -25,11 +19,6 @@ fn metric(http: &str, name: &str) -> f64 {
     let line = text.lines().find(|line| line.starts_with(name));
     let (_, value) = line.and_then(|line| line.rsplit_once(' ')).expect(name);
     value.parse().unwrap()
-}
-
-fn detach(mut strace: Child) {
-    kill_process(Pid::from_child(&strace), Signal::KILL).unwrap();
-    strace.wait().unwrap();
 }
 
 #[test]
@@ -69,7 +58,7 @@ fn every_view_answers_and_names_a_disk_that_hangs() {
     );
     assert!(metric(http, &waited) >= 4.0);
 
-    detach(strace);
+    drop(strace);
     assert!(writer.wait().unwrap().success());
     until("the hang is over", || {
         !said(&stage, "status").contains(&disk)
@@ -85,7 +74,7 @@ fn a_mount_retries_after_errors_of_a_storage_path() {
     let one = stage.mount("one", &[]);
     let strace = stage.inject(one.pid(), "preadv,pwritev", "error=ENOLINK:when=1..2");
     stage.sh(&one.dir, "echo kept >file; sync file");
-    detach(strace);
+    drop(strace);
     assert!(one.log().contains("the node tries again"), "{}", one.log());
     one.unmount();
     let one = stage.mount("one", &[]);
@@ -101,7 +90,7 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
     let one = stage.mount("one", &[]);
     let strace = stage.inject(one.pid(), "fdatasync", "error=ENOLINK:when=1");
     stage.sh(&one.dir, "! (echo lost >file && sync file)");
-    detach(strace);
+    drop(strace);
     until("the node withdraws", || one.log().contains("withdrawn"));
 }
 

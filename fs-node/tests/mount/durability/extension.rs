@@ -5,13 +5,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use dlm_locks::{HoldTime, Servers};
 use fs_node::gfs2::disk::Dinode;
 use fs_node::gfs2::{Blocks, file, inode};
 use fs_node::node::{Cancel, Sharing};
-use fs_node::{
-    AlignedBuf, CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode, Task, UserBuf,
-};
+use fs_node::{AlignedBuf, Node, Task, UserBuf};
 use glockwork_volume::{Access, Device};
 use rustix::fs::{self as sys, FallocateFlags, IFlags};
 
@@ -207,19 +204,7 @@ fn a_lost_append_stays_lost_however_the_library_extends_the_file() {
     let Some(stage) = Stage::small() else { return };
     for block_bytes in ["4096", "1024"] {
         prepare(&stage, block_bytes, &IN_THE_LIBRARY);
-        let config = NodeConfig {
-            name: "library".into(),
-            volume: stage.volume.clone(),
-            servers: Servers::parse(&stage.endpoints()).unwrap(),
-            lockspace: None,
-            fenced: false,
-            policy: Policy::Ordered,
-            hold: HoldTime::default(),
-            cache_pages_max: CACHE_PAGES_DEFAULT,
-            quotas: QuotaMode::Off,
-            allow_faults: false,
-            on_withdraw: OnWithdraw::default(),
-        };
+        let config = stage.node_config("library");
         let node = Node::start_for_mount(config, Sharing::Alone, &Cancel::default()).unwrap();
         let task = node.task("extends");
         for (name, (.., extend), _) in cases(&IN_THE_LIBRARY) {

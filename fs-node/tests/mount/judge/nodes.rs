@@ -10,10 +10,9 @@ use std::sync::{RwLock, RwLockReadGuard};
 use std::time::Duration;
 use std::{fs, thread};
 
-use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Stage, is_mounted};
+use crate::stage::{Device, Mounted, Stage};
 
 /// Injected faults can fail a few mount attempts in a row, but a sound volume is mounted in the end.
 const ATTEMPTS_MAX: usize = 20;
@@ -132,13 +131,6 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn detach(&self) {
-        let (dir, mut umount) = (
-            self.stage.path(self.directory),
-            self.stage.command("umount"),
-        );
-        umount.arg("-cil").arg(&dir);
-        until("a dead daemon's mount is detached", || {
-            !is_mounted(&dir) || umount.status().unwrap().success()
-        });
+        self.stage.detach(&self.stage.path(self.directory));
     }
 }

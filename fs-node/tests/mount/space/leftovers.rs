@@ -2,7 +2,7 @@
 //! were removed while open, and adds the node's *unpublished* statfs and quota changes to the volume's totals.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use fs_node::gfs2::disk::{Dinode, DinodeFlags, StatfsChange};
@@ -110,9 +110,8 @@ fn a_lookup_ends_a_truncation_that_a_crash_has_interrupted() {
     let mut block = vec![0; device.geometry().block_bytes()];
     dinode.encode(&mut block);
     drop(device);
-    let volume = File::options().write(true).open(&stage.volume).unwrap();
     let at = before.ino() * block.len() as u64;
-    volume.write_all_at(&block[..Dinode::BYTES], at).unwrap();
+    stage.overwrite(at, &block[..Dinode::BYTES]);
     let mount = stage.mount("one", &ALONE);
     let empty = super::blocks(&mount).1 + 250;
     let found = fs::metadata(mount.path("file")).unwrap();

@@ -17,7 +17,7 @@ use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::network::{HOSTS, Network, endpoint, name};
-use crate::stage::{Device, Stage, appender, is_mounted};
+use crate::stage::{Device, Stage, appender};
 
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
@@ -252,11 +252,7 @@ impl<'a> Cluster<'a> {
                 service.ended = process.wait().ok();
             }
         }
-        let (dir, mut umount) = (&self.hosts[host].dir, self.stage.command("umount"));
-        umount.arg("-cil").arg(dir);
-        until("a dead daemon's mount is detached", || {
-            !is_mounted(dir) || umount.status().unwrap().success()
-        });
+        self.stage.detach(&self.hosts[host].dir);
         machine.is_up = false;
         let _ = fs::remove_file(self.file(host, "up"));
     }
