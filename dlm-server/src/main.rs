@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser};
 use dlm_server::embedded;
 use dlm_server::fence::Fencer;
 use dlm_server::runtime;
-use dlm_server::settings::{Effective, Environment, Loaded, LogFormat, Settings};
+use dlm_server::settings::{Environment, Loaded, LogFormat, Settings};
 use dlm_server::storage::Forced;
 use dlm_server::tls::Tls;
 use glockwork_manual::ManualArguments;
@@ -75,7 +75,10 @@ fn check(loaded: &Loaded, is_for_unit: bool, json: bool) -> ExitCode {
     for note in loaded.notes.iter().chain(&expiry).chain(&unreadable) {
         eprintln!("dlm-server: {note}");
     }
-    let shown = show(&loaded.effective, json);
+    let shown = print(&match json {
+        true => format!("{:#}\n", loaded.effective.json()),
+        false => loaded.effective.to_string(),
+    });
     match is_for_unit && !unreadable.is_empty() {
         true => ExitCode::from(USAGE),
         false => shown,
@@ -160,14 +163,6 @@ fn stalled(time: Duration) {
     );
     let _ = io::stderr().write_all(line.as_bytes());
     process::exit(1);
-}
-
-fn show(effective: &Effective, json: bool) -> ExitCode {
-    let text = match json {
-        true => format!("{:#}\n", effective.json()),
-        false => effective.to_string(),
-    };
-    print(&text)
 }
 
 /// Implements `force-single`: turns one server's storage into a new cluster, after a majority was lost.

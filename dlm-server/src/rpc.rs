@@ -1,9 +1,9 @@
 //! The lock server's gRPC services, each a thin layer between the network and the server's event loop.
 //!
-//! Clients call `cluster` (sessions and membership), `lease` (keepalives), `link` (the stream of lock operations),
-//! `rights` and `fault_injection`. Other servers call `peer`. `context` is the state that the services share, and
-//! `admission` checks a session's calls. `agreement` compares the servers' settings. `looking` gives the inspection
-//! service access to the running server, and `fencing` tells the leader about the voters before it fences a host.
+//! Clients call `cluster` (sessions, leases and membership), `link` (the stream of lock operations), `rights` and
+//! `fault_injection`. Other servers call `peer`. `context` is the state that the services share, and `admission`
+//! checks a session's calls. `agreement` compares the servers' settings. `looking` gives the inspection service access
+//! to the running server, and `fencing` tells the leader about the voters before it fences a host.
 
 mod admission;
 mod agreement;
@@ -11,16 +11,14 @@ mod cluster;
 mod context;
 mod fault_injection;
 mod fencing;
-mod lease;
 mod link;
 mod looking;
 mod peer;
 mod rights;
 
-pub(crate) use cluster::{ClusterService, LockService};
+pub(crate) use cluster::{ClusterService, LeaseService, LockService};
 pub(crate) use context::{Running, ServiceContext};
 pub(crate) use fault_injection::FaultService;
-pub(crate) use lease::LeaseService;
 pub(crate) use link::LinkService;
 pub(crate) use peer::{FoundingService, PeerService};
 pub(crate) use rights::RightsService;

@@ -21,8 +21,8 @@ pub(super) async fn collect<L: Look>(
     request: wire::CachesRequest,
 ) -> Result<Caches, LookError> {
     let wanted: BTreeSet<SessionId> = request.sessions.into_iter().map(SessionId).collect();
-    let known = look.look(move |machine, _| (live(machine, &wanted), names(machine).lockspaces));
-    let (live, lockspaces) = known.await?;
+    let known = look.look(move |machine, _| (live(machine, &wanted), names(machine)));
+    let (live, names) = known.await?;
     let all: Vec<SessionId> = live.keys().copied().collect();
     let mut answers = sessions(look, &all, ask).await?;
     let mut caches = Vec::new();
@@ -35,9 +35,7 @@ pub(super) async fn collect<L: Look>(
         let named = |one: Cache| SessionCache {
             session,
             session_name: name.clone(),
-            lockspace: lockspaces
-                .get(&one.lockspace)
-                .map_or_else(|| unnamed(one.lockspace), |name| name.as_str().to_owned()),
+            lockspace: names.lockspace(one.lockspace),
             counters: one.counters,
         };
         caches.extend(counted.into_iter().map(named));
@@ -61,10 +59,6 @@ fn live(machine: &ServerMachine, wanted: &BTreeSet<SessionId>) -> BTreeMap<Sessi
         .collect()
 }
 
-fn unnamed(lockspace: LockspaceId) -> String {
-    format!("lockspace {}", lockspace.0)
-}
-
 async fn ask<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>, LookError> {
     let query = GlocksQuery {
         query: QueryId(0),
@@ -72,10 +66,8 @@ async fn ask<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>,
         after: None,
         caches: true,
     };
-    Ok(look
-        .glocks(session, query)
-        .await?
-        .map(|report| report.caches))
+    let report = look.glocks(session, query).await?;
+    Ok(report.map(|report| report.caches))
 }
 
 /// Queries the `silent` sessions through the other servers, and removes those that answer from `silent`.
@@ -93,23 +85,16 @@ async fn elsewhere<L: Look>(
         let request = request.clone();
         async move { client.caches(request).await }
     });
-    let mut heard = Vec::new();
+    let mut caches = Vec::new();
     for reply in asked.await {
         let reply = convert::caches_reply(reply);
-        let deaf: BTreeSet<SessionId> = reply.silent.iter().map(|(session, _)| *session).collect();
+        let unreached = BTreeMap::from_iter(reply.silent);
         // If several servers reach a session, use only the first answer.
-        let newly: BTreeSet<SessionId> = silent
-            .keys()
-            .copied()
-            .filter(|session| !deaf.contains(session))
-            .collect();
-        heard.extend(
-            reply
-                .caches
-                .into_iter()
-                .filter(|one| newly.contains(&one.session)),
-        );
-        silent.retain(|session, _| !newly.contains(session));
+        let is_first = |cache: &SessionCache| {
+            silent.contains_key(&cache.session) && !unreached.contains_key(&cache.session)
+        };
+        caches.extend(reply.caches.into_iter().filter(is_first));
+        silent.retain(|session, _| unreached.contains_key(session));
     }
-    Ok(heard)
+    Ok(caches)
 }

@@ -83,8 +83,12 @@ async fn cycles<L: Look>(look: &L) -> Result<Vec<wire::Cycle>, Status> {
     Ok(render::cycles(&sight.graph, &sight.reports, &sight.names))
 }
 
-/// Identifies a cycle regardless of its age and of which edge is listed first.
-type Identity = Vec<(u64, u64, u64, u64, String, Vec<u8>)>;
+/// A task's session and owner.
+type TaskId = (u64, u64);
+
+/// Identifies a cycle regardless of its age and of which edge is listed first: each edge's waiter, holder, lockspace
+/// and resource, sorted.
+type Identity = Vec<(TaskId, TaskId, String, Vec<u8>)>;
 
 fn identity(cycle: &wire::Cycle) -> Identity {
     let task = |task: &Option<wire::GraphTask>| {
@@ -93,15 +97,7 @@ fn identity(cycle: &wire::Cycle) -> Identity {
     };
     let edges = cycle.edges.iter().map(|edge| {
         let (waiter, holder) = (task(&edge.waiter), task(&edge.holder));
-        let name = edge.name.to_vec();
-        (
-            waiter.0,
-            waiter.1,
-            holder.0,
-            holder.1,
-            edge.lockspace.clone(),
-            name,
-        )
+        (waiter, holder, edge.lockspace.clone(), edge.name.to_vec())
     });
     let mut identity: Identity = edges.collect();
     identity.sort_unstable();

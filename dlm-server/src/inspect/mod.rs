@@ -14,11 +14,10 @@
 //! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
 //! | `programs.rs` | the programs and paths in a graph |
 //! | `nesting.rs` | the waits of nested `dlm lock` commands |
-//! | `queue.rs` | the locks of one resource |
+//! | `resource.rs` | the locks and past events of one resource |
 //! | `summary.rs` | trimming a large graph |
 //! | `watch.rs` | live events |
 //! | `cycles.rs` | deadlock detection for watchers |
-//! | `history.rs` | a resource's past events |
 //! | `search.rs` | deadlock breaking by the leader |
 //! | `operate.rs` | `Cluster.Status` and `Lock.Purge` |
 //!
@@ -29,13 +28,12 @@ mod caches;
 mod cycles;
 mod glocks;
 mod graph;
-mod history;
 mod locks;
 mod nesting;
 mod operate;
 mod pieces;
 mod programs;
-mod queue;
+mod resource;
 mod room;
 mod search;
 mod service;

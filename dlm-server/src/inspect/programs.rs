@@ -31,12 +31,9 @@ impl<'a> Notes<'a> {
     /// For each lock that a program holds without a glock, adds the program as its holder, and the edges of its wait.
     pub(super) fn add_programs(&self, reply: &mut wire::GraphReply) {
         for resource in &mut reply.resources {
-            let mut blockers = Vec::new();
-            for lock in resource
-                .locks
-                .iter_mut()
-                .filter(|lock| lock.holders.is_empty())
-            {
+            let mut blockers: Vec<(wire::GraphTask, i32)> = Vec::new();
+            let locks = resource.locks.iter_mut();
+            for lock in locks.filter(|lock| lock.holders.is_empty()) {
                 let Some(name) = self.get(lock.session, Note::Program(Owner(lock.owner))) else {
                     continue;
                 };
@@ -62,24 +59,20 @@ impl<'a> Notes<'a> {
                         .is_some_and(|(wants, holds)| !wants.compatible(holds))
                 };
                 let in_the_way = blockers.iter().filter(|_| wants.is_some()).filter(excludes);
-                reply
-                    .edges
-                    .extend(
-                        in_the_way
-                            .take(QUEUED_EDGES_PER_WAIT_MAX)
-                            .map(|(holder, holds)| wire::GraphEdge {
-                                waiter: Some(task.clone()),
-                                holder: Some(holder.clone()),
-                                lockspace: resource.lockspace.clone(),
-                                name: resource.name.clone(),
-                                wants: lock.requested,
-                                holds: *holds,
-                                reason: wire::Reason::Holds.into(),
-                                role: wire::Role::Operation.into(),
-                                pins: 0,
-                                waited_us: lock.age_us,
-                            }),
-                    );
+                for (holder, holds) in in_the_way.take(QUEUED_EDGES_PER_WAIT_MAX) {
+                    reply.edges.push(wire::GraphEdge {
+                        waiter: Some(task.clone()),
+                        holder: Some(holder.clone()),
+                        lockspace: resource.lockspace.clone(),
+                        name: resource.name.clone(),
+                        wants: lock.requested,
+                        holds: *holds,
+                        reason: wire::Reason::Holds.into(),
+                        role: wire::Role::Operation.into(),
+                        pins: 0,
+                        waited_us: lock.age_us,
+                    });
+                }
                 // Granted locks come first.
                 if convert::mode(lock.granted).is_ok() {
                     blockers.push((task, lock.granted));
@@ -91,11 +84,8 @@ impl<'a> Notes<'a> {
     /// Appends to each task's name the path that the file has on the task's machine.
     pub(super) fn add_paths(&self, reply: &mut wire::GraphReply) {
         for resource in &mut reply.resources {
-            for lock in resource
-                .locks
-                .iter_mut()
-                .filter(|lock| !lock.holders.is_empty())
-            {
+            let locks = resource.locks.iter_mut();
+            for lock in locks.filter(|lock| !lock.holders.is_empty()) {
                 if let Some(path) = self.path(lock.session, &resource.lockspace, &resource.name) {
                     for holder in &mut lock.holders {
                         append(&mut holder.task, &path);

@@ -18,7 +18,7 @@ use super::ask::{others, programs};
 use super::cycles::Cycles;
 use super::graph::Scope;
 use super::room::{Reader, Rooms};
-use super::{Look, caches, glocks, graph, history, locks, pieces, queue, watch};
+use super::{Look, caches, glocks, graph, locks, pieces, resource, watch};
 use crate::access::{Access, Caller};
 use crate::error::LookError;
 use crate::limits::{GRAPH_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -124,7 +124,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
             let _place = rooms.short.enter().await?;
             let name = convert::resource_name(&name.to_bytes().unwrap_or_default());
             let name = name.map_err(LookError::Wire)?;
-            let reply = queue::of_resource(&self.look, &scope, name, request.local).await?;
+            let reply = resource::locks(&self.look, &scope, name, request.local).await?;
             return Ok(Response::new(reply));
         }
         let _place = rooms.graphs.enter().await?;
@@ -267,7 +267,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
         caller.look_at(&request.lockspace)?;
         let _place = self.rooms(&caller, request.local).short.enter().await?;
-        let reply = history::of_resource(&self.look, request).await?;
+        let reply = resource::history(&self.look, request).await?;
         Ok(Response::new(reply))
     }
 

@@ -74,9 +74,9 @@ pub(super) fn blocked_with(
     }
     // A server whose disk lags does not know that its slots have gone to others.
     if machine.lease_left_us(now).is_none() && !machine.replica().disk_lags() {
-        let ours = |server| Some(server) == Some(machine.server());
         let masters = state.slots().filter_map(|(_, slot)| slot.master);
-        match masters.filter(|master| ours(master.server)).count() as u32 {
+        let ours = masters.filter(|master| master.server == machine.server());
+        match ours.count() as u32 {
             0 => {}
             slots => all.push(wire::Blocked {
                 server: machine.server().0,

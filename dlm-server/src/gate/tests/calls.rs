@@ -10,6 +10,7 @@ use glockwork_proto::fault_injection::{ActiveFault, Fault, Healing};
 use glockwork_proto::wire::fault_client::FaultClient;
 use glockwork_proto::wire::fault_server::FaultServer;
 use glockwork_proto::{convert, render, wire};
+use glockwork_testing::wait::PATIENCE;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::Code;
@@ -21,8 +22,6 @@ use crate::gate::Gates;
 use crate::rpc::{FaultService, ServiceContext};
 use crate::runtime::Channels;
 
-/// The timeout for an expected event.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How long to check that nothing arrives. A shorter time could hide a bug, but not cause a false failure.
 const SILENCE: Duration = Duration::from_millis(200);
 
@@ -110,28 +109,25 @@ async fn a_fault_is_forwarded_and_servers_that_miss_it_are_named() {
 #[tokio::test]
 async fn a_call_blocked_by_a_cut_completes_after_healing() {
     let cluster = Cluster::start().await;
+    let gates = &cluster.gates[0];
     let channels = Channels {
         tls: None,
-        gates: cluster.gates[0].clone(),
+        gates: gates.clone(),
     };
     let connected = channels.connect(ServerId(2), &cluster.endpoints[1]);
     let channel = connected.await.unwrap();
     let mut peer = FaultClient::new(channel);
     assert_eq!(list(&mut peer).await, []);
-    cluster.gates[0]
-        .inject(both_ways(Fault::Cut, "1", "2"))
-        .unwrap();
+    gates.inject(both_ways(Fault::Cut, "1", "2")).unwrap();
     let mut call = Box::pin(list(&mut peer));
     assert!(timeout(SILENCE, &mut call).await.is_err());
-    cluster.gates[0].heal(Healing::default());
+    gates.heal(Healing::default());
     assert_eq!(call.await, []);
     // A connection that lost bytes ends, and with it the call; the next one gets another connection.
-    cluster.gates[0]
-        .inject(both_ways(Fault::Drop, "1", "2"))
-        .unwrap();
+    gates.inject(both_ways(Fault::Drop, "1", "2")).unwrap();
     let mut call = Box::pin(peer.list(wire::ListFaultsRequest {}));
     assert!(timeout(SILENCE, &mut call).await.is_err());
-    cluster.gates[0].heal(Healing::default());
+    gates.heal(Healing::default());
     let lost = timeout(PATIENCE, call).await.expect("the call ends");
     assert!(lost.is_err());
     assert_eq!(list(&mut peer).await, []);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use glockwork_proto::fault_injection::{Fault, Healing, Injection};
+use glockwork_testing::wait::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -15,11 +16,12 @@ use tonic::transport::server::Connected;
 use super::{both_ways, member, one_way};
 use crate::gate::{Gated, Gates, Incoming};
 
-/// The timeout for an expected event.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How long to check that nothing arrives. Blocked bytes do not depend on a timer, so a shorter time could hide a bug,
 /// but not cause a false failure.
 const SILENCE: Duration = Duration::from_millis(100);
+
+const DELAY_US: u64 = 80_000;
+const DELAY: Duration = Duration::from_micros(DELAY_US);
 
 /// The gates of servers 1 and 2, and the listener of server 2.
 struct Pair {
@@ -41,16 +43,23 @@ impl Pair {
         }
     }
 
-    /// Connects server 1 to server 2, and tells server 2 who the peer is.
-    async fn connect(&mut self) -> (Gated<TcpStream>, Gated<TcpStream>) {
-        let dial = self.gates[0]
-            .connector(ServerId(2))
-            .dial("127.0.0.1", self.port);
-        let dialled = timeout(PATIENCE, dial).await.unwrap().unwrap();
+    /// Dials server 2 from server 1.
+    fn dial(&self) -> impl Future<Output = io::Result<Gated<TcpStream>>> + use<> {
+        let connector = self.gates[0].connector(ServerId(2));
+        connector.dial("127.0.0.1", self.port)
+    }
+
+    /// Accepts a connection at server 2, and tells its gate who the peer is.
+    async fn accept(&mut self, peer: &str) -> Gated<TcpStream> {
         let accepted = self.incoming.next().await.unwrap().unwrap();
-        let caller = accepted.connect_info();
-        caller.is(member("1")).await.unwrap();
-        (dialled, accepted)
+        accepted.connect_info().is(member(peer)).await.unwrap();
+        accepted
+    }
+
+    /// Connects server 1 to server 2, and returns both ends.
+    async fn connect(&mut self) -> (Gated<TcpStream>, Gated<TcpStream>) {
+        let dialled = timeout(PATIENCE, self.dial()).await.unwrap().unwrap();
+        (dialled, self.accept("1").await)
     }
 
     fn inject(&self, injection: &Injection) {
@@ -160,8 +169,7 @@ async fn a_cut_blocks_connecting_but_a_stall_does_not() {
         for way in [("1", "2"), ("2", "1")] {
             let mut pair = Pair::new().await;
             pair.inject(&one_way(fault, way.0, way.1));
-            let dial = pair.gates[0].connector(ServerId(2));
-            let mut dial = Box::pin(dial.dial("127.0.0.1", pair.port));
+            let mut dial = Box::pin(pair.dial());
             assert!(timeout(SILENCE, &mut dial).await.is_err());
             pair.heal();
             timeout(PATIENCE, dial).await.unwrap().unwrap();
@@ -170,10 +178,7 @@ async fn a_cut_blocks_connecting_but_a_stall_does_not() {
     }
     let mut pair = Pair::new().await;
     pair.inject(&both_ways(Fault::Stall, "1", "2"));
-    let dial = pair.gates[0]
-        .connector(ServerId(2))
-        .dial("127.0.0.1", pair.port);
-    timeout(PATIENCE, dial).await.unwrap().unwrap();
+    timeout(PATIENCE, pair.dial()).await.unwrap().unwrap();
     // The stall also applies to a connection that is accepted during it.
     let accepted = pair.incoming.next().await.unwrap().unwrap();
     let caller = accepted.connect_info();
@@ -185,11 +190,9 @@ async fn a_cut_blocks_connecting_but_a_stall_does_not() {
 
 #[tokio::test]
 async fn delayed_bytes_arrive_late_and_in_order() {
-    const DELAY: Duration = Duration::from_millis(80);
-    let us = u64::try_from(DELAY.as_micros()).unwrap();
     let mut pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
-    pair.inject(&both_ways(Fault::Delay { us }, "1", "2"));
+    pair.inject(&both_ways(Fault::Delay { us: DELAY_US }, "1", "2"));
     let before = Instant::now();
     for byte in 0..100u8 {
         one.write_all(&[byte]).await.unwrap();
@@ -205,15 +208,11 @@ async fn delayed_bytes_arrive_late_and_in_order() {
 
 #[tokio::test]
 async fn the_server_delays_both_directions_of_a_sessions_link() {
-    const DELAY: Duration = Duration::from_millis(80);
-    let us = u64::try_from(DELAY.as_micros()).unwrap();
     let mut pair = Pair::new().await;
     let address = ("127.0.0.1", pair.port);
     let mut session = TcpStream::connect(address).await.unwrap();
-    let mut server = pair.incoming.next().await.unwrap().unwrap();
-    let caller = server.connect_info();
-    caller.is(member("node1")).await.unwrap();
-    pair.inject(&both_ways(Fault::Delay { us }, "client", "2"));
+    let mut server = pair.accept("node1").await;
+    pair.inject(&both_ways(Fault::Delay { us: DELAY_US }, "client", "2"));
     let before = Instant::now();
     for byte in 0..10u8 {
         session.write_all(&[byte]).await.unwrap();
@@ -268,8 +267,7 @@ async fn the_reading_end_also_drops_bytes() {
 async fn a_cut_hides_a_close_from_the_peer() {
     let mut pair = Pair::new().await;
     let mut session = TcpStream::connect(("127.0.0.1", pair.port)).await.unwrap();
-    let mut server = pair.incoming.next().await.unwrap().unwrap();
-    server.connect_info().is(member("node1")).await.unwrap();
+    let mut server = pair.accept("node1").await;
     pair.inject(&both_ways(Fault::Cut, "2", "node1"));
     server.write_all(b"sent before").await.unwrap();
     server.shutdown().await.unwrap();

@@ -55,34 +55,20 @@ impl Filter {
 
 #[cfg(test)]
 mod tests {
-    use dlm_core::{Epoch, LockId, Owner, ResourceName, ServerId, SessionId, SlotId, Token};
+    use glockwork_proto::render;
 
     use super::*;
 
     fn event(kind: EventKind) -> Event {
-        Event {
-            server: ServerId(1),
-            sequence: 1,
-            at_us: 1,
-            age_us: 0,
-            kind,
+        let event = wire::Event {
+            kind: render::event_kind(kind).into(),
             lockspace: "jobs".into(),
-            name: ResourceName::new(b"night\x01").expect("a name"),
-            session: SessionId(7),
+            name: "night\x01".into(),
+            session: 7,
             session_name: "backup".into(),
-            lock: LockId(1),
-            owner: Owner(0),
-            had: None,
-            mode: None,
-            token: Token::default(),
-            waited_us: None,
-            held_us: None,
-            status: None,
-            by: None,
-            ended: false,
-            slot: SlotId::all().next().expect("a slot"),
-            epoch: Epoch(1),
-        }
+            ..wire::Event::default()
+        };
+        convert::events(vec![event]).expect("valid").remove(0)
     }
 
     #[test]

@@ -1,12 +1,16 @@
-//! Fetches the granted and waiting locks of one resource for `Inspect.Graph`, at a cost that does not depend on other
-//! locks or sessions. They come from the *master*, the server that keeps the resource's slot (shard of the lock table).
+//! Answers the inspection queries about one resource: its recent lock events, and its granted and waiting locks. Their
+//! cost does not depend on other locks or sessions.
+//!
+//! The answers come from the *master*, the server that keeps the resource's *slot* (shard of the lock table). Another
+//! server forwards the query there, unless it is `local`, that is, forwarded already. `Look` gives access to this
+//! server's state.
 
 use dlm_core::deadlock::ResourceView;
 use dlm_core::scan::QueueCursor;
 use dlm_core::{Epoch, ResourceName};
 use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
 use glockwork_proto::render::Names;
-use glockwork_proto::{render, wire};
+use glockwork_proto::{convert, render, wire};
 use glockwork_views::graph::part::ONE_RESOURCE_KEY;
 use tonic::metadata::MetadataValue;
 
@@ -15,10 +19,43 @@ use super::graph::{Scope, ask};
 use super::{Look, pieces};
 use crate::aside::compute;
 use crate::error::LookError;
+use crate::view;
 use crate::view::history::place;
 
+/// Returns a resource's history.
+pub(super) async fn history<L: Look>(
+    look: &L,
+    request: wire::HistoryRequest,
+) -> Result<wire::HistoryReply, LookError> {
+    let name = convert::resource_name(&request.name)?;
+    let (lockspace, wanted) = (request.lockspace.clone(), name.clone());
+    let found = look.look(move |machine, now| {
+        let place = place(machine, &lockspace, &wanted)?;
+        let ours = place.master == Some(machine.server());
+        let known = ours.then(|| view::history::history(machine, now, place, &wanted));
+        Ok::<_, LookError>((place, known))
+    });
+    let (place, known) = found.await??;
+    if let Some(known) = known {
+        return Ok(render::history(known));
+    }
+    let slot = place.slot.number();
+    let Some(server) = place.master.filter(|_| !request.local) else {
+        return Err(LookError::NoMaster { slot });
+    };
+    let mut client = wire::inspect_client::InspectClient::new(master(look, server).await?);
+    let local = wire::HistoryRequest {
+        local: true,
+        ..request
+    };
+    let reply = in_time(client.history(local)).await;
+    let server = server.0;
+    let reply = reply.map_err(|why| LookError::NotReached { server, why });
+    Ok(reply?.into_inner())
+}
+
 /// Returns a graph with only this resource's locks, and without names, tasks or edges.
-pub(super) async fn of_resource<L: Look>(
+pub(super) async fn locks<L: Look>(
     look: &L,
     scope: &Scope,
     name: ResourceName,
