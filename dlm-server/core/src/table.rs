@@ -221,12 +221,12 @@ impl LockTable {
         if self.index.lock(&self.locks, vacant).is_some() {
             return Err(Refusal::LockIdInUse);
         }
-        let place = self.place(now, lockspace, name)?;
+        let place = self.find_or_create(now, lockspace, name)?;
         let key = self.on_resource(now, place, out, |resource, step| {
             resource.request(step, place, request)
         });
         match key {
-            Some(key) => self.remember(key),
+            Some(key) => self.register_lock(key),
             None => self.free_if_empty(now, place),
         }
         Ok(())
@@ -277,7 +277,7 @@ impl LockTable {
         self.on_resource(now, place, out, |resource, step| {
             resource.unlock(step, key, address.op, flags, value);
         });
-        self.forget(now, key);
+        self.free_lock(now, key);
         Ok(())
     }
 
@@ -301,7 +301,7 @@ impl LockTable {
             resource.cancel(step, key, address.op, flags)
         });
         if gone {
-            self.forget(now, key);
+            self.free_lock(now, key);
         }
         Ok(())
     }
@@ -326,7 +326,7 @@ impl LockTable {
             resource.end_wait(step, key, Status::Deadlock)
         });
         if gone {
-            self.forget(now, key);
+            self.free_lock(now, key);
         }
     }
 
@@ -412,7 +412,10 @@ impl LockTable {
         if self.callbacks.is_empty() {
             assert_eq!(invariants::check_resource(self, place), Ok(()));
         }
-        assert!(holder_index::agrees(&self.resources[place], &self.locks));
+        assert!(holder_index::is_consistent(
+            &self.resources[place],
+            &self.locks
+        ));
         self.locks.touched.set(touched);
     }
 
@@ -441,7 +444,7 @@ impl LockTable {
     }
 
     /// Finds or creates a resource.
-    fn place(
+    fn find_or_create(
         &mut self,
         now: Tick,
         lockspace: LockspaceId,

@@ -138,13 +138,13 @@ pub enum Decision {
 
 /// A peer's latest introduction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Heard {
+struct KnownPeer {
     identity: ServerIdentity,
     cluster: Option<ClusterId>,
     you: Option<Standing>,
     founders: Option<Founders>,
     /// The identities that it had before.
-    before: Vec<ServerIdentity>,
+    old_identities: Vec<ServerIdentity>,
 }
 
 /// The state machine of a server that has no cluster yet.
@@ -155,7 +155,7 @@ pub struct Founder {
     join: bool,
     /// The servers of the plan's peer list, without this one.
     peers: BTreeSet<ServerId>,
-    heard: BTreeMap<ServerId, Heard>,
+    introduced: BTreeMap<ServerId, KnownPeer>,
 }
 
 impl Founder {
@@ -183,7 +183,7 @@ impl Founder {
             identity,
             join,
             peers,
-            heard: BTreeMap::new(),
+            introduced: BTreeMap::new(),
         })
     }
 
@@ -200,7 +200,7 @@ impl Founder {
     }
 
     fn founders(&self) -> Founders {
-        let identity = |peer| self.heard.get(peer).map(|heard| heard.identity);
+        let identity = |peer| self.introduced.get(peer).map(|known| known.identity);
         let peers = self.peers.iter().map(|peer| (*peer, identity(peer)));
         peers.chain([(self.server, Some(self.identity))]).collect()
     }
@@ -213,15 +213,15 @@ impl Founder {
     pub fn hear(
         &mut self,
         asked: Option<ServerId>,
-        said: Introduction,
+        received: Introduction,
     ) -> Result<(), FoundingError> {
-        if let Some(asked) = asked.filter(|&asked| asked != said.server) {
-            let says = said.server;
+        if let Some(asked) = asked.filter(|&asked| asked != received.server) {
+            let says = received.server;
             return Err(FoundingError::WrongServer { asked, says });
         }
-        let server = said.server;
+        let server = received.server;
         if server == self.server {
-            return match said.identity == self.identity {
+            return match received.identity == self.identity {
                 // This server dialled its own address.
                 true => Ok(()),
                 false => Err(FoundingError::SameNumber { server }),
@@ -230,7 +230,7 @@ impl Founder {
         if !self.peers.contains(&server) {
             return Ok(());
         }
-        if let Some(theirs) = &said.founders
+        if let Some(theirs) = &received.founders
             && !self.join
         {
             let ours: BTreeSet<ServerId> = self.founders().into_keys().collect();
@@ -243,25 +243,25 @@ impl Founder {
                 });
             }
         }
-        let mut before = Vec::new();
-        if let Some(known) = self.heard.remove(&server) {
-            before = known.before;
-            if known.identity != said.identity {
-                before.push(known.identity);
+        let mut old_identities = Vec::new();
+        if let Some(known) = self.introduced.remove(&server) {
+            old_identities = known.old_identities;
+            if known.identity != received.identity {
+                old_identities.push(known.identity);
             }
         }
         // Either a message was in flight when the peer's disk was wiped, or two processes share its number.
-        if before.contains(&said.identity) || before.len() >= STORAGES_MAX {
+        if old_identities.contains(&received.identity) || old_identities.len() >= STORAGES_MAX {
             return Err(FoundingError::StorageBack { server });
         }
-        let heard = Heard {
-            identity: said.identity,
-            cluster: said.cluster,
-            you: said.you,
-            founders: said.founders,
-            before,
+        let known = KnownPeer {
+            identity: received.identity,
+            cluster: received.cluster,
+            you: received.you,
+            founders: received.founders,
+            old_identities,
         };
-        self.heard.insert(server, heard);
+        self.introduced.insert(server, known);
         Ok(())
     }
 
@@ -271,23 +271,23 @@ impl Founder {
         let missing: BTreeSet<ServerId> = self
             .peers
             .iter()
-            .filter(|peer| !self.heard.contains_key(peer))
+            .filter(|peer| !self.introduced.contains_key(peer))
             .copied()
             .collect();
-        let Some(cluster) = self.founded()? else {
-            let apart = self.apart();
+        let Some(cluster) = self.reported_cluster()? else {
+            let disagreeing = self.disagreeing_peers();
             return Ok(match () {
                 () if self.join => Decision::Wait(Waiting::Founded),
                 () if !missing.is_empty() => Decision::Wait(Waiting::Introduced(missing)),
-                () if !apart.is_empty() => Decision::Wait(Waiting::Agreed(apart)),
-                () => self.together(),
+                () if !disagreeing.is_empty() => Decision::Wait(Waiting::Agreed(disagreeing)),
+                () => self.found_with_peers(),
             });
         };
         // A peer already has a cluster. If the identities known here yield the same id, that peer merely founded first,
         // and this server founds the same cluster. Otherwise it can only join, if the cluster lists it as a member.
         let complete = !self.join && missing.is_empty();
         if complete && self.cluster() == cluster {
-            return Ok(self.together());
+            return Ok(self.found_with_peers());
         }
         let server = self.server;
         let waiting = match self.standing() {
@@ -310,11 +310,11 @@ impl Founder {
     }
 
     /// Returns the cluster that the peers report belonging to.
-    fn founded(&self) -> Result<Option<ClusterId>, FoundingError> {
+    fn reported_cluster(&self) -> Result<Option<ClusterId>, FoundingError> {
         let mut founded = self
-            .heard
+            .introduced
             .iter()
-            .filter_map(|(&server, heard)| Some((server, heard.cluster?)));
+            .filter_map(|(&server, known)| Some((server, known.cluster?)));
         let Some(first) = founded.next() else {
             return Ok(None);
         };
@@ -327,31 +327,31 @@ impl Founder {
     /// Returns this server's standing in the cluster, and the peer that reported it. `Member` takes precedence, because
     /// a membership change reaches some peers later than others.
     fn standing(&self) -> Option<(Standing, ServerId)> {
-        let heard = self.heard.iter();
-        heard
-            .filter_map(|(&by, heard)| Some((heard.you?, by)))
+        let peers = self.introduced.iter();
+        peers
+            .filter_map(|(&by, known)| Some((known.you?, by)))
             .max()
     }
 
     /// Returns the founding peers whose reported identities differ from those that this server knows.
-    fn apart(&self) -> BTreeSet<ServerId> {
+    fn disagreeing_peers(&self) -> BTreeSet<ServerId> {
         let ours = self.founders();
-        let differs = |heard: &Heard| {
-            heard
+        let differs = |known: &KnownPeer| {
+            known
                 .founders
                 .as_ref()
                 .is_some_and(|theirs| *theirs != ours)
         };
-        let heard = self.heard.iter();
-        heard
-            .filter(|(_, heard)| differs(heard))
+        let peers = self.introduced.iter();
+        peers
+            .filter(|(_, known)| differs(known))
             .map(|(&server, _)| server)
             .collect()
     }
 
     fn identities(&self) -> BTreeMap<ServerId, ServerIdentity> {
-        let heard = self.heard.iter();
-        let peers = heard.map(|(&server, heard)| (server, heard.identity));
+        let peers = self.introduced.iter();
+        let peers = peers.map(|(&server, known)| (server, known.identity));
         peers.chain([(self.server, self.identity)]).collect()
     }
 
@@ -369,7 +369,7 @@ impl Founder {
     }
 
     /// Returns the decision to found the cluster, with this server and all its peers as voters.
-    fn together(&self) -> Decision {
+    fn found_with_peers(&self) -> Decision {
         let voter = true;
         let members = self
             .identities()

@@ -168,7 +168,7 @@ impl Replica {
             reads_waiting: VecDeque::new(),
         };
         replica.restored(snapshot, out);
-        replica.settle();
+        replica.override_timeout();
         replica.drain(now, out);
         replica.lead_at_once(now, out);
         Ok(replica)
@@ -180,7 +180,7 @@ impl Replica {
         if self.decides_alone() && self.persisting.is_empty() {
             // `raft` refuses if a membership change is not yet applied. The election timeout then takes over.
             let _ = self.raw.campaign();
-            self.settle();
+            self.override_timeout();
             self.drain(now, out);
         }
     }
@@ -218,13 +218,13 @@ impl Replica {
     ) {
         self.tick(now);
         for event in events {
-            self.take(now, event, out);
+            self.handle(now, event, out);
         }
-        self.settle();
+        self.override_timeout();
         self.drain(now, out);
     }
 
-    fn take(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
+    fn handle(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
             Event::Message { from, bytes } => {
@@ -292,13 +292,13 @@ impl Replica {
     }
 
     /// Returns whether this server leads and has sent a heartbeat in the current tick of `raft`'s clock.
-    pub(crate) fn has_just_beaten(&self) -> bool {
+    pub(crate) fn just_sent_heartbeat(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.heartbeat_elapsed() == 0 && !self.is_alone()
     }
 
     /// Returns when the next timer is due, or `None` if the replica needs every tick.
-    pub(crate) fn rests_until(&self) -> Option<Tick> {
+    pub(crate) fn idle_until(&self) -> Option<Tick> {
         let raft = &self.raw.raft;
         if !self.persisting.is_empty() || !self.snapshots_out.is_empty() {
             return None;
@@ -341,11 +341,11 @@ impl Replica {
             if leads || self.persisting.is_empty() {
                 self.election.before_tick(&self.raw.raft);
                 self.raw.tick();
-                self.settle();
+                self.override_timeout();
                 if self.election.asks_again(&self.raw.raft) {
                     // `raft` refuses if a membership change is not yet applied.
                     let _ = self.raw.campaign();
-                    self.settle();
+                    self.override_timeout();
                 }
             }
         }
@@ -380,8 +380,8 @@ impl Replica {
     }
 
     /// Replaces `raft`'s random election timeout with our seeded one. Must follow every operation on `raft`.
-    fn settle(&mut self) {
-        self.election.settle(&mut self.raw.raft);
+    fn override_timeout(&mut self) {
+        self.election.override_timeout(&mut self.raw.raft);
     }
 }
 

@@ -4,7 +4,7 @@
 //! The order is dead, fenced, replayed, purged. Each step is a log entry, so that a new leader can continue its
 //! predecessor's work. [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`] list the unfinished work.
 //!
-//! A replay is assigned ("named") to a session that has the lockspace open. If that session dies first, it keeps the
+//! A replay is assigned to a session that has the lockspace open. If that session dies first, it keeps the
 //! assignment until it is fenced itself, because until then it may still write. If no live session has the lockspace
 //! open, the next one to open it gets the assignment before it takes a lock there. **An assignment lasts until its
 //! session reports completion or dies**: it is never taken from a live session.
@@ -106,7 +106,7 @@ impl ClusterState {
     /// Lists the unfinished replays, for a new leader.
     pub fn replays_wanted(&self) -> impl Iterator<Item = Replay> {
         // Skip the scan in the usual case of no replays.
-        let any = !(self.indexes.named.is_empty() && self.indexes.nameless.is_empty());
+        let any = !(self.indexes.assigned.is_empty() && self.indexes.unassigned.is_empty());
         self.sessions
             .iter()
             .take_while(move |_| any)
@@ -201,9 +201,9 @@ impl ClusterState {
                 };
             }
         }
-        let mut begun: BTreeSet<_> = self.indexes.owed_by(session).collect();
-        begun.extend(journals.into_iter().map(|lockspace| (session, lockspace)));
-        self.name_replayers(begun, effects);
+        let mut to_assign: BTreeSet<_> = self.indexes.owed_by(session).collect();
+        to_assign.extend(journals.into_iter().map(|lockspace| (session, lockspace)));
+        self.assign_replays(to_assign, effects);
     }
 
     /// Removes a fenced session from one lockspace.
@@ -223,12 +223,12 @@ impl ClusterState {
 
     /// Assigns each of these journals to a survivor, if there is one. No other journal can be unassigned while a live
     /// session has its lockspace open (the invariant `replays-in-shape`).
-    pub(super) fn name_replayers(
+    pub(super) fn assign_replays(
         &mut self,
         journals: BTreeSet<(SessionId, LockspaceId)>,
         effects: &mut Vec<Effect>,
     ) {
-        let mut nameless = Vec::new();
+        let mut unassigned = Vec::new();
         let mut survivors = Survivors::default();
         for (dead, lockspace) in journals {
             let by = survivors.choose(self, lockspace);
@@ -236,8 +236,8 @@ impl ClusterState {
                 && let SessionPhase::Fenced { replays, .. } = &mut known.phase
             {
                 match replays.insert(lockspace, by).flatten() {
-                    Some(before) => self.indexes.named.remove(&(before, lockspace, dead)),
-                    None => self.indexes.nameless.remove(&(lockspace, dead)),
+                    Some(before) => self.indexes.assigned.remove(&(before, lockspace, dead)),
+                    None => self.indexes.unassigned.remove(&(lockspace, dead)),
                 };
             }
             let wanted = Effect::ReplayWanted(Replay {
@@ -246,18 +246,18 @@ impl ClusterState {
                 by,
             });
             if let Some(by) = by {
-                self.indexes.named.insert((by, lockspace, dead));
+                self.indexes.assigned.insert((by, lockspace, dead));
                 effects.push(wanted);
             } else {
-                self.indexes.nameless.insert((lockspace, dead));
-                nameless.push(wanted);
+                self.indexes.unassigned.insert((lockspace, dead));
+                unassigned.push(wanted);
             }
         }
-        effects.append(&mut nameless);
+        effects.append(&mut unassigned);
     }
 
     /// Checks that `by` is live and assigned to this replay.
-    fn named(
+    fn check_assigned(
         &self,
         NamedReplay {
             dead,
@@ -267,8 +267,8 @@ impl ClusterState {
     ) -> Result<(), CommandRefusal> {
         self.live(by)?;
         let mut owed = self.replays_owed(by, lockspace);
-        let named = owed.any(|owed| owed == dead);
-        named.then_some(()).ok_or(CommandRefusal::NoSuchReplay)
+        let assigned = owed.any(|owed| owed == dead);
+        assigned.then_some(()).ok_or(CommandRefusal::NoSuchReplay)
     }
 
     pub(super) fn replayed(
@@ -276,7 +276,7 @@ impl ClusterState {
         replay: NamedReplay,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
-        self.named(replay)?;
+        self.check_assigned(replay)?;
         let NamedReplay {
             dead, lockspace, ..
         } = replay;
@@ -287,7 +287,7 @@ impl ClusterState {
             return Err(CommandRefusal::NoSuchReplay);
         };
         replays.remove(&lockspace);
-        self.indexes.named.remove(&(replay.by, lockspace, dead));
+        self.indexes.assigned.remove(&(replay.by, lockspace, dead));
         if replays.is_empty() {
             self.purge(dead, true, effects);
         } else {
@@ -302,7 +302,7 @@ impl ClusterState {
         replay: NamedReplay,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
-        self.named(replay)?;
+        self.check_assigned(replay)?;
         self.expire(at, replay.by, Death::ReplayFailed, effects)
     }
 }
@@ -323,12 +323,12 @@ impl Survivors {
             // The members, the assignments and the sessions are all ordered by session id, so one pass over each is
             // enough.
             let mut members = state.lockspaces[&lockspace].sessions.iter().peekable();
-            let mut named = state.indexes.named.iter().map(|&(by, ..)| by).peekable();
+            let mut assigned = state.indexes.assigned.iter().map(|&(by, ..)| by).peekable();
             let sessions = state.sessions.iter();
             let live =
                 sessions.filter(|(id, one)| members.next_if_eq(id).is_some() && one.is_live());
             let owing = live.map(|(&id, _)| {
-                let passed = iter::from_fn(|| named.next_if(|&by| by <= id));
+                let passed = iter::from_fn(|| assigned.next_if(|&by| by <= id));
                 Reverse((passed.filter(|&by| by == id).count(), id))
             });
             owing.collect()

@@ -15,9 +15,9 @@ pub(super) struct Indexes {
     /// The sessions in [`SessionPhase::Dead`].
     pub(super) dead: BTreeSet<SessionId>,
     /// Assigned replays: the replaying session, the lockspace, the dead session.
-    pub(super) named: BTreeSet<(SessionId, LockspaceId, SessionId)>,
+    pub(super) assigned: BTreeSet<(SessionId, LockspaceId, SessionId)>,
     /// Unassigned replays: the lockspace and the dead session.
-    pub(super) nameless: BTreeSet<(LockspaceId, SessionId)>,
+    pub(super) unassigned: BTreeSet<(LockspaceId, SessionId)>,
 }
 
 impl Indexes {
@@ -34,8 +34,8 @@ impl Indexes {
                 SessionPhase::Fenced { replays, .. } => {
                     for (&lockspace, by) in replays {
                         match *by {
-                            Some(by) => indexes.named.insert((by, lockspace, id)),
-                            None => indexes.nameless.insert((lockspace, id)),
+                            Some(by) => indexes.assigned.insert((by, lockspace, id)),
+                            None => indexes.unassigned.insert((lockspace, id)),
                         };
                     }
                 }
@@ -50,7 +50,9 @@ impl Indexes {
 
     /// Lists the replays assigned to a session.
     pub(super) fn owed_by(&self, by: SessionId) -> impl Iterator<Item = (SessionId, LockspaceId)> {
-        let from = self.named.range((by, LockspaceId(0), SessionId(0))..);
-        from.map_while(move |&(named, lockspace, dead)| (named == by).then_some((dead, lockspace)))
+        let from = self.assigned.range((by, LockspaceId(0), SessionId(0))..);
+        from.map_while(move |&(assigned, lockspace, dead)| {
+            (assigned == by).then_some((dead, lockspace))
+        })
     }
 }

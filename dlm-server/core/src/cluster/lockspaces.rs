@@ -87,10 +87,10 @@ impl ClusterState {
                 session,
                 lockspace: id,
             });
-            // Dead sessions' journals may have no replayer yet (`nameless`). The new session can replay them.
-            let nameless = self.indexes.nameless.range((id, SessionId(0))..);
-            let nameless = nameless.map_while(|&(of, dead)| (of == id).then_some((dead, id)));
-            self.name_replayers(nameless.collect(), effects);
+            // Dead sessions' journals may have no replayer yet (`unassigned`). The new session can replay them.
+            let unassigned = self.indexes.unassigned.range((id, SessionId(0))..);
+            let unassigned = unassigned.map_while(|&(of, dead)| (of == id).then_some((dead, id)));
+            self.assign_replays(unassigned.collect(), effects);
         }
         Ok(Reply::LockspaceOpened {
             lockspace: id,

@@ -117,7 +117,7 @@ impl ClusterState {
         role: Role,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
-        self.may_be(server, role)?;
+        self.check_role_change(server, role)?;
         if let Some(known) = self.servers.get_mut(&server) {
             known.peer_endpoint = peer_endpoint;
             known.role = role;
@@ -142,7 +142,7 @@ impl ClusterState {
     /// Checks a role change. **An accepted removal is never undone**, not even by a command that was proposed before
     /// it, such as a learner's promotion. One voter always remains: if the last two are removed concurrently, the
     /// second removal is refused.
-    fn may_be(&self, server: ServerId, role: Role) -> Result<(), CommandRefusal> {
+    fn check_role_change(&self, server: ServerId, role: Role) -> Result<(), CommandRefusal> {
         let known = self.servers.get(&server).map(|known| known.role);
         match (known, role) {
             (Some(Role::Leaving), Role::Leaving) => Ok(()),
@@ -197,11 +197,11 @@ impl ClusterState {
             return Ok(Reply::Started { incarnation });
         }
         let Versions { min, max } = started.versions;
-        let spoken = version.unwrap_or(max);
-        if !(min..=max).contains(&spoken) {
+        let in_use = version.unwrap_or(max);
+        if !(min..=max).contains(&in_use) {
             return Err(CommandRefusal::Versions {
-                min: spoken,
-                max: spoken,
+                min: in_use,
+                max: in_use,
             });
         }
         known.peer_endpoint = started.peer_endpoint;

@@ -208,7 +208,7 @@ impl ClusterState {
     }
 
     /// Assigns a slot for recovery to the server with the fewest slots. If no server is running, it gets no master.
-    fn place(&mut self, at: LogIndex, id: SlotId, loads: &mut Loads, effects: &mut Vec<Effect>) {
+    fn reassign(&mut self, at: LogIndex, id: SlotId, loads: &mut Loads, effects: &mut Vec<Effect>) {
         let least = loads.iter_mut().min_by_key(|(_, count)| *count);
         let master = least.map(|(master, count)| {
             *count += 1;
@@ -226,7 +226,7 @@ impl ClusterState {
         for id in SlotId::all() {
             let slot = self.slot(id);
             if slot.master.is_none() && slot.epoch < EPOCH_MAX {
-                self.place(at, id, &mut loads, effects);
+                self.reassign(at, id, &mut loads, effects);
             }
         }
     }
@@ -242,7 +242,7 @@ impl ClusterState {
         for id in SlotId::all() {
             let slot = *self.slot(id);
             if slot.master.is_some_and(|master| master.incarnation == lost) {
-                self.place(at, id, &mut loads, effects);
+                self.reassign(at, id, &mut loads, effects);
             } else if let Origin::Planned { from } = slot.origin
                 && from.incarnation == lost
                 && !slot.serving
@@ -265,7 +265,7 @@ impl ClusterState {
     }
 
     /// Returns the server's process if it may take slots.
-    fn taker(&self, server: ServerId) -> Result<Master, CommandRefusal> {
+    fn eligible_master(&self, server: ServerId) -> Result<Master, CommandRefusal> {
         let mut running = self.running();
         running
             .find(|one| one.server == server && self.takes_slots(server))
@@ -283,7 +283,7 @@ impl ClusterState {
         let slot = self.slot_in(id, epoch)?;
         let from = slot.master.filter(|_| slot.serving);
         let from = from.ok_or(CommandRefusal::NotServing)?;
-        let to = self.taker(to)?;
+        let to = self.eligible_master(to)?;
         if from == to {
             return Err(CommandRefusal::SlotThere);
         }
@@ -305,7 +305,7 @@ impl ClusterState {
     ) -> Result<Reply, CommandRefusal> {
         let here = self.slot_in(id, epoch)?.master;
         let to = match to {
-            Some(server) => self.taker(server)?,
+            Some(server) => self.eligible_master(server)?,
             None => here.ok_or(CommandRefusal::NotRunning)?,
         };
         self.assign(at, id, Some(to), Origin::Lost, effects);

@@ -52,14 +52,14 @@ pub(super) fn edges(
     let reported = Reported::new(reports);
     let mut edges = Vec::new();
     for resource in resources {
-        let place = ResourceContext {
+        let context = ResourceContext {
             now,
             resource,
             reported: &reported,
             max,
         };
-        place.local_edges(&mut edges);
-        place.server_edges(&mut edges);
+        context.local_edges(&mut edges);
+        context.server_edges(&mut edges);
     }
     for edge in &mut edges {
         for task in [&mut edge.waiter, &mut edge.holder] {
@@ -97,7 +97,7 @@ struct ResourceContext<'a> {
 /// For each mode, the ascending indexes of the locks that conflict with it. This makes the cost of a wait proportional
 /// to its edges, however long the queues are.
 #[derive(Default)]
-struct InTheWay {
+struct Conflicts {
     holding: [Vec<usize>; Mode::ALL.len()],
     /// Only locks queued ahead of the current one.
     wanting: [Vec<(usize, Blocker)>; Mode::ALL.len()],
@@ -194,10 +194,10 @@ impl<'a> ResourceContext<'a> {
         if locks.iter().all(|lock| lock.requested.is_none()) {
             return;
         }
-        let mut way = InTheWay::default();
+        let mut conflicts = Conflicts::default();
         for (index, lock) in locks.iter().enumerate() {
             for mode in lock.granted.into_iter().flat_map(excluded_by) {
-                way.holding[mode].push(index);
+                conflicts.holding[mode].push(index);
             }
         }
         for (index, lock) in locks.iter().enumerate() {
@@ -209,7 +209,8 @@ impl<'a> ResourceContext<'a> {
                 if edges.len() > self.max {
                     return;
                 }
-                let blockers = blockers.get_or_insert_with(|| self.blockers(index, wants, &way));
+                let blockers =
+                    blockers.get_or_insert_with(|| self.blockers(index, wants, &conflicts));
                 edges.extend(
                     blockers
                         .iter()
@@ -217,8 +218,8 @@ impl<'a> ResourceContext<'a> {
                 );
             }
             if let Some(blocker) = self.first_waiter_behind(lock, wants) {
-                way.before.push((index, blocker));
-                excluded_by(wants).for_each(|mode| way.wanting[mode].push((index, blocker)));
+                conflicts.before.push((index, blocker));
+                excluded_by(wants).for_each(|mode| conflicts.wanting[mode].push((index, blocker)));
             }
         }
     }
@@ -253,18 +254,18 @@ impl<'a> ResourceContext<'a> {
     }
 
     /// Returns the blockers of the lock at `index`, which is queued for `wants`.
-    fn blockers(&self, index: usize, wants: Mode, way: &InTheWay) -> Vec<(Blocker, Reason)> {
+    fn blockers(&self, index: usize, wants: Mode, conflicts: &Conflicts) -> Vec<(Blocker, Reason)> {
         let locks = &self.resource.locks;
         let counts =
             |other: usize| other != index && !self.is_same_node(&locks[index], &locks[other]);
         let mut blockers = Vec::new();
-        for &other in &way.holding[wants as usize] {
+        for &other in &conflicts.holding[wants as usize] {
             if let Some(held) = locks[other].granted.filter(|_| counts(other)) {
                 self.holders_behind(&locks[other], held, &mut blockers);
             }
         }
-        if let Some(nearest) = way.before.iter().rfind(|(other, _)| counts(*other)) {
-            let further = way.wanting[wants as usize].iter().rev();
+        if let Some(nearest) = conflicts.before.iter().rfind(|(other, _)| counts(*other)) {
+            let further = conflicts.wanting[wants as usize].iter().rev();
             let further = further.filter(|(other, _)| *other < nearest.0 && counts(*other));
             let queued = [nearest]
                 .into_iter()
@@ -278,7 +279,7 @@ impl<'a> ResourceContext<'a> {
     /// Appends the tasks that keep a blocking lock in mode `held`.
     fn holders_behind(&self, lock: &LockView, held: Mode, blockers: &mut Vec<(Blocker, Reason)>) {
         let Some(queue) = self.local_queue(lock.session) else {
-            blockers.push((Blocker::silent(lock, held), Reason::Holds));
+            blockers.push((Blocker::of_lock(lock, held), Reason::Holds));
             return;
         };
         let blocker = |task: &&HolderReport| {
@@ -295,7 +296,7 @@ impl<'a> ResourceContext<'a> {
     /// Returns the first task that granting this queued lock would unblock, or `None` if its node reports no waiter.
     fn first_waiter_behind(&self, lock: &LockView, wanted: Mode) -> Option<Blocker> {
         match self.local_queue(lock.session) {
-            None => Some(Blocker::silent(lock, wanted)),
+            None => Some(Blocker::of_lock(lock, wanted)),
             Some(queue) => {
                 let first = queue.waiting.first()?;
                 Some(Blocker {

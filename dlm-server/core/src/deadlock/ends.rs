@@ -117,7 +117,7 @@ impl Blocker {
     }
 
     /// Derives the blocker from the lock alone, for a session that does not report.
-    pub(super) fn silent(lock: &LockView, holds: Mode) -> Self {
+    pub(super) fn of_lock(lock: &LockView, holds: Mode) -> Self {
         Self {
             task: Task {
                 session: lock.session,

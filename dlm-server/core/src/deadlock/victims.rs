@@ -42,13 +42,13 @@ fn wait_of<'a>(resources: &'a [ResourceView], edge: &Edge) -> Option<&'a LockVie
         .iter()
         .find(|resource| (resource.lockspace, &resource.name) == (edge.lockspace, &edge.name))?;
     let session = edge.waiter.session;
-    let is_it = |lock: &&LockView| {
+    let causes_edge = |lock: &&LockView| {
         let waits = lock.session == session && lock.requested.is_some();
         // A task that a node reported has a serial of its own, not the lock's. Its edge counts only if it leads to
         // another session, because ending the lock's wait cannot end a wait within the node.
         waits && (lock.serial == edge.waiter_serial || edge.holder.session != session)
     };
     let own = |lock: &&LockView| lock.serial == edge.waiter_serial;
-    let mut locks = resource.locks.iter().filter(is_it);
+    let mut locks = resource.locks.iter().filter(causes_edge);
     locks.clone().find(own).or_else(|| locks.next())
 }

@@ -18,10 +18,10 @@ use crate::table::Holding;
 pub(super) type Name = (LockspaceId, ResourceName);
 
 /// A claim and its session.
-pub(super) type One<'a> = (SessionId, &'a Claim);
+pub(super) type ClaimRef<'a> = (SessionId, &'a Claim);
 
 /// Twins are stored separately only if their resource has more claims than this.
-const CROWD: usize = 1024;
+const TWIN_THRESHOLD: usize = 1024;
 
 /// How many of a resource's latest claims are searched for one that a new claim duplicates.
 const COMPARED_MAX: usize = 16;
@@ -29,15 +29,15 @@ const COMPARED_MAX: usize = 16;
 /// The claims of all sessions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
-    pub(super) resources: BTreeMap<Name, Vec<Taken>>,
+    pub(super) resources: BTreeMap<Name, Vec<StoredClaim>>,
     /// The twins, each with the id of the lock that it duplicates.
-    pub(super) twins: VecDeque<(LockId, Taken)>,
-    pub(super) sessions: BTreeMap<SessionId, Claimed>,
+    pub(super) twins: VecDeque<(LockId, StoredClaim)>,
+    pub(super) sessions: BTreeMap<SessionId, SessionClaims>,
 }
 
 /// A claim as it is stored.
 #[derive(Clone, Debug)]
-pub(super) struct Taken {
+pub(super) struct StoredClaim {
     pub(super) session: SessionId,
     /// How many claims its session made before this one.
     number: usize,
@@ -46,7 +46,7 @@ pub(super) struct Taken {
 
 /// One session's claims.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Claimed {
+pub(super) struct SessionClaims {
     /// The locks in the order in which they were claimed.
     order: VecDeque<LockId>,
     /// For each lock: its lockspace, its claim's number and, if it is granted, its mode, token and value sequence.
@@ -55,9 +55,9 @@ pub(super) struct Claimed {
     left: BTreeMap<LockspaceId, usize>,
 }
 
-impl Claimed {
+impl SessionClaims {
     /// Returns whether the claim with this number is still in force: the session has not left the lockspace since.
-    fn counts(&self, lockspace: LockspaceId, number: usize) -> bool {
+    fn is_in_force(&self, lockspace: LockspaceId, number: usize) -> bool {
         self.left.get(&lockspace).is_none_or(|&left| number >= left)
     }
 
@@ -71,7 +71,7 @@ impl Claimed {
 
 impl Claims {
     /// Returns how many locks the session has claimed, or `None` if it has already claimed `lock`.
-    pub(super) fn before(&self, session: SessionId, lock: LockId) -> Option<usize> {
+    pub(super) fn count_before(&self, session: SessionId, lock: LockId) -> Option<usize> {
         match self.sessions.get(&session) {
             Some(claimed) if claimed.locks.contains_key(&lock) => None,
             claimed => Some(claimed.map_or(0, |it| it.order.len())),
@@ -81,27 +81,27 @@ impl Claims {
     pub(super) fn add(&mut self, session: SessionId, claim: Claim) {
         let claimed = self.sessions.entry(session).or_default();
         let (lockspace, number) = (claim.lockspace, claimed.order.len());
-        let at_rest = matches!(claim.stands, ClaimedState::Granted { .. });
-        let held = claim.held().filter(|_| at_rest);
+        let is_granted = matches!(claim.stands, ClaimedState::Granted { .. });
+        let held = claim.held().filter(|_| is_granted);
         let held = held.map(|mode| (mode, claim.token, claim.value_sequence));
         claimed.order.push_back(claim.lock);
         claimed.locks.insert(claim.lock, (lockspace, number, held));
         let others = self.resources.entry((lockspace, claim.name.clone()));
         let others = others.or_insert_with(|| Vec::with_capacity(1));
-        let mut last = others.iter().skip(CROWD).rev().take(COMPARED_MAX);
+        let mut last = others.iter().skip(TWIN_THRESHOLD).rev().take(COMPARED_MAX);
         let original = last.find(|other| {
             other.session == session
-                && claimed.counts(lockspace, other.number)
+                && claimed.is_in_force(lockspace, other.number)
                 && are_twins(&claim, &other.claim)
         });
-        let taken = Taken {
+        let stored = StoredClaim {
             session,
             number,
             claim,
         };
         match original {
-            Some(original) => self.twins.push_back((original.claim.lock, taken)),
-            None => others.push(taken),
+            Some(original) => self.twins.push_back((original.claim.lock, stored)),
+            None => others.push(stored),
         }
     }
 
@@ -121,18 +121,18 @@ impl Claims {
     pub(super) fn held(&self, session: SessionId, lock: LockId) -> Option<Holding> {
         let claimed = self.sessions.get(&session)?;
         let &(lockspace, number, held) = claimed.locks.get(&lock)?;
-        held.filter(|_| claimed.counts(lockspace, number))
+        held.filter(|_| claimed.is_in_force(lockspace, number))
     }
 
     /// Returns those of a resource's claims that were not withdrawn, sorted by session.
-    pub(super) fn standing<'a>(&self, all: &'a [Taken]) -> Vec<One<'a>> {
-        let standing = all.iter().filter(|one| {
+    pub(super) fn in_force<'a>(&self, all: &'a [StoredClaim]) -> Vec<ClaimRef<'a>> {
+        let in_force = all.iter().filter(|one| {
             let claimed = self.sessions.get(&one.session);
-            claimed.is_some_and(|it| it.counts(one.claim.lockspace, one.number))
+            claimed.is_some_and(|it| it.is_in_force(one.claim.lockspace, one.number))
         });
-        let mut standing: Vec<_> = standing.map(|one| (one.session, &one.claim)).collect();
-        standing.sort_by_key(|&(session, _)| session);
-        standing
+        let mut in_force: Vec<_> = in_force.map(|one| (one.session, &one.claim)).collect();
+        in_force.sort_by_key(|&(session, _)| session);
+        in_force
     }
 }
 

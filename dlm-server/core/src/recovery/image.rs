@@ -316,7 +316,7 @@ impl Arriving {
                     return Err(Broken);
                 }
                 self.serial = self.serial.max(image.serial);
-                put(table, now, place, image);
+                insert_lock(table, now, place, image);
             }
             ImageEntry::Order(session, lock) => {
                 self.finish(table)?;
@@ -353,7 +353,7 @@ impl Arriving {
     }
 }
 
-fn put(table: &mut LockTable, now: Tick, place: ResourceKey, image: ImageLock) {
+fn insert_lock(table: &mut LockTable, now: Tick, place: ResourceKey, image: ImageLock) {
     let lock = Lock {
         owner: image.owner,
         op: image.op,

@@ -59,7 +59,7 @@ pub struct SlotMaster {
     table: LockTable,
     members: BTreeMap<SessionId, MemberRecord>,
     /// The cluster state in which to look up sessions missing from `members`. Dropped once the slot is served.
-    began_with: Option<Arc<ClusterState>>,
+    initial_state: Option<Arc<ClusterState>>,
     unknown: Unknown,
     operations: Operations,
     /// The work that remains before the master accepts new operations, once it has all claims or the whole image.
@@ -159,7 +159,7 @@ impl SlotMaster {
             phase,
             table: LockTable::for_epoch(config.limits, config.seed, begin.epoch),
             members: BTreeMap::new(),
-            began_with: None,
+            initial_state: None,
             unknown: Unknown::default(),
             operations: Operations::default(),
             opening: None,
@@ -251,7 +251,7 @@ impl SlotMaster {
         if self.table.is_busy() {
             self.table.resume(now, &mut out.table);
         } else if let Some(opening) = self.opening.take() {
-            self.opening = self.open(now, opening, out);
+            self.opening = self.advance_opening(now, opening, out);
         }
     }
 
@@ -302,22 +302,22 @@ impl SlotMaster {
             SlotInput::Clock => self.clock(now, &mut out.slot),
             SlotInput::Leave { streams } => self.leave(now, streams, &mut out.slot),
             SlotInput::ImageWanted { chunk } => self.send_image(now, chunk, &mut out.slot),
-            SlotInput::Image(chunk) => self.image(now, chunk, &mut out.slot),
+            SlotInput::Image(chunk) => self.receive_image(now, chunk, &mut out.slot),
             event => match &mut self.phase {
                 MasterPhase::Arriving { events, .. } => events.push(event),
                 MasterPhase::Leaving(_) | MasterPhase::Broken => {}
                 MasterPhase::Recovering(_) | MasterPhase::Serving => {
-                    self.event(event);
-                    self.complete();
+                    self.apply_event(event);
+                    self.rebuild_if_complete();
                 }
             },
         }
     }
 
     /// Applies an event of a session or a lockspace.
-    fn event(&mut self, event: SlotInput) {
+    fn apply_event(&mut self, event: SlotInput) {
         if let Some(session) = session_of(&event) {
-            self.recall(session);
+            self.record_from_initial_state(session);
         }
         match event {
             SlotInput::Joined { session } => {
@@ -373,14 +373,14 @@ impl SlotMaster {
     fn purged(&mut self, session: SessionId, dirty: bool) {
         self.members.remove(&session);
         self.operations.drop_session(session);
-        let known_again = self.unknown.remove(session);
+        let reopened = self.unknown.remove(session);
         if let MasterPhase::Recovering(recovering) = &mut self.phase {
             recovering.awaited.remove(&session);
             recovering.claims.remove(session);
         }
         self.sweep(session, Scope::Session { dirty });
         if matches!(self.phase, MasterPhase::Serving) {
-            for lockspace in known_again {
+            for lockspace in reopened {
                 self.table.start_set_closed(lockspace, false);
             }
         }
@@ -414,7 +414,7 @@ impl SlotMaster {
             && epoch == self.epoch
         {
             recovering.awaited.remove(&session);
-            return self.complete();
+            return self.rebuild_if_complete();
         }
         let Some(member) = self.members.get(&session).filter(|member| !member.dead) else {
             return;
@@ -441,21 +441,21 @@ impl SlotMaster {
             let lock = claim.lock;
             let checked = if !recovering.awaited.contains_key(&session) {
                 Err(ClaimError::NotAsked)
-            } else if let Some(before) = recovering.claims.before(session, lock) {
+            } else if let Some(before) = recovering.claims.count_before(session, lock) {
                 bounds.check(&claim, before, length)
             } else {
                 Err(ClaimError::LockTwice)
             };
             if let Err(fault) = checked {
                 self.evict(session, EvictReason::Fault { lock, fault }, out);
-                return self.complete();
+                return self.rebuild_if_complete();
             }
             recovering.claims.add(session, claim);
         }
         if done {
             recovering.awaited.remove(&session);
         }
-        self.complete();
+        self.rebuild_if_complete();
     }
 
     /// Evicts a session and discards its claims, so its locks count as unknown.
@@ -473,7 +473,7 @@ impl SlotMaster {
     }
 
     /// Starts to build the table if all claims have arrived.
-    fn complete(&mut self) {
+    fn rebuild_if_complete(&mut self) {
         if let MasterPhase::Recovering(recovering) = &mut self.phase
             && recovering.awaited.is_empty()
         {
@@ -484,7 +484,7 @@ impl SlotMaster {
 
     /// Serves a new slot at once if no session has to claim. Its table is empty, so there are no events.
     fn open_if_empty(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
-        self.complete();
+        self.rebuild_if_complete();
         let mut outputs = MasterOutputs::default();
         while self.is_busy() {
             self.resume(now, &mut outputs);
@@ -493,7 +493,12 @@ impl SlotMaster {
     }
 
     /// Does one piece of the work that precedes the first new operation, and returns the remaining work.
-    fn open(&mut self, now: Tick, opening: Opening, out: &mut MasterOutputs) -> Option<Opening> {
+    fn advance_opening(
+        &mut self,
+        now: Tick,
+        opening: Opening,
+        out: &mut MasterOutputs,
+    ) -> Option<Opening> {
         Some(match opening {
             Opening::Check(mut claims, mut check) => match check.resume(&self.table, &claims) {
                 Ok(true) => Opening::Check(claims, check),
@@ -515,7 +520,7 @@ impl SlotMaster {
                 }
             }
             Opening::Announce => {
-                self.began_with = None;
+                self.initial_state = None;
                 self.phase = MasterPhase::Serving;
                 out.slot.push(SlotOutput::Serving);
                 Opening::Operations
@@ -641,11 +646,11 @@ impl SlotMaster {
     }
 
     /// Adds the next piece of the image to the table, and asks for the one after it. Ignores any other piece.
-    fn image(&mut self, now: Tick, chunk: ImageChunk, out: &mut Vec<SlotOutput>) {
+    fn receive_image(&mut self, now: Tick, chunk: ImageChunk, out: &mut Vec<SlotOutput>) {
         if self.phase() == PhaseName::Arriving {
             for entry in &chunk.entries {
                 if let ImageEntry::Lock(lock) = entry {
-                    self.recall(lock.session);
+                    self.record_from_initial_state(lock.session);
                 }
             }
         }
@@ -680,12 +685,12 @@ impl SlotMaster {
             return out.push(SlotOutput::ImageBroken);
         }
         if chunk.last {
-            return self.arrived(out);
+            return self.finish_arrival(out);
         }
         out.push(SlotOutput::ImageWanted { chunk: next });
     }
 
-    fn arrived(&mut self, out: &mut Vec<SlotOutput>) {
+    fn finish_arrival(&mut self, out: &mut Vec<SlotOutput>) {
         let phase = core::mem::replace(&mut self.phase, MasterPhase::Broken);
         let MasterPhase::Arriving {
             arriving,
@@ -702,7 +707,7 @@ impl SlotMaster {
         self.phase = MasterPhase::Serving;
         out.push(SlotOutput::HandedOver { streams });
         for event in events {
-            self.event(event);
+            self.apply_event(event);
         }
         self.opening = Some(Opening::Announce);
     }

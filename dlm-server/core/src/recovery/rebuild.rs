@@ -15,7 +15,7 @@ use core::cmp::Reverse;
 use core::ops::Bound::{self, Excluded, Unbounded};
 
 use super::claim::{Claim, ClaimedState};
-use super::claims::{Claims, Name, One};
+use super::claims::{ClaimRef, Claims, Name};
 use super::conflicts::{ClaimError, EvictReason, excluded};
 use super::values::value_of;
 use crate::deadlock::Queue;
@@ -54,16 +54,16 @@ impl Check {
         let mut checked = 0;
         for (name, all) in claims.resources.range((self.from.clone(), Unbounded)) {
             all.iter().for_each(|_| table.locks.touch());
-            let standing = claims.standing(all);
-            if let Some(&(session, claim)) = standing.first() {
+            let in_force = claims.in_force(all);
+            if let Some(&(session, claim)) = in_force.first() {
                 self.resources += 1;
                 if self.resources > table.limits.resources_max {
                     let (lock, fault) = (claim.lock, ClaimError::TooMany);
                     return Err((session, EvictReason::Fault { lock, fault }));
                 }
             }
-            if standing.len() > 1 {
-                excluded(&standing).map_or(Ok(()), Err)?;
+            if in_force.len() > 1 {
+                excluded(&in_force).map_or(Ok(()), Err)?;
             }
             checked += all.len();
             if checked >= PIECE {
@@ -76,7 +76,8 @@ impl Check {
 }
 
 /// Moves one piece of the claims into a table that knows their sessions, and returns whether there is more to do. The
-/// claims must have passed `Check`. Resources come first, then twins (see `twin`), then each session's order of locks.
+/// claims must have passed `Check`. Resources come first, then twins (see `restore_twin`), then each session's order
+/// of locks.
 pub(super) fn rebuild(
     table: &mut LockTable,
     now: Tick,
@@ -87,12 +88,12 @@ pub(super) fn rebuild(
     while table.touched() < until && !table.is_busy() {
         table.locks.touch();
         if let Some((_, all)) = claims.resources.pop_first() {
-            let standing = claims.standing(&all);
-            if !standing.is_empty() {
-                Rebuild { table, now, out }.resource(&standing);
+            let in_force = claims.in_force(&all);
+            if !in_force.is_empty() {
+                Rebuild { table, now, out }.restore_resource(&in_force);
             }
         } else if let Some((original, twin)) = claims.twins.pop_front() {
-            Rebuild { table, now, out }.twin(original, (twin.session, &twin.claim));
+            Rebuild { table, now, out }.restore_twin(original, (twin.session, &twin.claim));
         } else if let Some(mut claimed) = claims.sessions.first_entry() {
             match claimed.get_mut().pop() {
                 Some(lock) => table.order_last(*claimed.key(), lock),
@@ -112,36 +113,36 @@ struct Rebuild<'a> {
 }
 
 impl Rebuild<'_> {
-    /// Restores one resource from its *standing* claims, those that were not withdrawn: its value, locks and tokens.
-    fn resource(&mut self, claims: &[One<'_>]) {
+    /// Restores one resource from the claims that were not withdrawn: its value, locks and tokens.
+    fn restore_resource(&mut self, claims: &[ClaimRef<'_>]) {
         let name = (claims[0].1.lockspace, &claims[0].1.name);
         let length = self.table.value_length(name.0);
         let (value, invalid) = value_of(claims.iter().map(|&(_, claim)| claim), length);
         let place = self.table.restore_resource(name, value, invalid);
-        let waiting = answered(claims, self.table.limits.queue_length_max);
-        let again = self.held(place, claims, &waiting);
-        for &one in &waiting {
-            self.restore(place, one, true);
+        let waiting = positioned_waiters(claims, self.table.limits.queue_length_max);
+        let to_resubmit = self.restore_holders(place, claims, &waiting);
+        for &entry in &waiting {
+            self.restore(place, entry, true);
         }
-        self.tokens(place, claims);
-        self.unlocked(place, claims);
+        self.restore_tokens(place, claims);
+        self.answer_unlocks(place, claims);
         self.table.restored(self.now, place, self.out);
-        for (op, key, one) in again {
-            self.again(place, op, key, one);
+        for (op, key, entry) in to_resubmit {
+            self.resubmit(place, op, key, entry);
         }
         self.table.free_if_empty(self.now, place);
     }
 
     /// Restores a twin: a granted lock that equals the session's lock `original` in mode, token and value, and was set
     /// aside to keep its resource's piece small. Does nothing if the session's claims were dropped.
-    fn twin(&mut self, original: LockId, one: One<'_>) {
-        let Ok(original) = self.table.find(one.0, original) else {
+    fn restore_twin(&mut self, original: LockId, entry: ClaimRef<'_>) {
+        let Ok(original) = self.table.find(entry.0, original) else {
             return;
         };
         let Lock {
             resource, token, ..
         } = self.table.locks[original];
-        let key = self.restore(resource, one, false);
+        let key = self.restore(resource, entry, false);
         self.table.locks[key].token = token;
         if self.table.resources[resource].queue_length() > 0 {
             self.table
@@ -151,37 +152,42 @@ impl Rebuild<'_> {
 
     /// Restores the holders that are not in `waiting`. Returns the waiters that must be submitted again, in order: each
     /// one's operation, its restored lock if it is a conversion, and its claim.
-    fn held<'a>(
+    fn restore_holders<'a>(
         &mut self,
         place: ResourceKey,
-        claims: &[One<'a>],
-        waiting: &[One<'a>],
-    ) -> Vec<(OpId, Option<LockKey>, One<'a>)> {
+        claims: &[ClaimRef<'a>],
+        waiting: &[ClaimRef<'a>],
+    ) -> Vec<(OpId, Option<LockKey>, ClaimRef<'a>)> {
         let positioned: BTreeSet<(SessionId, LockId)> = waiting
             .iter()
             .map(|&(session, claim)| (session, claim.lock))
             .collect();
-        let mut again = Vec::new();
-        let mut held: Vec<One<'a>> = claims.to_vec();
+        let mut to_resubmit = Vec::new();
+        let mut held: Vec<ClaimRef<'a>> = claims.to_vec();
         held.sort_by_key(|&(session, claim)| (claim.token, session, claim.lock));
-        for one in held {
-            let (session, claim) = one;
+        for entry in held {
+            let (session, claim) = entry;
             if positioned.contains(&(session, claim.lock)) {
                 continue;
             }
-            let key = claim.held().map(|_| self.restore(place, one, false));
+            let key = claim.held().map(|_| self.restore(place, entry, false));
             if let ClaimedState::Converting { op, .. } | ClaimedState::Waiting { op, .. } =
                 claim.stands
             {
-                again.push((op, key, one));
+                to_resubmit.push((op, key, entry));
             }
         }
-        again.sort_by_key(|&(op, _, (session, _))| (session, op));
-        again
+        to_resubmit.sort_by_key(|&(op, _, (session, _))| (session, op));
+        to_resubmit
     }
 
     /// Puts a claimed lock into the table: at its claimed queue position if `queues` is set, and otherwise as a holder.
-    fn restore(&mut self, place: ResourceKey, (session, claim): One<'_>, queues: bool) -> LockKey {
+    fn restore(
+        &mut self,
+        place: ResourceKey,
+        (session, claim): ClaimRef<'_>,
+        queues: bool,
+    ) -> LockKey {
         let mut lock = Lock {
             owner: claim.owner,
             token: claim.token,
@@ -205,8 +211,8 @@ impl Rebuild<'_> {
                 (lock.queue, lock.op, lock.serial) = (Queue::Converting, *op, *serial);
                 lock.requested = Some(*wanted);
                 lock.status = status_of(claim, *held);
-                let stands_out = claim.flags.intersects(out_of_turn(lock.queue));
-                lock.marks.set(LockFlags::OUT_OF_TURN, stands_out);
+                let jumps_queue = claim.flags.intersects(out_of_turn(lock.queue));
+                lock.marks.set(LockFlags::OUT_OF_TURN, jumps_queue);
                 unstored = given.clone().filter(|_| *held >= Mode::Pw);
             }
             ClaimedState::Waiting {
@@ -217,8 +223,8 @@ impl Rebuild<'_> {
                 (lock.queue, lock.op, lock.serial) = (Queue::Waiting, *op, *serial);
                 lock.requested = Some(*wanted);
                 lock.token = Token(0);
-                let stands_out = claim.flags.intersects(out_of_turn(lock.queue));
-                lock.marks.set(LockFlags::OUT_OF_TURN, stands_out);
+                let jumps_queue = claim.flags.intersects(out_of_turn(lock.queue));
+                lock.marks.set(LockFlags::OUT_OF_TURN, jumps_queue);
             }
             _ => {
                 self.table.counters.serial += 1;
@@ -234,7 +240,7 @@ impl Rebuild<'_> {
     /// down-conversion, it is answered here, with that token.
     ///
     /// All PR or CW holders must share one token (`shared`), and weaker locks may reuse it. So PR and CW come first.
-    fn tokens(&mut self, place: ResourceKey, claims: &[One<'_>]) {
+    fn restore_tokens(&mut self, place: ResourceKey, claims: &[ClaimRef<'_>]) {
         let mut later = Vec::new();
         let (mut top, mut shared) = (Token(0), None);
         for &(session, claim) in claims {
@@ -268,7 +274,7 @@ impl Rebuild<'_> {
     }
 
     /// Answers each unanswered unlock, and the waiting operation that it ended, if any.
-    fn unlocked(&mut self, place: ResourceKey, claims: &[One<'_>]) {
+    fn answer_unlocks(&mut self, place: ResourceKey, claims: &[ClaimRef<'_>]) {
         let value_sequence = self.table.resources[place].value_sequence();
         for &(session, claim) in claims {
             let ClaimedState::Unlocked { op, ends } = claim.stands else {
@@ -285,8 +291,14 @@ impl Rebuild<'_> {
     }
 
     /// Submits a claimed conversion or request as if it had just arrived.
-    fn again(&mut self, place: ResourceKey, op: OpId, key: Option<LockKey>, one: One<'_>) {
-        let (session, claim) = one;
+    fn resubmit(
+        &mut self,
+        place: ResourceKey,
+        op: OpId,
+        key: Option<LockKey>,
+        entry: ClaimRef<'_>,
+    ) {
+        let (session, claim) = entry;
         match (&claim.stands, key) {
             (
                 ClaimedState::Converting {
@@ -339,8 +351,8 @@ fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
 /// Returns the waiters that keep their claimed queue position, in order. Omits waiters beyond the queue limit. Also
 /// omits a conversion whose held mode blocks an earlier conversion: each would wait for the other, unless flags let
 /// conversions overtake. The caller submits the omitted ones again, so that the usual checks apply to them.
-fn answered<'a>(claims: &[One<'a>], queue_length_max: usize) -> Vec<One<'a>> {
-    let mut waiting: Vec<One<'a>> = claims
+fn positioned_waiters<'a>(claims: &[ClaimRef<'a>], queue_length_max: usize) -> Vec<ClaimRef<'a>> {
+    let mut waiting: Vec<ClaimRef<'a>> = claims
         .iter()
         .copied()
         .filter(|(_, claim)| claim.serial().is_some())
@@ -351,7 +363,7 @@ fn answered<'a>(claims: &[One<'a>], queue_length_max: usize) -> Vec<One<'a>> {
         let from_front = first.then_some(Reverse(serial));
         (!first, from_front, serial, session, claim.lock)
     });
-    let is_out_of_turn = |(_, claim): &One<'_>| {
+    let is_out_of_turn = |(_, claim): &ClaimRef<'_>| {
         claim.held().is_some() && claim.flags.intersects(out_of_turn(Queue::Converting))
     };
     let in_turn = !waiting.iter().any(is_out_of_turn);

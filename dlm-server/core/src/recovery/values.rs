@@ -21,57 +21,60 @@ pub(super) fn value_of<'a>(
     length: ValueLength,
 ) -> (Option<Stored>, bool) {
     let is_unlocked = |claim: &&Claim| matches!(claim.stands, ClaimedState::Unlocked { .. });
-    let stay = claims.clone().filter(|claim| !is_unlocked(claim));
-    let strong = stay.clone().filter(keeps_writers_out);
+    let remaining = claims.clone().filter(|claim| !is_unlocked(claim));
+    let strong = remaining.clone().filter(keeps_writers_out);
     if let Some(last) = strong.map(|claim| claim.value_sequence).max()
-        && last == top(stay.clone())
+        && last == highest_sequence(remaining.clone())
     {
         if last == 0 {
             return (None, false);
         }
-        let known = stay.filter_map(|claim| claim.value.as_ref());
+        let known = remaining.filter_map(|claim| claim.value.as_ref());
         let mut current = known.filter(|known| known.sequence == last);
         if let Some(first) = current.next() {
-            let (sequence, value) = (last, filled(first, length));
+            let (sequence, value) = (last, padded(first, length));
             let agreed =
-                current.all(|other| filled(other, length) == value && other.valid == first.valid);
+                current.all(|other| padded(other, length) == value && other.valid == first.valid);
             return (Some(Stored { sequence, value }), !(agreed && first.valid));
         }
     }
-    let sequence = top(claims.clone()).saturating_add(1);
+    let sequence = highest_sequence(claims.clone()).saturating_add(1);
     let known = claims.filter_map(|claim| claim.value.as_ref());
     let newest = known.max_by_key(|known| known.sequence);
-    let value = newest.map_or_else(|| ValueBlock::zeros(length), |known| filled(known, length));
+    let value = newest.map_or_else(|| ValueBlock::zeros(length), |known| padded(known, length));
     (Some(Stored { sequence, value }), true)
 }
 
 /// Pads a value to its stored length. A client that stored a short value may claim it unpadded.
-fn filled(known: &KnownValue, length: ValueLength) -> ValueBlock {
-    let said = &known.bytes;
-    said.clone().fitted(length).unwrap_or_else(|| said.clone())
+fn padded(known: &KnownValue, length: ValueLength) -> ValueBlock {
+    let claimed = &known.bytes;
+    claimed
+        .clone()
+        .fitted(length)
+        .unwrap_or_else(|| claimed.clone())
 }
 
 /// Returns whether the claim's sequence number is certainly the current one. The lock must be above CR, so that no
 /// other lock can have stored a value. The claim must also count the lock's own stores. It does so for an unanswered
 /// down-conversion, but not for a conversion that may have been granted in a weaker mode (`ALTPR`, `ALTCW`).
 fn keeps_writers_out(claim: &&Claim) -> bool {
-    let tells_all = matches!(
+    let counts_own_store = matches!(
         claim.stands,
         ClaimedState::Granted {
             unanswered: Some(_),
             ..
         }
     );
-    claim.held() > Some(Mode::Cr) && (claim.is_sure() || tells_all)
+    claim.held() > Some(Mode::Cr) && (claim.is_sure() || counts_own_store)
 }
 
 /// Returns the highest value sequence number in the claims.
-fn top<'a>(claims: impl Iterator<Item = &'a Claim>) -> u64 {
-    let named = claims.map(|claim| {
+fn highest_sequence<'a>(claims: impl Iterator<Item = &'a Claim>) -> u64 {
+    let sequences = claims.map(|claim| {
         let known = claim.value.as_ref().map_or(0, |known| known.sequence);
         known.max(claim.value_sequence)
     });
-    named.max().unwrap_or(0)
+    sequences.max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -104,7 +107,7 @@ mod tests {
         }
     }
 
-    fn left(claims: &[Claim]) -> (std::string::String, bool) {
+    fn recovered(claims: &[Claim]) -> (std::string::String, bool) {
         let (stored, invalid) = value_of(claims.iter(), ValueLength::new(8).expect("a length"));
         let text = stored.map(|stored| std::format!("{:?}", stored.value));
         (text.unwrap_or_default(), invalid)
@@ -114,12 +117,12 @@ mod tests {
     fn a_value_stays_valid_if_a_surviving_lock_excluded_writers() {
         let reader = claim(Mode::Pr, 3, Some((3, b"c")));
         let late = claim(Mode::Nl, 2, Some((2, b"b")));
-        let filled = |text: &str| std::format!("\"{text}{}\"", "\\x00".repeat(7));
-        assert_eq!(left(&[late.clone(), reader]), (filled("c"), false));
+        let padded = |text: &str| std::format!("\"{text}{}\"", "\\x00".repeat(7));
+        assert_eq!(recovered(&[late.clone(), reader]), (padded("c"), false));
         // The holder did not read the value, but another lock did.
         let holder = claim(Mode::Cw, 2, None);
-        assert_eq!(left(&[holder, late]), (filled("b"), false));
-        assert_eq!(left(&[claim(Mode::Ex, 0, None)]), ("".into(), false));
+        assert_eq!(recovered(&[holder, late]), (padded("b"), false));
+        assert_eq!(recovered(&[claim(Mode::Ex, 0, None)]), ("".into(), false));
     }
 
     #[test]
@@ -129,7 +132,7 @@ mod tests {
             claim(Mode::Cr, 3, Some((3, b"c"))),
         ];
         assert_eq!(
-            left(&claims),
+            recovered(&claims),
             (r#""c\x00\x00\x00\x00\x00\x00\x00""#.into(), true)
         );
     }
@@ -137,10 +140,10 @@ mod tests {
     #[test]
     fn a_lost_value_is_always_marked_invalid() {
         let zeros = r#""\x00\x00\x00\x00\x00\x00\x00\x00""#;
-        assert_eq!(left(&[claim(Mode::Nl, 0, None)]), (zeros.into(), true));
+        assert_eq!(recovered(&[claim(Mode::Nl, 0, None)]), (zeros.into(), true));
         let old = claim(Mode::Pr, 5, Some((2, b"b")));
         let known = r#""b\x00\x00\x00\x00\x00\x00\x00""#;
-        assert_eq!(left(&[old]), (known.into(), true));
+        assert_eq!(recovered(&[old]), (known.into(), true));
     }
 
     #[test]
@@ -153,10 +156,10 @@ mod tests {
     #[test]
     fn conflicting_claims_invalidate_the_value() {
         let claims = [b"a", b"b"].map(|bytes| claim(Mode::Pr, 3, Some((3, bytes))));
-        assert!(left(&claims).1);
+        assert!(recovered(&claims).1);
         // One lock stored the value unpadded, and the other read it padded.
         let stored = claim(Mode::Pr, 3, Some((3, b"a")));
         let read = claim(Mode::Pr, 3, Some((3, b"a\0\0\0\0\0\0\0")));
-        assert!(!left(&[stored, read]).1);
+        assert!(!recovered(&[stored, read]).1);
     }
 }

@@ -69,7 +69,7 @@ impl Resource {
         }
         match verdict {
             Admission::Grant(offer) => {
-                self.leave(step, key);
+                self.dequeue(step, key);
                 step.locks[key].op = op;
                 self.grant(step, key, offer, value, from);
                 self.settle(step);
@@ -90,19 +90,19 @@ impl Resource {
                     .trace(|| Trace::Lock(view, Change::Failed { op, status }));
                 step.answer(key, op, status, self.value_sequence());
                 if tried && flags.contains(RequestFlags::NOQUEUEBAST) {
-                    self.call_all(step, mode, Some(key));
+                    self.notify_all(step, mode, Some(key));
                 }
             }
             Admission::Queue | Admission::Demote | Admission::Full => {
                 step.keep_value(key, value);
-                self.leave(step, key);
+                self.dequeue(step, key);
                 let lock = &mut step.locks[key];
                 lock.op = op;
                 lock.requested = Some(mode);
                 lock.queue = Queue::Converting;
-                self.enter(step, key);
+                self.enqueue(step, key);
                 step.report_queued(key, from);
-                self.call_holders(step, mode, key);
+                self.notify_holders(step, mode, key);
             }
         }
         Ok(())
@@ -115,18 +115,18 @@ impl Resource {
 
     /// Lowers a lock's granted mode to NL, in any queue.
     pub(super) fn demote(&mut self, step: &mut Step<'_>, key: LockKey) {
-        let stands_granted = step.locks[key].queue == Queue::Granted;
-        let mut kept = false;
-        if let (true, Some(holder_index)) = (stands_granted, self.holder_index_mut()) {
+        let is_granted = step.locks[key].queue == Queue::Granted;
+        let mut was_indexed = false;
+        if let (true, Some(holder_index)) = (is_granted, self.holder_index_mut()) {
             holder_index.remove(step.locks, key);
-            kept = true;
+            was_indexed = true;
         }
         step.locks[key].status |= StatusFlags::DEMOTED;
         if let Some(mode) = step.locks[key].granted.replace(Mode::Nl) {
-            self.release(mode);
-            self.hold(step.locks, Mode::Nl);
+            self.uncount_holder(mode);
+            self.count_holder(step.locks, Mode::Nl);
         }
-        if let (true, Some(holder_index)) = (kept, self.holder_index_mut()) {
+        if let (true, Some(holder_index)) = (was_indexed, self.holder_index_mut()) {
             holder_index.insert(step.locks, key);
         }
     }

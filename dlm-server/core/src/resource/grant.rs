@@ -187,7 +187,7 @@ impl Resource {
             lock.status |= StatusFlags::ALTMODE;
         }
         let op = lock.op;
-        self.enter(step, key);
+        self.enqueue(step, key);
         let lock = &step.locks[key];
         step.out
             .trace(|| Trace::Lock(lock.view(), lock.grant_change(op, from)));

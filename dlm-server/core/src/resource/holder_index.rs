@@ -14,12 +14,12 @@ use crate::mode::Mode;
 
 /// The number of holders from which the index is cheaper than a scan. It is two with debug assertions, so that
 /// all tests cover the index.
-const MANY: usize = if cfg!(debug_assertions) { 2 } else { 64 };
+const INDEXED_MIN: usize = if cfg!(debug_assertions) { 2 } else { 64 };
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HolderIndex {
     /// The overflow of the resource's own count of holders for each mode, which stops at [`FEW_MAX`].
-    beyond: ModeCounts,
+    overflow: ModeCounts,
     /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial grows with
     /// each grant, and the lock with the highest is first in the granted queue.
     told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
@@ -27,7 +27,7 @@ pub(crate) struct HolderIndex {
 
 impl HolderIndex {
     /// Returns the map in which a lock belongs, or `None` if the lock is not granted.
-    fn kept(&mut self, locks: &Locks, key: LockKey) -> Option<&mut BTreeMap<u64, LockKey>> {
+    fn group(&mut self, locks: &Locks, key: LockKey) -> Option<&mut BTreeMap<u64, LockKey>> {
         let lock = &locks[key];
         let held = lock.granted?;
         Some(&mut self.told[held as usize][lock.told as usize])
@@ -36,44 +36,44 @@ impl HolderIndex {
     /// Adds a lock after its grant, or after its mode or last callback has changed.
     pub(super) fn insert(&mut self, locks: &Locks, key: LockKey) {
         let serial = locks[key].serial;
-        if let Some(kept) = self.kept(locks, key) {
-            kept.insert(serial, key);
+        if let Some(group) = self.group(locks, key) {
+            group.insert(serial, key);
         }
     }
 
     /// Removes a lock before its release, or before its mode or last callback changes.
     pub(super) fn remove(&mut self, locks: &Locks, key: LockKey) {
         let serial = locks[key].serial;
-        if let Some(kept) = self.kept(locks, key) {
-            kept.remove(&serial);
+        if let Some(group) = self.group(locks, key) {
+            group.remove(&serial);
         }
     }
 
-    /// Returns, in queue order, the holders whose mode and last callback satisfy `news`.
+    /// Returns, in queue order, the holders whose mode and last callback satisfy `needs_callback`.
     #[cfg(any(test, debug_assertions))]
-    fn select(&self, news: impl Fn(Mode, Mode) -> bool) -> Vec<LockKey> {
-        self.select_some(news, u64::MAX, usize::MAX)
+    fn select(&self, needs_callback: impl Fn(Mode, Mode) -> bool) -> Vec<LockKey> {
+        self.select_batch(needs_callback, u64::MAX, usize::MAX)
     }
 
-    /// Returns, in queue order, up to `max` holders with a serial of at most `newest`. `news(held, told)` says whether
-    /// a holder with that mode and that last callback needs another callback.
-    pub(super) fn select_some(
+    /// Returns, in queue order, up to `max` holders with a serial of at most `newest`. `needs_callback` selects them by
+    /// their held mode and the mode of their last callback.
+    pub(super) fn select_batch(
         &self,
-        news: impl Fn(Mode, Mode) -> bool,
+        needs_callback: impl Fn(Mode, Mode) -> bool,
         newest: u64,
         max: usize,
     ) -> Vec<LockKey> {
-        let mut found: Vec<(u64, LockKey)> = Vec::new();
+        let mut selected: Vec<(u64, LockKey)> = Vec::new();
         for (held, by_told) in Mode::ALL.into_iter().zip(&self.told) {
-            for (told, kept) in Mode::ALL.into_iter().zip(by_told) {
-                if !kept.is_empty() && news(held, told) {
-                    let some = kept.range(..=newest).rev().take(max);
-                    found.extend(some.map(|(&serial, &key)| (serial, key)));
+            for (told, group) in Mode::ALL.into_iter().zip(by_told) {
+                if !group.is_empty() && needs_callback(held, told) {
+                    let some = group.range(..=newest).rev().take(max);
+                    selected.extend(some.map(|(&serial, &key)| (serial, key)));
                 }
             }
         }
-        found.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
-        found.into_iter().take(max).map(|(_, key)| key).collect()
+        selected.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+        selected.into_iter().take(max).map(|(_, key)| key).collect()
     }
 }
 
@@ -91,54 +91,55 @@ impl Resource {
     pub(crate) fn held_counts(&self) -> ModeCounts {
         let mut counts = self.held.counts();
         if let Some(holder_index) = self.holder_index() {
-            counts.add_all(&holder_index.beyond);
+            counts.add_all(&holder_index.overflow);
         }
         counts
     }
 
     /// Counts one more holder of `mode`.
     #[inline]
-    pub(super) fn hold(&mut self, locks: &Locks, mode: Mode) {
+    pub(super) fn count_holder(&mut self, locks: &Locks, mode: Mode) {
         if self.held.of(mode) < FEW_MAX {
             return self.held.add(mode);
         }
         if self.holder_index().is_none() {
-            self.gather(locks);
+            self.build_index(locks);
         }
         if let Some(holder_index) = self.holder_index_mut() {
-            holder_index.beyond.add(mode);
+            holder_index.overflow.add(mode);
         }
     }
 
     /// Counts one holder of `mode` less.
     #[inline]
-    pub(super) fn release(&mut self, mode: Mode) {
+    pub(super) fn uncount_holder(&mut self, mode: Mode) {
         match self.holder_index_mut() {
-            Some(holder_index) if holder_index.beyond.has(mode) => holder_index.beyond.remove(mode),
+            Some(holder_index) if holder_index.overflow.has(mode) => {
+                holder_index.overflow.remove(mode)
+            }
             _ => self.held.remove(mode),
         }
     }
 
     /// Indexes a lock that has entered the granted queue.
     #[inline]
-    pub(super) fn joined(&mut self, locks: &Locks, key: LockKey) {
+    pub(super) fn index_holder(&mut self, locks: &Locks, key: LockKey) {
         if let Some(holder_index) = self.holder_index_mut() {
             holder_index.insert(locks, key);
-        } else if self.granted.len() > MANY {
-            self.gather(locks);
+        } else if self.granted.len() > INDEXED_MIN {
+            self.build_index(locks);
         }
     }
 
     /// Unindexes a lock that is about to leave the granted queue.
     #[inline]
-    pub(super) fn leaving(&mut self, locks: &Locks, key: LockKey) {
+    pub(super) fn unindex_holder(&mut self, locks: &Locks, key: LockKey) {
         if let Some(holder_index) = self.holder_index_mut() {
             holder_index.remove(locks, key);
         }
     }
 
-    /// Builds the index.
-    fn gather(&mut self, locks: &Locks) {
+    fn build_index(&mut self, locks: &Locks) {
         let mut holder_index = Box::<HolderIndex>::default();
         for key in self.granted.iter(locks) {
             holder_index.insert(locks, key);
@@ -146,19 +147,19 @@ impl Resource {
         self.queues.get_or_insert_default().holder_index = Some(holder_index);
     }
 
-    /// Frees unused queues. The index stays until only half of `MANY` holders are left, so that one lock that comes
-    /// and goes does not rebuild it each time.
+    /// Frees unused queues. The index stays until only half of `INDEXED_MIN` holders are left, so that one lock that
+    /// comes and goes does not rebuild it each time.
     #[inline]
     pub(super) fn shrink(&mut self) {
         let Some(queues) = &mut self.queues else {
             return;
         };
-        let few = self.granted.len() <= MANY / 2;
+        let few = self.granted.len() <= INDEXED_MIN / 2;
         if few
             && queues
                 .holder_index
                 .as_ref()
-                .is_some_and(|holder_index| holder_index.beyond.is_empty())
+                .is_some_and(|holder_index| holder_index.overflow.is_empty())
         {
             queues.holder_index = None;
         }
@@ -179,13 +180,13 @@ impl Queues {
 
 /// Returns whether the index matches the granted queue and its order.
 #[cfg(debug_assertions)]
-pub(crate) fn agrees(resource: &Resource, locks: &Locks) -> bool {
+pub(crate) fn is_consistent(resource: &Resource, locks: &Locks) -> bool {
     let Some(holder_index) = resource.holder_index() else {
-        return resource.granted.len() <= MANY;
+        return resource.granted.len() <= INDEXED_MIN;
     };
     let fits = |(held, told): (usize, usize)| {
-        let mut kept = holder_index.told[held][told].values();
-        kept.all(|&key| {
+        let mut group = holder_index.told[held][told].values();
+        group.all(|&key| {
             let lock = &locks[key];
             let modes = (lock.granted.map(|mode| mode as usize), lock.told as usize);
             lock.queue == crate::deadlock::Queue::Granted && modes == (Some(held), told)
@@ -219,14 +220,14 @@ mod tests {
         assert_eq!(called.len() as u64, HOLDERS + 1);
         let (_, resource) = table.resources.iter().next().expect("the resource");
         assert_eq!(resource.held.of(Mode::Cr), FEW_MAX);
-        let asked = Cell::new(0);
+        let checks = Cell::new(0);
         let holder_index = resource.holder_index().expect("the holders are indexed");
         let told = holder_index.select(|held, told| {
-            asked.set(asked.get() + 1);
+            checks.set(checks.get() + 1);
             told < Mode::Ex && !held.compatible(Mode::Ex)
         });
         assert_eq!(
-            (told.len(), asked.get()),
+            (told.len(), checks.get()),
             (0, 1),
             "the holders form one group"
         );

@@ -359,7 +359,7 @@ impl Resource {
 
     /// Sets an unqueued lock's `since` and `serial`, and inserts it into `lock.queue`: at the front if it is granted or
     /// has `HEADQUE`, otherwise at the back.
-    pub(crate) fn enter(&mut self, step: &mut Step<'_>, key: LockKey) {
+    pub(crate) fn enqueue(&mut self, step: &mut Step<'_>, key: LockKey) {
         step.counters.serial += 1;
         let lock = &mut step.locks[key];
         lock.since = step.now;
@@ -368,18 +368,18 @@ impl Resource {
         let out_of_turn = flags.intersects(pending::out_of_turn(queue));
         lock.marks.set(LockFlags::OUT_OF_TURN, out_of_turn);
         let first = queue == Queue::Granted || flags.contains(RequestFlags::HEADQUE);
-        self.stand(step, key, first);
+        self.insert_lock(step, key, first);
     }
 
     /// Inserts an unqueued lock at either end of `lock.queue`, and counts it. Its serial and marks must already
     /// fit that position.
     #[inline]
-    pub(crate) fn stand(&mut self, step: &mut Step<'_>, key: LockKey, first: bool) {
+    pub(crate) fn insert_lock(&mut self, step: &mut Step<'_>, key: LockKey, first: bool) {
         let lock = &step.locks[key];
         let (queue, granted, requested) = (lock.queue, lock.granted, lock.requested);
         let out_of_turn = lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let Some(mode) = granted {
-            self.hold(step.locks, mode);
+            self.count_holder(step.locks, mode);
         }
         if queue == Queue::Granted {
             if first {
@@ -387,9 +387,9 @@ impl Resource {
             } else {
                 self.granted.push_back(step.locks, key);
             }
-            return self.joined(step.locks, key);
+            return self.index_holder(step.locks, key);
         }
-        self.note_passer(step, key, true);
+        self.index_noorder(step, key, true);
         if let (Some(queued), Some(mode)) = (self.queued_mut(queue), requested) {
             queued.wanted.add(mode);
             queued.out_of_turn += u32::from(out_of_turn);
@@ -404,18 +404,18 @@ impl Resource {
 
     /// Removes a lock from its queue and updates the counts. Every removal goes through here.
     #[inline]
-    fn leave(&mut self, step: &mut Step<'_>, key: LockKey) {
+    fn dequeue(&mut self, step: &mut Step<'_>, key: LockKey) {
         let lock = &step.locks[key];
         let (queue, requested) = (lock.queue, lock.requested);
         if let Some(mode) = lock.granted {
-            self.release(mode);
+            self.uncount_holder(mode);
         }
         if queue == Queue::Granted {
-            self.leaving(step.locks, key);
+            self.unindex_holder(step.locks, key);
             self.granted.remove(step.locks, key);
             return self.shrink();
         }
-        self.note_passer(step, key, false);
+        self.index_noorder(step, key, false);
         let lock = &mut step.locks[key];
         let out_of_turn = lock.marks.contains(LockFlags::OUT_OF_TURN);
         lock.marks

@@ -77,11 +77,11 @@ impl Resource {
             let mut blocked = Blocked::default();
             blocked.add_all(self.converting());
             blocked.add_all(self.waiting());
-            return self.call_holders_for_queue(step, blocked);
+            return self.notify_for_queue(step, blocked);
         }
         let mut blocked = self.grant_converting(step);
         self.grant_waiting(step, &mut blocked);
-        self.call_holders_for_queue(step, blocked);
+        self.notify_for_queue(step, blocked);
     }
 
     /// Settles a resource after a recovery has restored all its locks. Their order is uncertain, because the last
@@ -119,9 +119,9 @@ impl Resource {
             let (Some(held), Some(wanted)) = modes(&step.locks[key]) else {
                 return false;
             };
-            let waits_for_itself = !before.admit(held);
+            let is_deadlocked = !before.admit(held);
             before.add(wanted);
-            waits_for_itself
+            is_deadlocked
         })
     }
 
@@ -158,12 +158,12 @@ impl Resource {
     fn next_waiting(&self, step: &Step<'_>) -> Option<(LockKey, Offer)> {
         let queues = self.queues.as_deref()?;
         let head = queues.waiting.list.head()?;
-        let its_turn = queues.converting.list.is_empty();
-        if let Some(offer) = self.offer_queued(&step.locks[head], its_turn) {
+        let is_next = queues.converting.list.is_empty();
+        if let Some(offer) = self.offer_queued(&step.locks[head], is_next) {
             return Some((head, offer));
         }
         let firsts = queues
-            .passers
+            .noorder
             .values()
             .filter_map(BTreeMap::first_key_value);
         let offers = firsts.filter_map(|(&at, &key)| {
@@ -175,7 +175,7 @@ impl Resource {
     }
 
     /// Updates the index of `NOORDER` requests when a lock enters the waiting queue or is about to leave it.
-    pub(super) fn note_passer(&mut self, step: &Step<'_>, key: LockKey, enters: bool) {
+    pub(super) fn index_noorder(&mut self, step: &Step<'_>, key: LockKey, enters: bool) {
         let lock = &step.locks[key];
         let flags = lock.flags;
         if lock.queue != Queue::Waiting || !flags.intersects(OUT_OF_TURN_WAITING) {
@@ -189,23 +189,23 @@ impl Resource {
         } else {
             serial
         };
-        let wish = (wanted, alternative(flags, wanted));
+        let wanted_modes = (wanted, alternative(flags, wanted));
         let queues = self.queues.get_or_insert_default();
-        let passers = queues.passers.entry(wish).or_default();
+        let noorder = queues.noorder.entry(wanted_modes).or_default();
         if enters {
-            passers.insert(at, key);
+            noorder.insert(at, key);
         } else {
-            passers.remove(&at);
+            noorder.remove(&at);
         }
-        if passers.is_empty() {
-            queues.passers.remove(&wish);
+        if noorder.is_empty() {
+            queues.noorder.remove(&wanted_modes);
         }
     }
 
     /// Returns the mode in which a queued lock can be granted, if any.
-    pub(crate) fn offer_queued(&self, lock: &Lock, its_turn: bool) -> Option<Offer> {
+    pub(crate) fn offer_queued(&self, lock: &Lock, is_next: bool) -> Option<Offer> {
         let (wanted, own, flags) = (lock.requested?, lock.granted, lock.flags);
-        if !its_turn && !flags.contains(RequestFlags::NOORDER) {
+        if !is_next && !flags.contains(RequestFlags::NOORDER) {
             return None;
         }
         self.offer(wanted, own)
@@ -214,7 +214,7 @@ impl Resource {
 
     fn grant_queued(&mut self, step: &mut Step<'_>, key: LockKey, offer: Offer) {
         let value = step.take_value(key);
-        self.leave(step, key);
+        self.dequeue(step, key);
         self.grant(step, key, offer, value, None);
     }
 
@@ -284,7 +284,7 @@ impl Walk {
                     resource.demote(step, key);
                     self.demoted |= !again;
                 }
-                QueuedOutcome::Deadlock => resource.call_converting(step, key),
+                QueuedOutcome::Deadlock => resource.notify_converting(step, key),
                 QueuedOutcome::Wait => self.blocked.add(wanted),
             }
             self.ahead.add(wanted);
@@ -295,15 +295,15 @@ impl Walk {
         let (Some(held), Some(wanted)) = modes(lock) else {
             return QueuedOutcome::Wait;
         };
-        let its_turn = resource.converting().list.starts_with(key)
+        let is_next = resource.converting().list.starts_with(key)
             || lock.flags.contains(RequestFlags::NOORDER);
-        let offer = its_turn.then(|| resource.offer(wanted, Some(held)));
+        let offer = is_next.then(|| resource.offer(wanted, Some(held)));
         if let Some(offer) = offer.flatten() {
             return QueuedOutcome::Grant(offer);
         }
         // A NOQUEUE lock skips the deadlock check. It can be queued if it was adopted with that flag while waiting.
         let may_queue = !lock.flags.contains(RequestFlags::NOQUEUE);
-        if may_queue && self.waits_for_itself(held, wanted) {
+        if may_queue && self.is_deadlocked(held, wanted) {
             let demotes = lock.flags.contains(RequestFlags::CONVDEADLK);
             return if demotes {
                 QueuedOutcome::Demote
@@ -312,12 +312,12 @@ impl Walk {
             };
         }
         resource
-            .offer_queued(lock, its_turn)
+            .offer_queued(lock, is_next)
             .map_or(QueuedOutcome::Wait, QueuedOutcome::Grant)
     }
 
     /// Returns whether a conversion blocks an earlier one, or it and a later one block each other.
-    fn waits_for_itself(&self, held: Mode, wanted: Mode) -> bool {
+    fn is_deadlocked(&self, held: Mode, wanted: Mode) -> bool {
         let each_other =
             |behind: Mode| !behind.compatible(wanted) && !self.behind[behind as usize].admit(held);
         !self.ahead.admit(held) || Mode::ALL.into_iter().any(each_other)

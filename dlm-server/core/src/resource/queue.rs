@@ -193,7 +193,7 @@ pub(crate) struct Queues {
     /// Locks that wait for their first grant.
     pub(crate) waiting: Queued,
     /// The waiting locks with `NOORDER`, by acceptable modes and then by queue position.
-    pub(crate) passers: BTreeMap<WantedModes, BTreeMap<i64, LockKey>>,
+    pub(crate) noorder: BTreeMap<WantedModes, BTreeMap<i64, LockKey>>,
     /// An index of the granted locks, if there are many.
     pub(crate) holder_index: Option<Box<HolderIndex>>,
     /// The lock value block, once one has been stored.
@@ -215,7 +215,7 @@ impl Queues {
     pub(crate) const NONE: &'static Self = &Self {
         converting: Queued::new(),
         waiting: Queued::new(),
-        passers: BTreeMap::new(),
+        noorder: BTreeMap::new(),
         holder_index: None,
         value: None,
     };

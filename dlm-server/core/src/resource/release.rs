@@ -70,7 +70,7 @@ impl Resource {
             step.trace(key, Change::Failed { op, status });
         }
         step.take_value(key);
-        self.leave_for_good(step, key);
+        self.clear_request(step, key);
         step.answer(key, op, status, self.value_sequence());
         gone
     }
@@ -78,7 +78,7 @@ impl Resource {
     /// Puts a lock that still has a mode back among the granted ones, and grants other waiters.
     fn finish_wait(&mut self, step: &mut Step<'_>, key: LockKey, gone: bool) {
         if !gone {
-            self.enter(step, key);
+            self.enqueue(step, key);
         }
         self.settle(step);
     }
@@ -125,9 +125,9 @@ impl Resource {
     /// Dequeues the lock, clears its mode and answers its waiting operation, if any.
     fn remove(&mut self, step: &mut Step<'_>, key: LockKey, value: Option<ValueBlock>) {
         let waits = step.locks[key].queue != Queue::Granted;
-        self.last_value(&step.locks[key], value);
+        self.release_value(&step.locks[key], value);
         step.take_value(key);
-        self.leave_for_good(step, key);
+        self.clear_request(step, key);
         let lock = &mut step.locks[key];
         lock.granted = None;
         lock.token = Token::default();
@@ -138,8 +138,8 @@ impl Resource {
     }
 
     /// Dequeues the lock and clears its request.
-    fn leave_for_good(&mut self, step: &mut Step<'_>, key: LockKey) {
-        self.leave(step, key);
+    fn clear_request(&mut self, step: &mut Step<'_>, key: LockKey) {
+        self.dequeue(step, key);
         let lock = &mut step.locks[key];
         lock.requested = None;
         lock.queue = Queue::Granted;

@@ -20,12 +20,12 @@ impl Resource {
         counter: &mut u64,
     ) -> Token {
         let others = self.held.modes();
-        let changes_room = own.is_some_and(|own| {
+        let affects_others = own.is_some_and(|own| {
             Mode::ALL
                 .into_iter()
                 .any(|mode| others.admit(mode) && mode.compatible(own) != mode.compatible(wanted))
         });
-        if self.token == Token::default() || changes_room || !self.token_modes.admit(wanted) {
+        if self.token == Token::default() || affects_others || !self.token_modes.admit(wanted) {
             *counter += 1;
             self.token = Token(*counter);
             self.token_modes = ModeSet::default();

@@ -69,7 +69,7 @@ impl Resource {
     }
 
     /// Stores or invalidates the value when a PW or EX lock is released. `given` is the unlock's value.
-    pub(super) fn last_value(&mut self, lock: &Lock, given: Option<ValueBlock>) {
+    pub(super) fn release_value(&mut self, lock: &Lock, given: Option<ValueBlock>) {
         if lock.granted < Some(Mode::Pw) {
             return;
         }

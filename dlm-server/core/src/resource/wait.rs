@@ -85,15 +85,15 @@ impl Resource {
             }
             Admission::Queue => {
                 let key = step.locks.insert(request.lock(place));
-                self.enter(step, key);
+                self.enqueue(step, key);
                 step.report_queued(key, None);
-                self.call_holders(step, mode, key);
+                self.notify_holders(step, mode, key);
                 Some(key)
             }
             Admission::TryFailed => {
                 request.fail(Status::TryFailed, step.out);
                 if flags.contains(RequestFlags::NOQUEUEBAST) {
-                    self.call_all(step, mode, None);
+                    self.notify_all(step, mode, None);
                 }
                 None
             }

@@ -64,7 +64,7 @@ impl LockTable {
     pub(crate) fn resume(&mut self, now: Tick, out: &mut Outputs) {
         if let Some(mut due) = self.callbacks.pop_front() {
             if self.lend(now, due.place, out, None, |resource, step| {
-                resource.call_some(step, &mut due)
+                resource.notify_batch(step, &mut due)
             }) {
                 self.callbacks.push_front(due);
             }
@@ -109,7 +109,7 @@ impl LockTable {
             } => self.index.resource(&self.resources, *lockspace, name),
             _ => key.map(|key| self.locks[key].resource),
         };
-        !self.is_swept(session) && place.is_none_or(|place| self.is_left_alone(place))
+        !self.is_swept(session) && place.is_none_or(|place| self.is_unaffected(place))
     }
 
     fn is_swept(&self, session: SessionId) -> bool {
@@ -117,7 +117,7 @@ impl LockTable {
     }
 
     /// Returns whether it is certain that no chore affects the resource.
-    fn is_left_alone(&self, place: ResourceKey) -> bool {
+    fn is_unaffected(&self, place: ResourceKey) -> bool {
         let resource = &self.resources[place];
         !resource
             .flags

@@ -32,7 +32,7 @@ const PARTS: usize = 1 << 4;
 const WHOLE_MAX: usize = 1 << 8;
 
 /// A split table is merged again when it shrinks to this size.
-const WHOLE_AGAIN: usize = WHOLE_MAX / 8;
+const MERGE_AT: usize = WHOLE_MAX / 8;
 
 /// A hash table, whole or in parts.
 #[derive(Clone, Debug)]
@@ -60,19 +60,19 @@ impl<K> Parts<K> {
         self.parts.get_mut(part(hash)).unwrap_or(&mut self.whole)
     }
 
-    fn find(&self, hash: u64, is_it: impl FnMut(&K) -> bool) -> Option<&K> {
-        self.part(hash).find(hash, is_it)
+    fn find(&self, hash: u64, is_match: impl FnMut(&K) -> bool) -> Option<&K> {
+        self.part(hash).find(hash, is_match)
     }
 
     fn insert(&mut self, hash: u64, key: K, hash_of: impl Fn(&K) -> u64) {
         if self.len == WHOLE_MAX && self.parts.is_empty() {
-            self.cut(&hash_of);
+            self.split(&hash_of);
         }
         self.part_mut(hash).insert_unique(hash, key, hash_of);
         self.len += 1;
     }
 
-    fn cut(&mut self, hash_of: impl Fn(&K) -> u64) {
+    fn split(&mut self, hash_of: impl Fn(&K) -> u64) {
         self.parts = (0..PARTS).map(|_| HashTable::new()).collect();
         for key in core::mem::take(&mut self.whole) {
             let hash = hash_of(&key);
@@ -80,11 +80,11 @@ impl<K> Parts<K> {
         }
     }
 
-    fn remove(&mut self, hash: u64, is_it: impl FnMut(&K) -> bool, hash_of: impl Fn(&K) -> u64) {
-        if let Ok(entry) = self.part_mut(hash).find_entry(hash, is_it) {
+    fn remove(&mut self, hash: u64, is_match: impl FnMut(&K) -> bool, hash_of: impl Fn(&K) -> u64) {
+        if let Ok(entry) = self.part_mut(hash).find_entry(hash, is_match) {
             entry.remove();
             self.len -= 1;
-            if self.len == WHOLE_AGAIN && !self.parts.is_empty() {
+            if self.len == MERGE_AT && !self.parts.is_empty() {
                 for key in core::mem::take(&mut self.parts).into_iter().flatten() {
                     let hash = hash_of(&key);
                     self.whole.insert_unique(hash, key, &hash_of);
@@ -116,12 +116,12 @@ impl Index {
         locks: &Locks,
         (session, id): (SessionId, LockId),
     ) -> Option<LockKey> {
-        let is_it = |key: &LockKey| {
+        let is_match = |key: &LockKey| {
             let lock = &locks[*key];
             lock.id == id && lock.session == session
         };
         let hash = self.hasher.pair(session.0, id.0);
-        self.locks.find(hash, is_it).copied()
+        self.locks.find(hash, is_match).copied()
     }
 
     /// Returns the lockspace's resource with this name.
@@ -142,12 +142,12 @@ impl Index {
         name: &ResourceName,
     ) -> Result<ResourceKey, u64> {
         let bytes = name.as_bytes();
-        let is_it = |key: &ResourceKey| {
+        let is_match = |key: &ResourceKey| {
             let resource = &resources[*key];
             resource.name.as_bytes() == bytes && resource.lockspace == lockspace
         };
         let hash = self.hasher.bytes(lockspace.0.into(), bytes);
-        self.resources.find(hash, is_it).copied().ok_or(hash)
+        self.resources.find(hash, is_match).copied().ok_or(hash)
     }
 
     /// Returns the numbers of locks and of resources.
@@ -221,11 +221,11 @@ mod tests {
         assert!((0..all).all(|number| has(&table, number) == (number % 2 == 1)));
         assert_eq!(table.len as u64, all / 2);
         // The remaining entries survive the merge.
-        let left = 2 * WHOLE_AGAIN as u64;
+        let left = 2 * MERGE_AT as u64;
         for number in left..all {
             table.remove(hash(&number), |&other| other == number, hash);
         }
-        assert!(table.parts.is_empty() && table.whole.len() == WHOLE_AGAIN);
+        assert!(table.parts.is_empty() && table.whole.len() == MERGE_AT);
         assert!((0..all).all(|number| has(&table, number) == (number % 2 == 1 && number < left)));
     }
 }

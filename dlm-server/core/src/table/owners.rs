@@ -32,13 +32,13 @@ impl LockTable {
     }
 
     /// Adds a new lock to the index and to its session's list.
-    pub(super) fn remember(&mut self, key: LockKey) {
+    pub(super) fn register_lock(&mut self, key: LockKey) {
         self.index.insert_lock(&self.locks, key);
         self.link(key);
     }
 
     /// Frees a lock that has left its queue, and its resource if that is then empty.
-    pub(super) fn forget(&mut self, now: Tick, key: LockKey) {
+    pub(super) fn free_lock(&mut self, now: Tick, key: LockKey) {
         self.unlink(key);
         self.index.remove_lock(&self.locks, key);
         let lock = self.locks.remove(key);

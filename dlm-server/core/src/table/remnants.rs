@@ -21,32 +21,32 @@ type Name = (LockspaceId, ResourceName);
 /// The marks, each with the time when its resource was removed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Remnants {
-    gone: BTreeMap<Name, Tick>,
-    /// The marks in order of time, including stale entries that were removed from `gone`.
+    marks: BTreeMap<Name, Tick>,
+    /// The marks in order of time, including stale entries that were removed from `marks`.
     order: VecDeque<(Tick, Name)>,
 }
 
 impl Remnants {
     /// Records the removal of a resource whose value is invalid.
     pub(super) fn insert(&mut self, now: Tick, name: Name) {
-        self.gone.insert(name.clone(), now);
+        self.marks.insert(name.clone(), now);
         self.order.push_back((now, name));
         self.expire(now);
     }
 
     /// Removes the mark of a resource that is being created again. Returns whether it had an unexpired mark.
     pub(super) fn take(&mut self, now: Tick, lockspace: LockspaceId, name: &ResourceName) -> bool {
-        if self.gone.is_empty() {
+        if self.marks.is_empty() {
             return false;
         }
         self.expire(now);
-        let since = self.gone.remove(&(lockspace, name.clone()));
+        let since = self.marks.remove(&(lockspace, name.clone()));
         since.is_some_and(|since| now.since(since) <= KEPT_US)
     }
 
     /// Returns all marks, the oldest first.
     pub(super) fn all(&self) -> impl Iterator<Item = &(Tick, Name)> {
-        let is_there = |(since, name): &&(Tick, Name)| self.gone.get(name) == Some(since);
+        let is_there = |(since, name): &&(Tick, Name)| self.marks.get(name) == Some(since);
         self.order.iter().filter(is_there)
     }
 
@@ -58,8 +58,8 @@ impl Remnants {
             if self.order.len() <= REMNANTS_MAX && now.since(*since) <= KEPT_US {
                 return;
             }
-            if self.gone.get(name) == Some(since) {
-                self.gone.remove(name);
+            if self.marks.get(name) == Some(since) {
+                self.marks.remove(name);
             }
             self.order.pop_front();
         }

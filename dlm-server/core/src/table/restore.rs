@@ -96,12 +96,12 @@ impl LockTable {
         let key = self.locks.insert(lock);
         let mut unsent = Outputs::default();
         self.lend(since, place, &mut unsent, None, |resource, step| {
-            resource.stand(step, key, first);
+            resource.insert_lock(step, key, first);
         });
         if let Some(value) = unstored {
             self.unstored.insert(key, value);
         }
-        self.remember(key);
+        self.register_lock(key);
         key
     }
 
@@ -200,7 +200,7 @@ impl LockTable {
             if uses_values {
                 self.locks[key].marks |= LockFlags::VALUE_SEEN;
             }
-            self.remember(key);
+            self.register_lock(key);
         }
     }
 

@@ -37,7 +37,7 @@ pub(crate) struct Sweep {
     op: Option<OpId>,
     /// The next lock. `None` before the walk has begun, and `Some(None)` after the last lock.
     next: Option<Option<LockKey>>,
-    gone: u32,
+    removed: u32,
     /// The last blocking callback that this sweep sent to each lock, to avoid repeats.
     called: BTreeMap<LockKey, Mode>,
     /// Resources whose waiters are yet to be reconsidered, in the order of the ended session's first lock on each.
@@ -63,7 +63,7 @@ impl LockTable {
             scope,
             op,
             next: None,
-            gone: 0,
+            removed: 0,
             called: BTreeMap::new(),
             unsettled: VecDeque::new(),
         };
@@ -89,8 +89,8 @@ impl LockTable {
         if let Some(key) = sweep.next.unwrap_or_else(oldest) {
             // A new orphan goes to the end of the list, and is out of the scope when the walk meets it again.
             sweep.next = Some(self.locks[key].newer);
-            if self.is_in(sweep.scope, key) {
-                self.take(now, sweep, key, out);
+            if self.is_in_scope(sweep.scope, key) {
+                self.remove_or_orphan(now, sweep, key, out);
             }
         } else if let Some(place) = sweep.unsettled.pop_front() {
             // If the waiters were the session's own, the sweep has removed them too. The resource may then be gone, and
@@ -108,7 +108,7 @@ impl LockTable {
     }
 
     fn end_sweep(&mut self, sweep: &Sweep, out: &mut Outputs) {
-        let (session, locks) = (sweep.session, sweep.gone);
+        let (session, locks) = (sweep.session, sweep.removed);
         if matches!(sweep.scope, Scope::Session { .. }) {
             self.sessions.remove(&session);
         } else if let Some(known) = self.sessions.get_mut(&session) {
@@ -118,7 +118,7 @@ impl LockTable {
             .extend(sweep.op.map(|op| (session, Event::Purged { op, locks })));
     }
 
-    fn is_in(&self, scope: Scope, key: LockKey) -> bool {
+    fn is_in_scope(&self, scope: Scope, key: LockKey) -> bool {
         let lock = &self.locks[key];
         let is_orphan = lock.marks.contains(LockFlags::ORPHAN);
         let is_there = |lockspace| self.resources[lock.resource].lockspace == lockspace;
@@ -141,12 +141,12 @@ impl LockTable {
     ) -> Vec<LockId> {
         let known = self.sessions.get(&session).into_iter();
         let keys = known.flat_map(|known| self.locks_of(known));
-        let orphans = keys.filter(|&key| self.is_in(Scope::Orphans(lockspace, owner), key));
+        let orphans = keys.filter(|&key| self.is_in_scope(Scope::Orphans(lockspace, owner), key));
         orphans.map(|key| self.locks[key].id).collect()
     }
 
     /// Removes a lock, unless it stays as an orphan.
-    fn take(&mut self, now: Tick, sweep: &mut Sweep, key: LockKey, out: &mut Outputs) {
+    fn remove_or_orphan(&mut self, now: Tick, sweep: &mut Sweep, key: LockKey, out: &mut Outputs) {
         let Lock {
             session,
             id,
@@ -166,7 +166,7 @@ impl LockTable {
             Some(&mut sweep.called),
             |resource, step| {
                 if !stays {
-                    let number = sweep.gone as usize;
+                    let number = sweep.removed as usize;
                     step.trace(key, Change::Swept { number });
                 }
                 match sweep.scope {
@@ -197,8 +197,8 @@ impl LockTable {
                 .push((session, Event::Orphaned { lock: id, owner }));
         } else {
             sweep.called.remove(&key);
-            self.forget(now, key);
-            sweep.gone += 1;
+            self.free_lock(now, key);
+            sweep.removed += 1;
         }
     }
 }

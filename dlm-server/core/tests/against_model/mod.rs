@@ -62,7 +62,7 @@ fn without_token(mut output: Output) -> Output {
 }
 
 /// Runs the operations on the table and the model, and compares them. Counts the replies by status in `reached`.
-fn agree(
+fn compare(
     ops: &[Op],
     limits: Limits,
     reached: &mut BTreeMap<String, usize>,
@@ -122,12 +122,12 @@ proptest! {
 
     #[test]
     fn the_table_does_what_the_model_does(ops in vec(op(), 1..120)) {
-        agree(&ops, Limits::DEFAULT, &mut BTreeMap::new())?;
+        compare(&ops, Limits::DEFAULT, &mut BTreeMap::new())?;
     }
 
     #[test]
     fn the_table_matches_the_model_at_its_limits(ops in vec(op(), 1..120)) {
-        agree(&ops, SMALL, &mut BTreeMap::new())?;
+        compare(&ops, SMALL, &mut BTreeMap::new())?;
     }
 }
 
@@ -158,7 +158,7 @@ fn run_seed(seed: u64, limits: Limits, reached: &RefCell<BTreeMap<String, usize>
     let count = RefCell::new(0);
     let run = TestRunner::new_with_rng(config, rng).run(&vec(op(), 1..2000), |ops| {
         *count.borrow_mut() = ops.len();
-        agree(&ops, limits, &mut reached.borrow_mut())
+        compare(&ops, limits, &mut reached.borrow_mut())
     });
     run.unwrap_or_else(|failure| {
         panic!(

@@ -86,7 +86,7 @@ fn versions() -> impl Strategy<Value = Versions> {
     ]
 }
 
-fn of_servers() -> impl Strategy<Value = Command> {
+fn server_command() -> impl Strategy<Value = Command> {
     let role = select(&[Role::Learner, Role::Voter, Role::Voter, Role::Leaving][..]);
     prop_oneof![
         3 => (server(), role).prop_map(|(server, role)| added(server, role)),
@@ -130,7 +130,7 @@ pub(crate) fn setup() -> Vec<Step> {
     steps.into_iter().map(Step::Plain).collect()
 }
 
-fn of_sessions() -> impl Strategy<Value = Command> {
+fn session_command() -> impl Strategy<Value = Command> {
     let opened = (0_u8..3, option::weighted(0.9, 0_u8..24));
     prop_oneof![
         4 => (0_u128..8, versions()).prop_map(|(nonce, versions)| join(nonce, versions, None)),
@@ -152,13 +152,13 @@ fn of_sessions() -> impl Strategy<Value = Command> {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => of_servers().prop_map(Step::Plain),
-        14 => of_sessions().prop_map(Step::Plain),
+        8 => server_command().prop_map(Step::Plain),
+        14 => session_command().prop_map(Step::Plain),
         2 => (0_usize..6).prop_map(Step::Lose),
         4 => (1_usize..4).prop_map(Step::Serve),
         3 => Just(Step::Move),
         3 => (any::<u8>(), server(), 0_u8..5)
-            .prop_map(|(slot, to, what)| Step::Slot(slot, to, what)),
+            .prop_map(|(slot, to, kind)| Step::Slot(slot, to, kind)),
         4 => (0_usize..3, any::<bool>()).prop_map(|(which, done)| Step::Fence(which, done)),
         4 => (0_usize..3, any::<bool>()).prop_map(|(which, done)| Step::Replay(which, done)),
         2 => (0_u128..16, session()).prop_map(|(nonce, session)| Step::Attest(nonce, session)),
@@ -191,15 +191,15 @@ pub(crate) fn moves(state: &ClusterState) -> Vec<Command> {
         .collect()
 }
 
-fn on_slot(state: &ClusterState, slot: u8, to: ServerId, what: u8) -> Command {
+fn slot_command(state: &ClusterState, slot: u8, to: ServerId, kind: u8) -> Command {
     let slot = SlotId::new(slot.into()).expect("a slot");
     let epoch = state.slot(slot).epoch;
-    match what {
+    match kind {
         0 => Command::MoveSlot { slot, epoch, to },
         1 | 2 => Command::RecoverSlot {
             slot,
             epoch,
-            to: (what == 1).then_some(to),
+            to: (kind == 1).then_some(to),
         },
         3 => Command::SlotEpochExhausted { slot, epoch },
         _ => Command::MoveSlot {
@@ -223,7 +223,7 @@ pub(crate) fn commands(step: &Step, state: &ClusterState) -> Vec<Command> {
         }
         Step::Serve(each) => serving(state, each),
         Step::Move => moves(state),
-        Step::Slot(slot, to, what) => vec![on_slot(state, slot, to, what)],
+        Step::Slot(slot, to, kind) => vec![slot_command(state, slot, to, kind)],
         Step::Fence(which, done) => {
             let wanted = state.fences_wanted().nth(which);
             let outcome = match done {

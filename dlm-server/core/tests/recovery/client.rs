@@ -121,7 +121,7 @@ impl Client {
                     known.value_sequence = *value_sequence;
                 }
                 if *status == Status::Granted {
-                    known.learn(&done.input, mode.expect("granted"), *flags, value.as_ref());
+                    known.update_value(&done.input, mode.expect("granted"), *flags, value.as_ref());
                 }
                 (known.held, known.token) = (*mode, *token);
                 if known.held.is_none() && known.pending.is_empty() {
@@ -134,27 +134,27 @@ impl Client {
 
     /// Returns the claims to make and the operations to resend.
     pub(crate) fn claims(&mut self) -> (Vec<Claim>, Vec<Input>) {
-        let (mut claims, mut again) = (Vec::new(), Vec::new());
+        let (mut claims, mut to_resend) = (Vec::new(), Vec::new());
         for (&id, lock) in &mut self.locks {
             let claim = lock.claim(id);
             let tried = lock.pending.iter().filter(|it| {
                 let flags = match it.input {
                     Input::Request { flags, .. } => flags,
-                    Input::Convert { flags, .. } if !lock.gives_up(&it.input) => flags,
+                    Input::Convert { flags, .. } if !lock.converts_down(&it.input) => flags,
                     _ => F::empty(),
                 };
                 flags.contains(F::NOQUEUE)
             });
-            again.extend(tried.map(|it| it.input.clone()));
+            to_resend.extend(tried.map(|it| it.input.clone()));
             claims.extend(claim);
         }
-        (claims, again)
+        (claims, to_resend)
     }
 }
 
 impl Lock {
     /// Returns whether the input is a down-conversion.
-    fn gives_up(&self, input: &Input) -> bool {
+    fn converts_down(&self, input: &Input) -> bool {
         match (self.held, input) {
             (Some(held), Input::Convert { mode, .. }) => held.is_down_to(*mode),
             _ => false,
@@ -162,7 +162,13 @@ impl Lock {
     }
 
     /// Updates the known value from a completed operation.
-    fn learn(&mut self, done: &Input, mode: Mode, flags: StatusFlags, read: Option<&ValueBlock>) {
+    fn update_value(
+        &mut self,
+        done: &Input,
+        mode: Mode,
+        flags: StatusFlags,
+        read: Option<&ValueBlock>,
+    ) {
         let sequence = self.value_sequence;
         let valid = !flags.contains(StatusFlags::VALNOTVALID);
         if let Some(bytes) = read.cloned().or_else(|| self.stores(done, mode)) {
@@ -244,7 +250,7 @@ impl Lock {
         else {
             return None;
         };
-        if self.gives_up(input) {
+        if self.converts_down(input) {
             claim.stands = ClaimedState::Granted {
                 mode: *mode,
                 unanswered: Some(op),

@@ -176,7 +176,7 @@ impl World {
                 }
                 Ok(())
             }
-            Op::Lose(dies) => self.lose(dies.map(|index| self.session(index))),
+            Op::Lose(dies) => self.lose_master(dies.map(|index| self.session(index))),
             Op::Move => self.move_as_planned(),
         }
     }
@@ -214,7 +214,7 @@ impl World {
 
     fn unlock(&mut self, session: u8, pick: u8, value: Option<u8>) -> Checked {
         let session = self.session(session);
-        let not_gone = |lock: &client::Lock| {
+        let has_no_unlock_or_try = |lock: &client::Lock| {
             let last = lock.pending.last();
             let tries = last.is_some_and(|it| match it.input {
                 Input::Unlock { .. } => true,
@@ -226,10 +226,10 @@ impl World {
             !tries
         };
         // With a conversion unanswered, the client would not know which mode it unlocks from.
-        let quiet = |lock: &client::Lock| {
-            not_gone(lock) && (lock.pending.is_empty() || lock.held.is_none())
+        let can_unlock = |lock: &client::Lock| {
+            has_no_unlock_or_try(lock) && (lock.pending.is_empty() || lock.held.is_none())
         };
-        let Some((lock, _, name)) = self.pick(session, pick, quiet) else {
+        let Some((lock, _, name)) = self.pick(session, pick, can_unlock) else {
             return Ok(());
         };
         let value = value.map(|byte| self.new_value(&name, byte));
@@ -329,11 +329,11 @@ impl World {
             return Ok(());
         };
         let views = self.master.table().view(None);
-        let is_it = |view: &&dlm_core::deadlock::ResourceView| {
+        let has_lock = |view: &&dlm_core::deadlock::ResourceView| {
             let mut locks = view.locks.iter();
             locks.any(|it| (it.session, it.lock) == (*session, *lock))
         };
-        let Some(view) = views.iter().find(is_it) else {
+        let Some(view) = views.iter().find(has_lock) else {
             return Ok(());
         };
         let resource = (view.lockspace, view.name.clone());
@@ -346,14 +346,14 @@ impl World {
     }
 
     /// Loses the master and the session `dies`, then recovers the slot and checks the result.
-    fn lose(&mut self, dies: Option<SessionId>) -> Checked {
+    fn lose_master(&mut self, dies: Option<SessionId>) -> Checked {
         let before = self.master.table().detail(None);
         let epoch = Epoch(self.master.epoch().0 + 1);
         let begin = begin(self.slot, epoch, self.clients.keys().copied());
         let mut out = Vec::new();
         self.master = SlotMaster::recover(self.now, CONFIG, &begin, &mut out);
         prop_assert_eq!(&out, &[]);
-        let (mut claimed, mut again) = (Vec::new(), Vec::new());
+        let (mut claimed, mut to_resend) = (Vec::new(), Vec::new());
         let sessions: Vec<SessionId> = self.clients.keys().copied().collect();
         for session in sessions {
             prop_assert_eq!(self.master.phase(), PhaseName::Recovering);
@@ -365,7 +365,7 @@ impl World {
             let client = self.clients.get_mut(&session).expect("a live client");
             (client.sends, client.hears) = (true, true);
             let (claims, tries) = client.claims();
-            again.extend(tries);
+            to_resend.extend(tries);
             claimed.extend(claims.iter().map(|claim| (session, claim.clone())));
             out.extend(self.step(SlotInput::Claims {
                 session,
@@ -378,7 +378,7 @@ impl World {
         self.check_rebuilt(&claimed, &out, dies.is_some())?;
         self.check_positions(&claimed)?;
         self.deliver(&out)?;
-        for input in again {
+        for input in to_resend {
             self.operate(input)?;
         }
         self.check_values(&before, &claimed)?;
@@ -566,9 +566,9 @@ impl World {
         let streams = Vec::new();
         let mut out = self.step(SlotInput::Leave { streams });
         while let Some(SlotOutput::Image(chunk)) = out.pop() {
-            let mut told = Vec::new();
-            next.step(self.now, SlotInput::Image(chunk), &mut told);
-            if let Some(SlotOutput::ImageWanted { chunk }) = told.last() {
+            let mut next_out = Vec::new();
+            next.step(self.now, SlotInput::Image(chunk), &mut next_out);
+            if let Some(SlotOutput::ImageWanted { chunk }) = next_out.last() {
                 out = self.step(SlotInput::ImageWanted { chunk: *chunk });
             }
         }
@@ -612,7 +612,7 @@ fn run(ops: &[Op]) -> Checked {
     for op in ops {
         world.run(op)?;
     }
-    world.lose(None)
+    world.lose_master(None)
 }
 
 proptest! {

@@ -70,7 +70,7 @@ impl Entry {
 
 /// An entry in the history of one resource. It omits the resource's name, which that history stores once.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct CompactEntry {
     sequence: u64,
     at: Tick,
     lockspace: LockspaceId,
@@ -90,10 +90,10 @@ pub(super) struct Kept {
     ended: bool,
 }
 
-// A server keeps tens of thousands of `Kept` entries.
-const _: () = assert!(size_of::<Kept>() <= 136);
+// A server keeps tens of thousands of `CompactEntry` entries.
+const _: () = assert!(size_of::<CompactEntry>() <= 136);
 
-impl Kept {
+impl CompactEntry {
     pub(super) const fn of(entry: &Entry) -> Self {
         Self {
             sequence: entry.sequence,

@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
 use super::Entry;
-use super::entry::Kept;
+use super::entry::CompactEntry;
 use crate::limits::{EVENTS_PER_RESOURCE_MAX, RESOURCES_REMEMBERED_MAX};
 
 /// Identifies a resource. A `LockspaceBase` is the part of a lockspace's id that stays the same if the lockspace is
@@ -18,7 +18,7 @@ type Key = (LockspaceBase, ResourceName);
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     /// Indexes into `all`. Never iterated.
-    places: HashTable<usize>,
+    index: HashTable<usize>,
     hasher: RandomState,
     all: Vec<Resource>,
     /// The most and the least recently used resource.
@@ -30,7 +30,7 @@ pub(super) struct Resources {
 #[derive(Debug)]
 struct Resource {
     key: Key,
-    last: VecDeque<Kept>,
+    events: VecDeque<CompactEntry>,
     dropped: u64,
     newer: Option<usize>,
     older: Option<usize>,
@@ -56,28 +56,28 @@ impl Resources {
     pub(super) fn write(&mut self, entry: &Entry) {
         let of = (entry.lockspace.base(), &entry.name);
         let newest = self.ends.map(|(newest, _)| newest);
-        let at = match newest.filter(|&newest| self.is(newest, of)) {
+        let at = match newest.filter(|&newest| self.has_key(newest, of)) {
             // The common case: a release, then a grant on the same resource.
             Some(newest) => newest,
-            None => self.renewed(of),
+            None => self.touch(of),
         };
         let resource = &mut self.all[at];
-        if resource.last.len() == EVENTS_PER_RESOURCE_MAX {
-            resource.last.pop_front();
+        if resource.events.len() == EVENTS_PER_RESOURCE_MAX {
+            resource.events.pop_front();
             resource.dropped += 1;
         }
-        if resource.last.is_empty() {
+        if resource.events.is_empty() {
             // Most resources that stay locked get no second event.
-            resource.last.reserve_exact(1);
+            resource.events.reserve_exact(1);
         }
-        resource.last.push_back(Kept::of(entry));
+        resource.events.push_back(CompactEntry::of(entry));
     }
 
     pub(super) fn read(&self, lockspace: LockspaceId, name: &ResourceName) -> OfResource {
         let at = self.find((lockspace.base(), name));
-        let entry = |kept: &Kept| kept.entry(name);
+        let entry = |kept: &CompactEntry| kept.entry(name);
         at.map_or_else(OfResource::default, |at| OfResource {
-            entries: self.all[at].last.iter().map(entry).collect(),
+            entries: self.all[at].events.iter().map(entry).collect(),
             dropped: self.all[at].dropped,
         })
     }
@@ -89,43 +89,43 @@ impl Resources {
         }
     }
 
-    fn is(&self, at: usize, of: (LockspaceBase, &ResourceName)) -> bool {
+    fn has_key(&self, at: usize, of: (LockspaceBase, &ResourceName)) -> bool {
         let (lockspace, name) = &self.all[at].key;
         (*lockspace, name) == of
     }
 
     /// Returns the resource's index, and makes it the most recently used.
-    fn renewed(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
+    fn touch(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
         let at = match self.find(of) {
             Some(at) => {
                 self.unlink(at);
                 at
             }
-            None => self.place(of),
+            None => self.allocate(of),
         };
         self.link_newest(at);
         at
     }
 
     fn find(&self, of: (LockspaceBase, &ResourceName)) -> Option<usize> {
-        let is_it = |&at: &usize| self.is(at, of);
+        let is_match = |&at: &usize| self.has_key(at, of);
         let hash = self.hasher.hash_one(of);
-        self.places.find(hash, is_it).copied()
+        self.index.find(hash, is_match).copied()
     }
 
     /// Returns an unlinked element for a new resource. At the limit it reuses the oldest.
-    fn place(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
+    fn allocate(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
         let key = (of.0, of.1.clone());
         let hash = self.hasher.hash_one(of);
         let at = match self.ends {
             Some((_, oldest)) if self.all.len() == RESOURCES_REMEMBERED_MAX => {
                 self.unlink(oldest);
                 let resource = &mut self.all[oldest];
-                let gone = std::mem::replace(&mut resource.key, key);
-                resource.last.clear();
+                let evicted = std::mem::replace(&mut resource.key, key);
+                resource.events.clear();
                 resource.dropped = 0;
-                let gone = self.hasher.hash_one((gone.0, &gone.1));
-                if let Ok(place) = self.places.find_entry(gone, |&at| at == oldest) {
+                let evicted = self.hasher.hash_one((evicted.0, &evicted.1));
+                if let Ok(place) = self.index.find_entry(evicted, |&at| at == oldest) {
                     place.remove();
                 }
                 self.forgotten += 1;
@@ -134,7 +134,7 @@ impl Resources {
             _ => {
                 self.all.push(Resource {
                     key,
-                    last: VecDeque::new(),
+                    events: VecDeque::new(),
                     dropped: 0,
                     newer: None,
                     older: None,
@@ -147,7 +147,7 @@ impl Resources {
             let (lockspace, name) = &all[at].key;
             hasher.hash_one((*lockspace, name))
         };
-        self.places.insert_unique(hash, at, hash_of);
+        self.index.insert_unique(hash, at, hash_of);
         at
     }
 

@@ -17,13 +17,13 @@ pub struct SessionAge {
 
 /// The times at which this leader saw each session.
 #[derive(Debug, Default)]
-pub(super) struct Ages(BTreeMap<SessionId, Known>);
+pub(super) struct Ages(BTreeMap<SessionId, Record>);
 
 #[derive(Debug)]
-struct Known {
+struct Record {
     /// When this leader first saw the session.
-    seen: Tick,
-    /// A lower bound on the session's age at the time `seen`.
+    first_seen: Tick,
+    /// A lower bound on the session's age at the time `first_seen`.
     before_us: u64,
     lease_us: u64,
     /// When this leader first saw that it was dead.
@@ -38,7 +38,7 @@ impl Ages {
     }
 
     /// Records the sessions that joined, died or were purged.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         now: Tick,
         state: &ClusterState,
@@ -63,34 +63,36 @@ impl Ages {
                 Some(true) if !lease.is_assumed => lease.us,
                 _ => 0,
             };
-            let known = self.0.entry(session).or_insert(Known {
-                seen: now,
+            let record = self.0.entry(session).or_insert(Record {
+                first_seen: now,
                 before_us,
                 lease_us: lease.us,
                 dead: None,
                 ran_out: false,
             });
-            if let (Some(ran_out), None) = (ran_out, known.dead) {
-                (known.dead, known.ran_out) = (Some(now), ran_out);
+            if let (Some(ran_out), None) = (ran_out, record.dead) {
+                (record.dead, record.ran_out) = (Some(now), ran_out);
             }
         }
     }
 
     /// Returns a session's age. An evicted session may still hold a lease from any leader.
     pub(super) fn of(&self, now: Tick, session: SessionId, timing: &Timing) -> SessionAge {
-        let Some(known) = self.0.get(&session) else {
+        let Some(record) = self.0.get(&session) else {
             return SessionAge {
                 at_least_us: 0,
                 lease_left_us: timing.session_lease_us,
             };
         };
-        let dead_us = known.dead.map_or(0, |dead| now.since(dead));
+        let dead_us = record.dead.map_or(0, |dead| now.since(dead));
         SessionAge {
-            at_least_us: known.before_us.saturating_add(now.since(known.seen)),
-            lease_left_us: if known.ran_out {
+            at_least_us: record
+                .before_us
+                .saturating_add(now.since(record.first_seen)),
+            lease_left_us: if record.ran_out {
                 0
             } else {
-                known.lease_us.saturating_sub(dead_us)
+                record.lease_us.saturating_sub(dead_us)
             },
         }
     }
@@ -117,9 +119,9 @@ mod tests {
     fn an_age_counts_from_when_the_leader_saw_the_session() {
         let mut ages = Ages::new();
         let (live, session) = state(None);
-        ages.look(Tick(1_000), &live, &[SessionId(1)], &TIMING);
+        ages.update(Tick(1_000), &live, &[SessionId(1)], &TIMING);
         let (dead, _) = state(Some(Death::LeaseRanOut));
-        ages.look(Tick(900_000), &dead, &[SessionId(1)], &TIMING);
+        ages.update(Tick(900_000), &dead, &[SessionId(1)], &TIMING);
         let age = ages.of(Tick(1_001_000), session, &TIMING);
         assert_eq!((age.at_least_us, age.lease_left_us), (1_000_000, 0));
     }
@@ -128,7 +130,7 @@ mod tests {
     fn a_session_that_expired_under_an_earlier_leader_is_at_least_one_lease_old() {
         let mut ages = Ages::new();
         let (dead, session) = state(Some(Death::LeaseRanOut));
-        ages.look(Tick(0), &dead, &[SessionId(1)], &TIMING);
+        ages.update(Tick(0), &dead, &[SessionId(1)], &TIMING);
         let age = ages.of(Tick(7), session, &TIMING);
         assert_eq!((age.at_least_us, age.lease_left_us), (LEASE_US + 7, 0));
     }
@@ -139,7 +141,7 @@ mod tests {
         let (dead, session) = state(Some(Death::Evicted));
         let age = ages.of(Tick(0), session, &TIMING);
         assert_eq!((age.at_least_us, age.lease_left_us), (0, LEASE_US));
-        ages.look(Tick(0), &dead, &[SessionId(1)], &TIMING);
+        ages.update(Tick(0), &dead, &[SessionId(1)], &TIMING);
         let age = ages.of(Tick(LEASE_US - 1), session, &TIMING);
         assert_eq!((age.at_least_us, age.lease_left_us), (LEASE_US - 1, 1));
         assert_eq!(

@@ -10,7 +10,7 @@
 //! result. Masters with waiting work get their turn first.
 //!
 //! Session events, such as a death, concern every master. They are stored once, and each master counts how many it has
-//! handled (*taken*).
+//! handled.
 
 use std::collections::VecDeque;
 
@@ -31,16 +31,16 @@ const FREED_PER_UNIT: u64 = 8;
 /// Pending work that belongs to no single master.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Events that some master has not taken yet. `forgotten` counts the earlier ones.
+    /// Events that some master has not handled yet. `discarded` counts the earlier ones.
     events: VecDeque<SlotInput>,
-    forgotten: usize,
+    discarded: usize,
     /// Masters whose memory has to be freed.
     dropped: Vec<SlotMaster>,
     /// Whether any work may be pending. If false, none is.
     pub(super) any: bool,
     /// Where each of the two round robins of `catch_up` stopped: the last master that ran among those with queued work
     /// (index 0), and among all (index 1).
-    turns: [Option<Key>; 2],
+    cursors: [Option<Key>; 2],
     /// See [`ServerMachine::work_done`].
     done: u64,
     /// The value of `done` at which this step has used its budget.
@@ -51,7 +51,7 @@ pub(super) struct Backlog {
 #[derive(Debug)]
 pub(super) struct RunQueue {
     /// How many session events the master has handled. Events from before its creation count as handled.
-    events_taken: usize,
+    events_handled: usize,
     /// The queued work, each item with the number of session events that came before it.
     pub(super) works: VecDeque<(usize, Work)>,
 }
@@ -70,13 +70,13 @@ impl Backlog {
 
     /// Counts all session events so far, including those that are no longer stored.
     fn events(&self) -> usize {
-        self.forgotten + self.events.len()
+        self.discarded + self.events.len()
     }
 
     /// Makes the run queue of a new master.
     pub(super) fn run_queue(&self) -> RunQueue {
         RunQueue {
-            events_taken: self.events(),
+            events_handled: self.events(),
             works: VecDeque::new(),
         }
     }
@@ -95,7 +95,7 @@ impl Backlog {
 
     /// Returns whether no work or event is queued for a master. It may still be busy.
     fn is_clear(&self, run_queue: &RunQueue) -> bool {
-        run_queue.works.is_empty() && run_queue.events_taken == self.events()
+        run_queue.works.is_empty() && run_queue.events_handled == self.events()
     }
 
     fn is_idle(&self, mastered: &Mastered) -> bool {
@@ -144,11 +144,13 @@ impl ServerMachine {
     /// Does work at once if that is allowed, and otherwise appends it to the master's run queue.
     pub(super) fn submit(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
         let backlog = &mut self.backlog;
-        let may = self.lease.holds(self.now) && backlog.done < backlog.until;
-        // Queue the work unless the lease and the budget allow it (`may`) and it would overtake nothing.
-        if (backlog.any || !may)
+        let is_allowed = self.lease.holds(self.now) && backlog.done < backlog.until;
+        // Queue the work unless the lease and the budget allow it (`is_allowed`) and it would overtake nothing.
+        if (backlog.any || !is_allowed)
             && let Some(mastered) = self.masters.all.get_mut(&key)
-            && !(may && backlog.is_clear(&mastered.run_queue) && admits(&mastered.master, &work))
+            && !(is_allowed
+                && backlog.is_clear(&mastered.run_queue)
+                && admits(&mastered.master, &work))
         {
             if let Some(session) = work.session() {
                 self.streams.held_back(session, true);
@@ -179,36 +181,36 @@ impl ServerMachine {
         }
         // Masters with queued work go first, because a client may be waiting. A quarter of the budget is then shared by
         // all masters, so that the others also finish their jobs and session events.
-        self.take_turns(true, until - STEP_WORK / 4, out);
-        self.take_turns(false, until.max(self.backlog.done + STEP_WORK / 4), out);
+        self.run_round_robin(true, until - STEP_WORK / 4, out);
+        self.run_round_robin(false, until.max(self.backlog.done + STEP_WORK / 4), out);
         let (all, backlog) = (&self.masters.all, &mut self.backlog);
-        let events_taken = all.values().map(|it| it.run_queue.events_taken).min();
-        let events_taken = events_taken.unwrap_or_else(|| backlog.events());
-        backlog.events.drain(..events_taken - backlog.forgotten);
-        backlog.forgotten = events_taken;
+        let events_handled = all.values().map(|it| it.run_queue.events_handled).min();
+        let events_handled = events_handled.unwrap_or_else(|| backlog.events());
+        backlog.events.drain(..events_handled - backlog.discarded);
+        backlog.discarded = events_handled;
         backlog.any = !backlog.dropped.is_empty() || !all.values().all(|it| backlog.is_idle(it));
     }
 
-    /// Runs the masters round robin. If `awaited` is set, runs only the masters that have queued work.
-    fn take_turns(&mut self, awaited: bool, until: u64, out: &mut Vec<Output>) {
-        let turn = usize::from(!awaited);
+    /// Runs the masters round robin. If `only_queued` is set, runs only the masters that have queued work.
+    fn run_round_robin(&mut self, only_queued: bool, until: u64, out: &mut Vec<Output>) {
+        let cursor = usize::from(!only_queued);
         let behind = self.masters.all.iter().filter(|(_, it)| {
-            !(self.backlog.is_idle(it) || awaited && it.run_queue.works.is_empty())
+            !(self.backlog.is_idle(it) || only_queued && it.run_queue.works.is_empty())
         });
         let mut keys: Vec<Key> = behind.map(|(&key, _)| key).collect();
-        let next = keys.partition_point(|&key| Some(key) <= self.backlog.turns[turn]);
+        let next = keys.partition_point(|&key| Some(key) <= self.backlog.cursors[cursor]);
         keys.rotate_left(next);
         for key in keys {
-            while self.backlog.done < until && self.advance(key, awaited, out) {
-                self.backlog.turns[turn] = Some(key);
+            while self.backlog.done < until && self.advance(key, only_queued, out) {
+                self.backlog.cursors[cursor] = Some(key);
             }
         }
     }
 
     /// Does a master's next piece of work: a session event that came before the first queued item, or else that item,
-    /// or else a piece of an unfinished job. Returns false if there is none, or if `awaited` is set and nothing is
+    /// or else a piece of an unfinished job. Returns false if there is none, or if `only_queued` is set and nothing is
     /// queued.
-    fn advance(&mut self, key: Key, awaited: bool, out: &mut Vec<Output>) -> bool {
+    fn advance(&mut self, key: Key, only_queued: bool, out: &mut Vec<Output>) -> bool {
         let Some(Mastered {
             master, run_queue, ..
         }) = self.masters.all.get_mut(&key)
@@ -218,15 +220,15 @@ impl ServerMachine {
         let (events, admitted) = match run_queue.works.front() {
             Some((events, work)) => (
                 *events,
-                run_queue.events_taken >= *events && admits(master, work),
+                run_queue.events_handled >= *events && admits(master, work),
             ),
-            None if awaited => return false,
+            None if only_queued => return false,
             None => (self.backlog.events(), false),
         };
-        if run_queue.events_taken < events && master.admits_events() {
+        if run_queue.events_handled < events && master.admits_events() {
             let event =
-                self.backlog.events[run_queue.events_taken - self.backlog.forgotten].clone();
-            run_queue.events_taken += 1;
+                self.backlog.events[run_queue.events_handled - self.backlog.discarded].clone();
+            run_queue.events_handled += 1;
             self.step_master(key, event, out);
         } else if admitted && let Some((_, work)) = run_queue.works.pop_front() {
             self.do_held_work(key, work, out);

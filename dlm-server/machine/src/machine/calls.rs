@@ -40,16 +40,16 @@ impl ServerMachine {
         if asked == Call::Map {
             // If the disk lags, this server's map does not show where its own slots have gone.
             if self.replica.disk_lags() && self.coordinator.is_none() {
-                return self.call_elsewhere(from, asked, out);
+                return self.redirect_or_relay(from, asked, out);
             }
             let map = self.map(SlotId::all());
             return self.answer(from, CallAnswer::Map(map), out);
         }
-        if let Some(why) = self.refuses(&asked) {
+        if let Some(why) = self.authenticate(&asked) {
             return self.answer(from, why, out);
         }
         if self.coordinator.is_none() {
-            return self.call_elsewhere(from, asked, out);
+            return self.redirect_or_relay(from, asked, out);
         }
         if let Call::KeepAlive { session, nonce } = asked {
             let reply = from;
@@ -95,7 +95,7 @@ impl ServerMachine {
     /// client learns its session id only after some leader has applied the join, so a leader that has applied all
     /// entries of earlier leaders knows every session, and may refuse an unknown one. Until then it tells the client to
     /// retry. A keepalive passes here, and is checked after a quorum has confirmed that this server still leads.
-    fn refuses(&self, asked: &Call) -> Option<CallAnswer> {
+    fn authenticate(&self, asked: &Call) -> Option<CallAnswer> {
         let (session, nonce) = asked.says_to_be()?;
         match self.state.sessions().get(&session) {
             Some(known) if known.nonce == nonce => None,
@@ -108,7 +108,7 @@ impl ServerMachine {
         }
     }
 
-    fn call_elsewhere(&mut self, from: ReplyTo, asked: Call, out: &mut Vec<Output>) {
+    fn redirect_or_relay(&mut self, from: ReplyTo, asked: Call, out: &mut Vec<Output>) {
         let leader = self.leader.filter(|&leader| leader != self.config.server);
         if let (Call::KeepAlive { .. }, ReplyTo::Client(call), Some(leader)) =
             (&asked, from, leader)
@@ -139,10 +139,10 @@ impl ServerMachine {
 
     /// Abandons the relayed calls that have timed out, or `all` of them.
     pub(super) fn give_up_relayed(&mut self, all: bool, out: &mut Vec<Output>) {
-        let over = self.relayed.iter();
-        let over = over.filter(|(_, relayed)| all || relayed.until <= self.now);
-        let over: Vec<CallId> = over.map(|(&relay, _)| relay).collect();
-        for relay in over {
+        let expired = self.relayed.iter();
+        let expired = expired.filter(|(_, relayed)| all || relayed.until <= self.now);
+        let expired: Vec<CallId> = expired.map(|(&relay, _)| relay).collect();
+        for relay in expired {
             let answer = CallAnswer::NotLeader(self.leaders_endpoint());
             self.relay_answered(relay, answer, out);
         }
@@ -259,12 +259,12 @@ impl ServerMachine {
             reply,
         } = renewal
         {
-            let why = self.why_not(session, nonce);
+            let why = self.renewal_refusal(session, nonce);
             self.answer(reply, CallAnswer::Refused(why), out);
         }
     }
 
-    fn why_not(&self, session: SessionId, nonce: u128) -> CommandRefusal {
+    fn renewal_refusal(&self, session: SessionId, nonce: u128) -> CommandRefusal {
         match self.state.sessions().get(&session) {
             None => CommandRefusal::NoSuchSession,
             Some(known) if known.nonce != nonce => CommandRefusal::NotYours,

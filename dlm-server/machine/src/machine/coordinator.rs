@@ -86,10 +86,10 @@ pub(super) enum Duty<R> {
 pub(super) struct Coordinator<R> {
     timing: Timing,
     /// The last reading of the clock.
-    looked: Option<Tick>,
-    /// The longest sleep that the leader may plan after `looked`. A longer gap means that it was held up.
+    last_reading: Option<Tick>,
+    /// The longest sleep that the leader may plan after `last_reading`. A longer gap means that it was held up.
     sleep_us_max: u64,
-    /// The counted time at `looked`. It starts at 0 with the election.
+    /// The counted time at `last_reading`. It starts at 0 with the election.
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
@@ -111,11 +111,11 @@ pub(super) struct Coordinator<R> {
     /// The renewals that wait for the next round.
     arrived: Vec<Renewal<R>>,
     /// When each server's last renewal arrived.
-    asked: BTreeMap<Incarnation, Tick>,
+    renewed_at: BTreeMap<Incarnation, Tick>,
     /// Whether the next tick starts a round for the renewals that have arrived.
-    hurries: bool,
+    round_wanted: bool,
     /// When the last round began.
-    began: Tick,
+    round_began: Tick,
     /// The rounds under way, each with the renewals that it will confirm.
     rounds: BTreeMap<Context, Vec<Renewal<R>>>,
     /// The earliest time to repeat each proposal.
@@ -133,7 +133,7 @@ pub(super) struct Coordinator<R> {
     /// The log index at which the state was last scanned.
     scanned: Option<LogIndex>,
     /// Whether the last scan found no fence, replay or move, so that none is needed until the next entry.
-    rests: bool,
+    is_idle: bool,
 }
 
 /// The subject of a command. Only one command per subject is in flight.
@@ -150,7 +150,7 @@ impl<R: Copy> Coordinator<R> {
     pub(super) const fn new(timing: Timing, fences: bool) -> Self {
         Self {
             timing,
-            looked: None,
+            last_reading: None,
             sleep_us_max: SLEEP_TICKS_MAX * timing.tick_us,
             counted: Tick(0),
             fences,
@@ -163,9 +163,9 @@ impl<R: Copy> Coordinator<R> {
             map_index: LogIndex(0),
             ages: Ages::new(),
             arrived: Vec::new(),
-            asked: BTreeMap::new(),
-            hurries: false,
-            began: Tick(0),
+            renewed_at: BTreeMap::new(),
+            round_wanted: false,
+            round_began: Tick(0),
             rounds: BTreeMap::new(),
             proposed: BTreeMap::new(),
             fencing: BTreeSet::new(),
@@ -174,7 +174,7 @@ impl<R: Copy> Coordinator<R> {
             replays: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             scanned: None,
-            rests: false,
+            is_idle: false,
         }
     }
 
@@ -217,11 +217,11 @@ impl<R: Copy> Coordinator<R> {
         let Renewal::Server { incarnation, .. } = renewal else {
             return;
         };
-        let now = self.time(now);
-        let before = self.asked.insert(incarnation, now);
+        let now = self.counted_time(now);
+        let before = self.renewed_at.insert(incarnation, now);
         // Start a round early for a server's first renewal, or if its previous one still waits for a round. Do so too
         // if some server's lease is shorter than the default: it could expire before the next heartbeat.
-        self.hurries |= before.is_none_or(|before| before > self.began)
+        self.round_wanted |= before.is_none_or(|before| before > self.round_began)
             || self.renewal_us < Timing::DEFAULT.server_renewal_us;
         // The previous leader has shown that it lives, so it gets a full lease now. Waiting for the round could take
         // too long, because a new leader's first round waits for the disks.
@@ -234,20 +234,20 @@ impl<R: Copy> Coordinator<R> {
 
     /// Lets the next tick start a round, if any renewal waits for one.
     pub(super) const fn hurry(&mut self) {
-        self.hurries = true;
+        self.round_wanted = true;
     }
 
     /// Returns until when the leader may sleep: at most until the first lease ends. Returns `None` if a duty is
     /// pending.
-    pub(super) fn rests_until(&self, state: &ClusterState) -> Option<Tick> {
-        let rests = self.rests
+    pub(super) fn idle_until(&self, state: &ClusterState) -> Option<Tick> {
+        let is_idle = self.is_idle
             && self.scanned == Some(state.applied())
             && self.proposed.is_empty()
             && !self.round_is_due(self.counted);
         let sessions = (!self.sessions.is_empty()).then_some(self.sessions_safe_until);
         let first = self.servers.values().copied().chain(sessions).min()?;
-        let looked = self.looked.filter(|_| rests)?;
-        Some(looked.plus(self.sleep_us_max.min(first.since(self.counted) + 1)))
+        let last_reading = self.last_reading.filter(|_| is_idle)?;
+        Some(last_reading.plus(self.sleep_us_max.min(first.since(self.counted) + 1)))
     }
 
     /// Allows longer sleeps if the server is alone, but never so long that one gap could end its own lease.
@@ -266,14 +266,14 @@ impl<R: Copy> Coordinator<R> {
 
     /// Returns the rest of each server's lease in microseconds, or 0 if it has expired.
     pub(super) fn servers(&self, now: Tick) -> impl Iterator<Item = (Incarnation, u64)> {
-        let now = self.time(now);
+        let now = self.counted_time(now);
         let servers = self.servers.iter();
         servers.map(move |(&incarnation, until)| (incarnation, until.since(now)))
     }
 
     /// Returns the rest of each session's lease in microseconds.
     pub(super) fn sessions(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
-        let now = self.time(now);
+        let now = self.counted_time(now);
         let sessions = self.sessions.iter();
         sessions.map(move |(&session, until)| (session, until.since(now)))
     }
@@ -299,7 +299,7 @@ impl<R: Copy> Coordinator<R> {
         state: &ClusterState,
         duties: &mut Vec<Duty<R>>,
     ) {
-        let now = self.time(now);
+        let now = self.counted_time(now);
         for renewal in self.rounds.remove(&context).unwrap_or_default() {
             if self.ran_out(now, &renewal) {
                 continue;
@@ -318,8 +318,8 @@ impl<R: Copy> Coordinator<R> {
                 Renewal::Server { incarnation, .. } => {
                     state.server_of(incarnation).is_some() && {
                         // The server counts from when it sent the renewal, which is earlier still.
-                        let asked = self.asked.get(&incarnation).copied().unwrap_or(now);
-                        let renewed = asked.plus(self.server_lease_us(incarnation, state));
+                        let renewed_at = self.renewed_at.get(&incarnation).copied().unwrap_or(now);
+                        let renewed = renewed_at.plus(self.server_lease_us(incarnation, state));
                         let until = self.servers.entry(incarnation).or_default();
                         *until = renewed.max(*until);
                         true
@@ -352,7 +352,7 @@ impl<R: Copy> Coordinator<R> {
         outcome: FenceOutcome,
         duties: &mut Vec<Duty<R>>,
     ) {
-        let now = self.time(now);
+        let now = self.counted_time(now);
         self.fencing.remove(&session);
         if matches!(outcome, FenceOutcome::Done(_)) {
             self.fenced.insert(session);
@@ -366,19 +366,19 @@ impl<R: Copy> Coordinator<R> {
     /// Advances the clock and appends the duties that are due. `round` must be an unused context.
     pub(super) fn tick(
         &mut self,
-        looked: Tick,
+        reading: Tick,
         round: Context,
         state: &ClusterState,
         duties: &mut Vec<Duty<R>>,
     ) {
-        let now = self.time(looked);
-        (self.looked, self.counted) = (Some(looked), now);
+        let now = self.counted_time(reading);
+        (self.last_reading, self.counted) = (Some(reading), now);
         if self.round_is_due(now) {
-            self.began = now;
+            self.round_began = now;
             self.rounds.insert(round, std::mem::take(&mut self.arrived));
             duties.push(Duty::Round(round));
         }
-        self.hurries = false;
+        self.round_wanted = false;
         self.proposed.retain(|_, again| *again > now);
         if self.scanned.is_none() {
             self.changed.extend(state.sessions().keys());
@@ -391,23 +391,25 @@ impl<R: Copy> Coordinator<R> {
         }
         self.end_leases(now, duties);
         // These scans cost more than all of the above, and usually find nothing.
-        if is_new || !self.rests {
+        if is_new || !self.is_idle {
             let fences = self.fence(now, state, duties);
-            let replays = self.count_replays(now, state, duties);
+            let replays = self.time_out_replays(now, state, duties);
             let moves = self.move_slots(now, state, duties);
-            self.rests = !(fences || replays || moves);
+            self.is_idle = !(fences || replays || moves);
         }
     }
 
     fn round_is_due(&self, now: Tick) -> bool {
         // A busy leader may send its heartbeats between ticks.
-        let has_waited = now.since(self.began) >= self.renewal_us;
-        !self.arrived.is_empty() && (has_waited || self.hurries)
+        let has_waited = now.since(self.round_began) >= self.renewal_us;
+        !self.arrived.is_empty() && (has_waited || self.round_wanted)
     }
 
     /// Converts a reading of the clock to counted time.
-    fn time(&self, now: Tick) -> Tick {
-        let passed_us = self.looked.map_or(0, |looked| now.since(looked));
+    fn counted_time(&self, now: Tick) -> Tick {
+        let passed_us = self
+            .last_reading
+            .map_or(0, |last_reading| now.since(last_reading));
         let counted_us_max = self.sleep_us_max + self.timing.tick_us;
         self.counted.plus(passed_us.min(counted_us_max))
     }
@@ -430,7 +432,7 @@ impl<R: Copy> Coordinator<R> {
     fn track_leases(&mut self, now: Tick, state: &ClusterState) {
         let running: BTreeSet<Incarnation> = state.running().map(|one| one.incarnation).collect();
         self.servers.retain(|known, _| running.contains(known));
-        self.asked.retain(|known, _| running.contains(known));
+        self.renewed_at.retain(|known, _| running.contains(known));
         let mut shortest_us = self.timing.server_lease_us;
         for incarnation in running {
             let lease_us = self.server_lease_us(incarnation, state);
@@ -444,7 +446,7 @@ impl<R: Copy> Coordinator<R> {
             .timing
             .server_renewal_us
             .min(shortest_us / renewals.max(1));
-        self.ages.look(now, state, &self.changed, &self.timing);
+        self.ages.update(now, state, &self.changed, &self.timing);
         for session in self.changed.drain(..) {
             if state
                 .sessions()
@@ -549,7 +551,7 @@ impl<R: Copy> Coordinator<R> {
     }
 
     /// Gives up on replayers that take too long. Returns whether any replay is assigned.
-    fn count_replays(
+    fn time_out_replays(
         &mut self,
         now: Tick,
         state: &ClusterState,

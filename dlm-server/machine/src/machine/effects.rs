@@ -117,19 +117,19 @@ impl ServerMachine {
         origin: Origin,
         out: &mut Vec<Output>,
     ) {
-        let us = self.us();
-        // If this server hands the table over, `goes` has the table's epoch and the server that gets it.
-        let goes = match (origin, master) {
+        let us = self.own_process();
+        // If this server hands the table over, `handover` has the table's epoch and the server that gets it.
+        let handover = match (origin, master) {
             (Origin::Planned { from }, Some(to)) if us == Some(from) && before == us => {
                 Some((Epoch(epoch.0 - 1), to.server))
             }
             _ => None,
         };
-        self.drop_earlier(slot, epoch, goes.map(|(earlier, _)| earlier), out);
+        self.drop_earlier(slot, epoch, handover.map(|(earlier, _)| earlier), out);
         if master.is_some() && master == us {
-            self.begin(slot, out);
+            self.create_master(slot, out);
         }
-        if let Some((earlier, to)) = goes {
+        if let Some((earlier, to)) = handover {
             let departure = Departure {
                 to,
                 epoch,
@@ -146,18 +146,18 @@ impl ServerMachine {
         &mut self,
         slot: SlotId,
         epoch: Epoch,
-        but: Option<Epoch>,
+        except: Option<Epoch>,
         out: &mut Vec<Output>,
     ) {
         let earlier = self.masters.all.before((slot, epoch));
-        let earlier = earlier.filter(|&earlier| Some(earlier) != but);
+        let earlier = earlier.filter(|&earlier| Some(earlier) != except);
         for earlier in earlier.collect::<Vec<_>>() {
             self.drop_master((slot, earlier), out);
         }
     }
 
     /// Returns this server's process, as the master of slots.
-    pub(super) fn us(&self) -> Option<Master> {
+    pub(super) fn own_process(&self) -> Option<Master> {
         Some(Master {
             server: self.config.server,
             incarnation: self.incarnation?,
@@ -168,11 +168,11 @@ impl ServerMachine {
     pub(super) fn map(&self, slots: impl Iterator<Item = SlotId>) -> SlotMap {
         SlotMap {
             index: self.state.applied(),
-            slots: slots.map(|slot| self.place(slot)).collect(),
+            slots: slots.map(|slot| self.slot_place(slot)).collect(),
         }
     }
 
-    fn place(&self, slot: SlotId) -> SlotPlace {
+    fn slot_place(&self, slot: SlotId) -> SlotPlace {
         let at = self.state.slot(slot);
         let master = at.master.and_then(|master| {
             let process = self.state.servers().get(&master.server)?.process()?;

@@ -102,7 +102,7 @@ impl ServerMachine {
             return;
         };
         // Start a quorum round together with a heartbeat, which wakes the other servers anyway.
-        if self.replica.has_just_beaten() || self.replica.is_alone() {
+        if self.replica.just_sent_heartbeat() || self.replica.is_alone() {
             coordinator.hurry();
         }
         coordinator.tick(self.now, round, &self.state, &mut duties);
@@ -131,10 +131,10 @@ impl ServerMachine {
     }
 
     /// Proposes a command, and remembers the caller that waits for it, if any.
-    pub(super) fn propose(&mut self, command: Command, whom: Option<ReplyTo>) {
+    pub(super) fn propose(&mut self, command: Command, caller: Option<ReplyTo>) {
         let context = self.context();
-        if let Some(whom) = whom {
-            self.proposed.insert(context, whom);
+        if let Some(caller) = caller {
+            self.proposed.insert(context, caller);
         }
         let is_join = matches!(command, Command::Join(_));
         let lease_us = is_join.then(|| self.new_lease_us());
@@ -175,7 +175,7 @@ impl ServerMachine {
     }
 
     /// Appends another server's proposal to the log. A non-leader ignores it, and the sender repeats it.
-    pub(super) fn wanted(&mut self, from: ServerId, proposal: Proposal) {
+    pub(super) fn propose_for_peer(&mut self, from: ServerId, proposal: Proposal) {
         if self.coordinator.is_none() {
             return;
         }

@@ -35,7 +35,9 @@ impl ServerMachine {
                 Action::RoleChanged { role, term, leader } => {
                     self.role_changed(role, term, leader, out);
                 }
-                Action::ProposalDropped { context, why } => self.dropped(context, why, out),
+                Action::ProposalDropped { context, why } => {
+                    self.proposal_dropped(context, why, out)
+                }
                 Action::MembershipChanged {
                     members, context, ..
                 } => self.members_changed(&members, context, out),
@@ -67,10 +69,10 @@ impl ServerMachine {
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.applied(index, &effects);
         }
-        self.look_at_us(out);
+        self.check_own_incarnation(out);
         self.apply_effects(effects, out);
-        if let Some(whom) = context.and_then(|context| self.proposed.remove(&context)) {
-            self.applied_for(whom, reply, out);
+        if let Some(caller) = context.and_then(|context| self.proposed.remove(&context)) {
+            self.applied_for(caller, reply, out);
         }
     }
 
@@ -88,16 +90,16 @@ impl ServerMachine {
         if was_behind {
             out.push(Output::Log(Notice::Restored { index }));
         }
-        if self.incarnation.is_some() || self.known().is_some() {
-            self.begin_again(out);
+        if self.incarnation.is_some() || self.logged_incarnation().is_some() {
+            self.start_new_incarnation(out);
         }
     }
 
-    fn dropped(&mut self, context: Context, why: Dropped, out: &mut Vec<Output>) {
+    fn proposal_dropped(&mut self, context: Context, why: Dropped, out: &mut Vec<Output>) {
         if self.change_dropped(context, why, out) {
             return;
         }
-        let Some(whom) = self.proposed.remove(&context) else {
+        let Some(caller) = self.proposed.remove(&context) else {
             return;
         };
         // The caller can retry, whether or not the command was applied.
@@ -105,20 +107,20 @@ impl ServerMachine {
             Dropped::NotLeader { leader } if leader == self.leader => self.leaders_endpoint(),
             _ => None,
         };
-        self.answer(whom, CallAnswer::NotLeader(endpoint), out);
+        self.answer(caller, CallAnswer::NotLeader(endpoint), out);
     }
 
     /// Returns the incarnation under which the state lists this process as running.
-    fn known(&self) -> Option<dlm_core::Incarnation> {
+    fn logged_incarnation(&self) -> Option<dlm_core::Incarnation> {
         let process = self.state.servers().get(&self.config.server)?.process()?;
         (process.nonce == self.lease_settings.nonce(self.nonce)).then_some(process.incarnation)
     }
 
     /// Checks whether the state has just admitted this process, or has declared it lost.
-    fn look_at_us(&mut self, out: &mut Vec<Output>) {
-        let known = self.known();
-        match (self.incarnation, known) {
-            (Some(before), now) if now != Some(before) => self.begin_again(out),
+    fn check_own_incarnation(&mut self, out: &mut Vec<Output>) {
+        let logged = self.logged_incarnation();
+        match (self.incarnation, logged) {
+            (Some(before), now) if now != Some(before) => self.start_new_incarnation(out),
             (None, Some(incarnation)) => {
                 self.incarnation = Some(incarnation);
                 self.lease.hurry();
@@ -135,7 +137,7 @@ impl ServerMachine {
 
     /// Starts a new incarnation. **A server that learns that it is lost drops all tables, and announces itself
     /// under a new nonce.**
-    fn begin_again(&mut self, out: &mut Vec<Output>) {
+    fn start_new_incarnation(&mut self, out: &mut Vec<Output>) {
         if let Some(incarnation) = self.incarnation.take() {
             out.push(Output::Log(Notice::Lost { incarnation }));
         }

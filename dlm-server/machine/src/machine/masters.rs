@@ -38,7 +38,7 @@ use crate::history;
 pub(super) struct Masters {
     pub(super) all: PerSlot<Mastered>,
     /// Masters that may not serve yet, and so need ticks for their timeouts.
-    begun: BTreeSet<Key>,
+    starting: BTreeSet<Key>,
     pub(super) waiting: Waiting,
     /// The bulk operations in progress, which remove locks in all slots, such as those of an owner that has ended. Each
     /// has the masters that have not answered, and the number of locks removed so far.
@@ -103,20 +103,20 @@ impl Work {
 
 impl Masters {
     /// Returns whether a master was still recovering or receiving its table at the last tick, or was created since.
-    pub(super) fn any_begins(&self) -> bool {
-        !self.begun.is_empty()
+    pub(super) fn any_starting(&self) -> bool {
+        !self.starting.is_empty()
     }
 
-    /// Returns the masters that are in `phase`, which is `Recovering` or `Arriving`. It also removes from `begun` the
-    /// masters that have left these two phases, because no master returns to them.
-    pub(super) fn beginning(&mut self, phase: PhaseName) -> Vec<Key> {
-        let (all, begun) = (&self.all, &mut self.begun);
+    /// Returns the masters that are in `phase`, which is `Recovering` or `Arriving`. It also removes from `starting`
+    /// the masters that have left these two phases, because no master returns to them.
+    pub(super) fn starting_in(&mut self, phase: PhaseName) -> Vec<Key> {
+        let (all, starting) = (&self.all, &mut self.starting);
         let phase_of = |key: &Key| Some(all.get(key)?.master.phase());
-        begun.retain(|key| {
+        starting.retain(|key| {
             let begins = [PhaseName::Recovering, PhaseName::Arriving];
             phase_of(key).is_some_and(|phase| begins.contains(&phase))
         });
-        let those = begun.iter().copied();
+        let those = starting.iter().copied();
         those.filter(|key| phase_of(key) == Some(phase)).collect()
     }
 }
@@ -131,7 +131,7 @@ impl ServerMachine {
             && let Work::Operation(operation) = &work
             && let Some(done) = self.try_fails(key, operation)
         {
-            self.tell(operation.session, Some(key), Event::Done(done), out);
+            self.notify(operation.session, Some(key), Event::Done(done), out);
         } else if let Some(session) = self.lacks_lockspace(key, &work) {
             self.block(WaitReason::Lockspace(session), key, work);
         } else {
@@ -148,7 +148,7 @@ impl ServerMachine {
         let Mastered {
             master, replies, ..
         } = self.masters.all.get(&key)?;
-        if master.phase() != PhaseName::Serving || replies.again(session, op).is_some() {
+        if master.phase() != PhaseName::Serving || replies.lookup(session, op).is_some() {
             return None;
         }
         let held = match *kind {
@@ -182,7 +182,7 @@ impl ServerMachine {
             return self.not_master(key, session, Some(op), out);
         };
         let lazy = operation.lazy_reply();
-        if let Some(event) = mastered.replies.again(session, op) {
+        if let Some(event) = mastered.replies.lookup(session, op) {
             return self.send_event(session, Some(key), event, lazy, out);
         }
         let master = &mut mastered.master;
@@ -233,7 +233,7 @@ impl ServerMachine {
         let (slot, epoch) = key;
         if done {
             // This must precede the grants that the last claim may cause.
-            self.tell(session, Some(key), Event::ClaimsTaken { slot, epoch }, out);
+            self.notify(session, Some(key), Event::ClaimsTaken { slot, epoch }, out);
         }
         let claims = SlotInput::Claims {
             session,
@@ -347,7 +347,7 @@ impl ServerMachine {
     }
 
     /// Sends an event to a session if it is live.
-    pub(super) fn tell(
+    pub(super) fn notify(
         &mut self,
         session: SessionId,
         at: Option<Key>,
@@ -385,7 +385,7 @@ impl ServerMachine {
         }
         let slot = key.0;
         let epoch = self.state.slot(slot).epoch;
-        self.tell(
+        self.notify(
             session,
             Some(key),
             Event::NotMaster { op, slot, epoch },
@@ -406,7 +406,7 @@ impl ServerMachine {
             .filter(|&(slot, epoch)| self.state.slot(slot).epoch == epoch)
             .collect();
         if keys.is_empty() {
-            return self.tell(session, None, Event::Purged { op, locks: 0 }, out);
+            return self.notify(session, None, Event::Purged { op, locks: 0 }, out);
         }
         let asked = (keys.clone(), 0);
         self.masters.bulk.insert((session, op), asked);
@@ -438,7 +438,7 @@ impl ServerMachine {
         if asked.is_empty() {
             let locks = *sum;
             self.masters.bulk.remove(&(session, op));
-            self.tell(session, None, Event::Purged { op, locks }, out);
+            self.notify(session, None, Event::Purged { op, locks }, out);
         }
     }
 
@@ -454,7 +454,7 @@ impl ServerMachine {
     /// no lease, the sessions may have been unable to reach it, so **after such an outage they get all their time
     /// again**.
     pub(super) fn evict_late_claimers(&mut self, out: &mut Vec<Output>) {
-        let recovering = self.masters.beginning(PhaseName::Recovering);
+        let recovering = self.masters.starting_in(PhaseName::Recovering);
         if recovering.is_empty()
             || !self.lease.holds(self.now)
             || self.now.since(self.lease.steady_since) < self.reassert_us_max()
@@ -470,7 +470,7 @@ impl ServerMachine {
     }
 
     /// Creates the master of a slot from the current state.
-    pub(super) fn begin(&mut self, slot: SlotId, out: &mut Vec<Output>) {
+    pub(super) fn create_master(&mut self, slot: SlotId, out: &mut Vec<Output>) {
         let at = *self.state.slot(slot);
         let index = self.state.applied();
         let made = self.begin.take().filter(|state| state.applied() == index);
@@ -497,7 +497,7 @@ impl ServerMachine {
             purge: None,
         };
         self.masters.all.insert(key, mastered);
-        self.masters.begun.insert(key);
+        self.masters.starting.insert(key);
         self.begin = Some(state);
         self.apply_slot_outputs(key, out);
     }

@@ -37,16 +37,16 @@ pub(super) const LAG_MAX: u64 = 8;
 
 /// A caller's request that waits for a change of Raft's members.
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(super) enum PendingChange {
     /// Adds a server. It is added to the state once Raft's change is applied.
     Add {
         server: ServerId,
         identity: ServerIdentity,
         peer_endpoint: Endpoint,
-        whom: ReplyTo,
+        caller: ReplyTo,
     },
     /// Removes a Raft member that the state does not list.
-    Remove { whom: ReplyTo },
+    Remove { caller: ReplyTo },
 }
 
 /// The leader's next step.
@@ -71,26 +71,26 @@ pub(super) struct LeaderView<'a, L> {
 impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
     /// Returns the next steps. At most one changes Raft's members, because those change one at a time.
     pub(super) fn due(&self) -> Vec<Step> {
-        let mut steps: Vec<Step> = self.mirrored().map(Step::Propose).collect();
+        let mut steps: Vec<Step> = self.state_updates().map(Step::Propose).collect();
         let change = self.promotion().or_else(|| self.removal());
         steps.extend(change.map(Step::Change));
         if self.leaves(self.us) {
-            steps.extend(self.heir().map(Step::HandOver));
+            steps.extend(self.successor().map(Step::HandOver));
         }
         steps
     }
 
     /// Copies changed roles and removals from Raft's members to the state. New servers are not copied: only the
     /// call and the server itself know its address.
-    fn mirrored(&self) -> impl Iterator<Item = Command> {
+    fn state_updates(&self) -> impl Iterator<Item = Command> {
         let servers = self.state.servers().iter();
         servers.filter_map(|(&server, known)| {
             let Some(member) = self.members.member(server) else {
                 return Some(Command::ServerRemoved { server });
             };
             let role = role_of(member.voter);
-            let is_other = known.role != role && known.role != Role::Leaving;
-            is_other.then(|| Command::ServerAdded {
+            let differs = known.role != role && known.role != Role::Leaving;
+            differs.then(|| Command::ServerAdded {
                 server,
                 peer_endpoint: known.peer_endpoint.clone(),
                 role,
@@ -100,12 +100,12 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
 
     /// Picks a learner that runs and has the log. A stopped one would count against the majority.
     fn promotion(&self) -> Option<MemberChange> {
-        let listens = |server: &ServerId| {
+        let is_running = |server: &ServerId| {
             let known = self.state.servers().get(server);
             known.is_some_and(|known| known.role == Role::Learner && known.process().is_some())
         };
         let learners = self.members.iter().filter(|(_, member)| !member.voter);
-        let mut learners = learners.map(|(server, _)| server).filter(listens);
+        let mut learners = learners.map(|(server, _)| server).filter(is_running);
         let has_the_log = |server| (self.lag)(server).is_some_and(|lag| lag <= LAG_MAX);
         learners
             .find(|&server| has_the_log(server))
@@ -164,12 +164,12 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
     }
 
     /// Picks the next leader: the running, remaining voter with the longest log.
-    fn heir(&self) -> Option<ServerId> {
+    fn successor(&self) -> Option<ServerId> {
         let voters = self.members.iter().map(|(server, _)| server);
-        let heirs = voters.filter(|&server| {
+        let candidates = voters.filter(|&server| {
             server != self.us && self.votes(server) && self.runs(server) && !self.leaves(server)
         });
-        heirs.min_by_key(|&server| (self.lag)(server).unwrap_or(u64::MAX))
+        candidates.min_by_key(|&server| (self.lag)(server).unwrap_or(u64::MAX))
     }
 }
 
@@ -183,13 +183,13 @@ impl ServerMachine {
         if !self.replica.knows_all() {
             return;
         }
-        let seen = LeaderView {
+        let view = LeaderView {
             state: &self.state,
             members: self.replica.members(),
             us: self.config.server,
             lag: |server| self.replica.lag(server),
         };
-        for step in seen.due() {
+        for step in view.due() {
             match step {
                 Step::Propose(command) => self.propose(command, None),
                 Step::Change(change) => {
@@ -207,16 +207,16 @@ impl ServerMachine {
         server: ServerId,
         identity: ServerIdentity,
         peer_endpoint: Endpoint,
-        whom: ReplyTo,
+        caller: ReplyTo,
         out: &mut Vec<Output>,
     ) {
         if !self.replica.knows_all() {
-            return self.answer(whom, CallAnswer::NotLeader(None), out);
+            return self.answer(caller, CallAnswer::NotLeader(None), out);
         }
         match self.replica.members().member(server) {
             Some(member) if member.identity != identity => {
                 let why = CommandRefusal::OtherStorage;
-                self.answer(whom, CallAnswer::Refused(why), out);
+                self.answer(caller, CallAnswer::Refused(why), out);
             }
             Some(member) => {
                 let role = role_of(member.voter);
@@ -225,29 +225,34 @@ impl ServerMachine {
                     peer_endpoint,
                     role,
                 };
-                self.propose(added, Some(whom));
+                self.propose(added, Some(caller));
             }
             // The server has left Raft's members, and is about to be dropped from the state.
             None if self.state.servers().contains_key(&server) => {
                 let why = CommandRefusal::Leaving;
-                self.answer(whom, CallAnswer::Refused(why), out);
+                self.answer(caller, CallAnswer::Refused(why), out);
             }
             None => {
-                let asked = Asked::Add {
+                let pending = PendingChange::Add {
                     server,
                     identity,
                     peer_endpoint,
-                    whom,
+                    caller,
                 };
-                self.ask_for(MemberChange::AddLearner { server, identity }, asked);
+                self.propose_change(MemberChange::AddLearner { server, identity }, pending);
             }
         }
     }
 
     /// Starts the removal of a server.
-    pub(super) fn remove_server(&mut self, server: ServerId, whom: ReplyTo, out: &mut Vec<Output>) {
+    pub(super) fn remove_server(
+        &mut self,
+        server: ServerId,
+        caller: ReplyTo,
+        out: &mut Vec<Output>,
+    ) {
         if !self.replica.knows_all() {
-            return self.answer(whom, CallAnswer::NotLeader(None), out);
+            return self.answer(caller, CallAnswer::NotLeader(None), out);
         }
         if let Some(known) = self.state.servers().get(&server) {
             let leaves = Command::ServerAdded {
@@ -255,14 +260,15 @@ impl ServerMachine {
                 peer_endpoint: known.peer_endpoint.clone(),
                 role: Role::Leaving,
             };
-            return self.propose(leaves, Some(whom));
+            return self.propose(leaves, Some(caller));
         }
-        self.ask_for(MemberChange::Remove { server }, Asked::Remove { whom });
+        let pending = PendingChange::Remove { caller };
+        self.propose_change(MemberChange::Remove { server }, pending);
     }
 
-    fn ask_for(&mut self, change: MemberChange, asked: Asked) {
+    fn propose_change(&mut self, change: MemberChange, pending: PendingChange) {
         let context = self.context();
-        self.asked.insert(context, asked);
+        self.member_changes.insert(context, pending);
         self.events.push_back(Event::Change { context, change });
     }
 
@@ -274,7 +280,8 @@ impl ServerMachine {
         why: Dropped,
         out: &mut Vec<Output>,
     ) -> bool {
-        let Some(Asked::Add { whom, .. } | Asked::Remove { whom }) = self.asked.remove(&context)
+        let Some(PendingChange::Add { caller, .. } | PendingChange::Remove { caller }) =
+            self.member_changes.remove(&context)
         else {
             return false;
         };
@@ -285,7 +292,7 @@ impl ServerMachine {
             Dropped::NotLeader { .. } => CallAnswer::NotLeader(self.leaders_endpoint()),
             _ => CallAnswer::NotLeader(None),
         };
-        self.answer(whom, answer, out);
+        self.answer(caller, answer, out);
         true
     }
 
@@ -297,19 +304,19 @@ impl ServerMachine {
         out: &mut Vec<Output>,
     ) {
         self.change_members_at = self.now;
-        self.look_for_us(members, out);
-        match context.and_then(|context| self.asked.remove(&context)) {
+        self.update_own_membership(members, out);
+        match context.and_then(|context| self.member_changes.remove(&context)) {
             None => {}
-            Some(Asked::Remove { whom }) => self.answer(whom, CallAnswer::Done, out),
-            Some(Asked::Add {
+            Some(PendingChange::Remove { caller }) => self.answer(caller, CallAnswer::Done, out),
+            Some(PendingChange::Add {
                 server,
                 identity,
                 peer_endpoint,
-                whom,
+                caller,
             }) => {
                 let member = members.member(server);
                 let Some(member) = member.filter(|member| member.identity == identity) else {
-                    return self.answer(whom, CallAnswer::NotLeader(None), out);
+                    return self.answer(caller, CallAnswer::NotLeader(None), out);
                 };
                 let role = role_of(member.voter);
                 let added = Command::ServerAdded {
@@ -317,13 +324,13 @@ impl ServerMachine {
                     peer_endpoint,
                     role,
                 };
-                self.propose(added, Some(whom));
+                self.propose(added, Some(caller));
             }
         }
     }
 
     /// Updates whether this server is a member. One that has never seen the members may still become one.
-    fn look_for_us(&mut self, members: &Members, out: &mut Vec<Output>) {
+    fn update_own_membership(&mut self, members: &Members, out: &mut Vec<Output>) {
         if members.is_empty() {
             return;
         }

@@ -89,7 +89,7 @@ use calls::{Relayed, ReplyTo};
 use coordinator::{Coordinator, Renewal};
 use lease::Lease;
 use masters::Masters;
-use membership::Asked;
+use membership::PendingChange;
 use proposals::PendingProposals;
 use streams::Streams;
 
@@ -122,7 +122,7 @@ pub struct ServerMachine {
     /// When the leader next compares Raft's members with the state's servers.
     change_members_at: Tick,
     /// Changes of members that a caller waits for.
-    asked: BTreeMap<Context, Asked>,
+    member_changes: BTreeMap<Context, PendingChange>,
     /// Whether this server is a member; `None` until it knows the members.
     member: Option<bool>,
     /// The last id (`Context`) given to a request to the replica. The replica reports the outcome under that id.
@@ -179,7 +179,7 @@ impl ServerMachine {
             last_leader: None,
             coordinator: None,
             change_members_at: now,
-            asked: BTreeMap::new(),
+            member_changes: BTreeMap::new(),
             member: None,
             contexts: 0,
             proposed: BTreeMap::new(),
@@ -351,7 +351,7 @@ impl ServerMachine {
         self.ticked = self.now;
         self.events.push_back(Event::Tick);
         self.drive(out);
-        if self.replica.has_just_beaten() {
+        if self.replica.just_sent_heartbeat() {
             self.lease.heartbeat(self.now);
         }
         self.renew_lease(out);
@@ -400,7 +400,7 @@ impl ServerMachine {
                 self.call(ReplyTo::Relay(from, call), asked, out);
             }
             PeerMessage::Relayed { call, answer } => self.relay_answered(call, answer, out),
-            PeerMessage::Propose(proposal) => self.wanted(from, proposal),
+            PeerMessage::Propose(proposal) => self.propose_for_peer(from, proposal),
             PeerMessage::ImageWanted { slot, epoch, chunk } => {
                 self.image_wanted(from, (slot, epoch), chunk, out);
             }
@@ -409,7 +409,7 @@ impl ServerMachine {
                 epoch,
                 chunk,
                 ledger,
-            } => self.image(from, (slot, epoch), chunk, ledger, out),
+            } => self.receive_image(from, (slot, epoch), chunk, ledger, out),
         }
     }
 

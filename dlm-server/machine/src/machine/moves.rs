@@ -108,7 +108,7 @@ impl ServerMachine {
 
     /// Repeats the requests for pieces that have timed out.
     pub(super) fn want_images_again(&mut self, out: &mut Vec<Output>) {
-        for key in self.masters.beginning(PhaseName::Arriving) {
+        for key in self.masters.starting_in(PhaseName::Arriving) {
             let mastered = self.masters.all.get(&key);
             let arrival = mastered.and_then(|it| it.arrival.as_ref());
             if let Some(arrival) = arrival.filter(|it| it.ask_at <= self.now) {
@@ -126,18 +126,18 @@ impl ServerMachine {
         out: &mut Vec<Output>,
     ) {
         let (slot, epoch) = to;
-        let goes = self.masters.all.iter().find(|(key, it)| {
+        let departing = self.masters.all.iter().find(|(key, it)| {
             let departure = it.departure.as_ref();
             key.0 == slot && departure.is_some_and(|it| it.to == from && it.epoch == epoch)
         });
-        if let Some((&key, _)) = goes {
+        if let Some((&key, _)) = departing {
             self.step_master(key, SlotInput::ImageWanted { chunk }, out);
         }
     }
 
     /// Takes a piece of an incoming table. If this server's lease does not hold, the piece is dropped and requested
     /// again, because the new master starts to grant locks with the last piece.
-    pub(super) fn image(
+    pub(super) fn receive_image(
         &mut self,
         from: ServerId,
         key: Key,
@@ -173,7 +173,7 @@ impl ServerMachine {
         let handed = arrival.and_then(|arrival| arrival.handed.take());
         let again = mastered.replies.take_over(handed.unwrap_or_default());
         for (session, event) in again {
-            self.tell(session, Some(key), event, out);
+            self.notify(session, Some(key), event, out);
         }
     }
 }

@@ -162,7 +162,7 @@ impl ServerMachine {
                 _ => None,
             });
             for lock in swept.collect::<Vec<_>>() {
-                self.tell(session, Some(key), Event::OrphanPurged { lock }, out);
+                self.notify(session, Some(key), Event::OrphanPurged { lock }, out);
             }
         }
     }

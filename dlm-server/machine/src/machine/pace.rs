@@ -14,28 +14,28 @@ impl ServerMachine {
     #[must_use]
     pub fn tick_due(&self) -> Tick {
         let soonest = self.ticked.plus(self.config.timing.tick_us);
-        self.rests_until().map_or(soonest, |at| at.max(soonest))
+        self.idle_until().map_or(soonest, |at| at.max(soonest))
     }
 
     /// Returns the earliest deadline, or `None` if anything is under way.
-    fn rests_until(&self) -> Option<Tick> {
-        let rests = self.leader.is_some()
+    fn idle_until(&self) -> Option<Tick> {
+        let is_idle = self.leader.is_some()
             && self.lease.holds(self.now)
             && !self.backlog.any
             && self.relayed.is_empty()
-            && self.asked.is_empty()
+            && self.member_changes.is_empty()
             && self.proposals.are_settled()
-            && !self.masters.any_begins()
+            && !self.masters.any_starting()
             && !self.streams.spreads_map();
-        let own = self.replica.rests_until().filter(|_| rests)?;
+        let deadline = self.replica.idle_until().filter(|_| is_idle)?;
         // A lease is long enough to survive two lost renewals. A server without peers sends its renewals to itself and
         // loses none, so it can skip two and sleep longer.
         let spare = if self.replica.is_alone() { 2 } else { 0 };
         let spare_us = spare * self.config.timing.server_renewal_us;
-        let own = own.min(self.lease.renew_at.plus(spare_us));
+        let deadline = deadline.min(self.lease.renew_at.plus(spare_us));
         match &self.coordinator {
-            Some(coordinator) => Some(own.min(coordinator.rests_until(&self.state)?)),
-            None => Some(own),
+            Some(coordinator) => Some(deadline.min(coordinator.idle_until(&self.state)?)),
+            None => Some(deadline),
         }
     }
 }

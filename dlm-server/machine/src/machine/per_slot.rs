@@ -27,13 +27,13 @@ impl<T> Default for PerSlot<T> {
 
 impl<T> PerSlot<T> {
     pub(super) fn get(&self, key: &Key) -> Option<&T> {
-        let mut its = self.slots[key.0.index()].iter();
-        its.find(|(of, _)| of == key).map(|(_, one)| &**one)
+        let mut entries = self.slots[key.0.index()].iter();
+        Some(&*entries.find(|entry| entry.0 == *key)?.1)
     }
 
     pub(super) fn get_mut(&mut self, key: &Key) -> Option<&mut T> {
-        let mut its = self.slots[key.0.index()].iter_mut();
-        its.find(|(of, _)| of == key).map(|(_, one)| &mut **one)
+        let mut entries = self.slots[key.0.index()].iter_mut();
+        Some(&mut *entries.find(|entry| entry.0 == *key)?.1)
     }
 
     pub(super) fn contains_key(&self, key: &Key) -> bool {
@@ -41,25 +41,25 @@ impl<T> PerSlot<T> {
     }
 
     /// Inserts or replaces a value.
-    pub(super) fn insert(&mut self, key: Key, one: T) {
-        let its = &mut self.slots[key.0.index()];
-        let one = (key, Box::new(one));
-        match its.binary_search_by_key(&key, |(of, _)| *of) {
-            Ok(at) => its[at] = one,
-            Err(at) => its.insert(at, one),
+    pub(super) fn insert(&mut self, key: Key, value: T) {
+        let entries = &mut self.slots[key.0.index()];
+        let value = (key, Box::new(value));
+        match entries.binary_search_by_key(&key, |entry| entry.0) {
+            Ok(at) => entries[at] = value,
+            Err(at) => entries.insert(at, value),
         }
     }
 
     pub(super) fn remove(&mut self, key: &Key) -> Option<T> {
-        let its = &mut self.slots[key.0.index()];
-        let at = its.iter().position(|(of, _)| of == key)?;
-        Some(*its.remove(at).1)
+        let entries = &mut self.slots[key.0.index()];
+        let at = entries.iter().position(|entry| entry.0 == *key)?;
+        Some(*entries.remove(at).1)
     }
 
     /// Iterates in the order of slot and epoch.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &T)> + Clone {
         let all = self.slots.iter().flatten();
-        all.map(|(key, one)| (key, &**one))
+        all.map(|(key, value)| (key, &**value))
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -67,18 +67,18 @@ impl<T> PerSlot<T> {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        self.iter().map(|(_, one)| one)
+        self.iter().map(|(_, value)| value)
     }
 
     pub(super) fn into_values(self) -> impl Iterator<Item = T> {
-        self.slots.into_iter().flatten().map(|(_, one)| *one)
+        self.slots.into_iter().flatten().map(|(_, value)| *value)
     }
 
     /// Returns the slot's earlier epochs that have a value.
     pub(super) fn before(&self, (slot, epoch): Key) -> impl Iterator<Item = Epoch> {
-        let its = self.slots[slot.index()].iter();
-        its.map(|((_, of), _)| *of)
-            .take_while(move |&of| of < epoch)
+        let entries = self.slots[slot.index()].iter();
+        let epochs = entries.map(|(key, _)| key.1);
+        epochs.take_while(move |&earlier| earlier < epoch)
     }
 }
 
@@ -89,22 +89,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_behaves_like_an_ordered_map() {
+    fn per_slot_behaves_like_an_ordered_map() {
         let (mut ours, mut tree) = (PerSlot::default(), BTreeMap::new());
-        for turn in 0..4000_u32 {
+        for round in 0..4000_u32 {
             // Few slots and epochs, in a pseudo-random order.
-            let at = turn.wrapping_mul(0x9e37_79b9) >> 16;
+            let at = round.wrapping_mul(0x9e37_79b9) >> 16;
             let slot = SlotId::new(at % 7 * 42).expect("a slot");
             let key = (slot, Epoch(at / 7 % 5));
             if at % 3 == 0 {
                 assert_eq!(ours.remove(&key), tree.remove(&key));
             } else {
-                ours.insert(key, turn);
-                tree.insert(key, turn);
+                ours.insert(key, round);
+                tree.insert(key, round);
             }
             assert!(ours.iter().eq(&tree));
             assert!(ours.keys().eq(tree.keys()) && ours.values().eq(tree.values()));
-            let other = (slot, Epoch(turn % 6));
+            let other = (slot, Epoch(round % 6));
             assert_eq!(ours.get(&other), tree.get(&other));
             assert_eq!(ours.get_mut(&other), tree.get_mut(&other));
             assert_eq!(ours.contains_key(&other), tree.contains_key(&other));

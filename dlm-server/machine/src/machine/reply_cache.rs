@@ -23,12 +23,12 @@ pub(super) struct ReplyCache {
 struct SessionReplies {
     /// The final replies to operations that the session may resend.
     answered: BTreeMap<OpId, Event>,
-    waiting: BTreeMap<OpId, Waits>,
+    waiting: BTreeMap<OpId, WaitingOperation>,
 }
 
 /// An operation that waits in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Waits {
+struct WaitingOperation {
     lock: LockId,
     /// The operation's position in the resource's queue.
     serial: u64,
@@ -39,11 +39,11 @@ struct Waits {
 
 impl ReplyCache {
     /// Returns the reply or the queue position of an operation that was applied before.
-    pub(super) fn again(&self, session: SessionId, op: OpId) -> Option<Event> {
+    pub(super) fn lookup(&self, session: SessionId, op: OpId) -> Option<Event> {
         let known = self.sessions.get(&session)?;
         let answered = known.answered.get(&op).cloned();
         answered.or_else(|| {
-            let &Waits { lock, serial, .. } = known.waiting.get(&op)?;
+            let &WaitingOperation { lock, serial, .. } = known.waiting.get(&op)?;
             Some(Event::Queued { op, lock, serial })
         })
     }
@@ -51,7 +51,7 @@ impl ReplyCache {
     /// Records that an operation waits in the table.
     pub(super) fn queued(&mut self, session: SessionId, op: OpId, lock: LockId, serial: u64) {
         let known = self.sessions.entry(session).or_default();
-        let waits = Waits {
+        let waits = WaitingOperation {
             lock,
             serial,
             inherited: false,
@@ -120,7 +120,7 @@ impl ReplyCache {
             let waiting = part.waiting.into_iter();
             let inherited = true;
             known.waiting.extend(waiting.map(|(op, lock, serial)| {
-                let waits = Waits {
+                let waits = WaitingOperation {
                     lock,
                     serial,
                     inherited,
@@ -178,15 +178,15 @@ mod tests {
         let (mut second, _) = moved(&mut first, vec![done(2)]);
         let (op, lock, serial) = (OpId(1), LockId(1), 7);
         let queued = Event::Queued { op, lock, serial };
-        assert_eq!(second.again(SESSION, OpId(1)), Some(queued));
-        assert_eq!(second.again(SESSION, OpId(2)), Some(done(2)));
-        assert_eq!(second.again(SESSION, OpId(3)), None);
+        assert_eq!(second.lookup(SESSION, OpId(1)), Some(queued));
+        assert_eq!(second.lookup(SESSION, OpId(2)), Some(done(2)));
+        assert_eq!(second.lookup(SESSION, OpId(3)), None);
         second.done(SESSION, OpId(1), &done(1));
-        assert_eq!(second.again(SESSION, OpId(1)), Some(done(1)));
+        assert_eq!(second.lookup(SESSION, OpId(1)), Some(done(1)));
         // The slot moves again before the session resends.
         let (third, _) = moved(&mut second, Vec::new());
-        assert_eq!(third.again(SESSION, OpId(1)), Some(done(1)));
-        assert_eq!(third.again(SESSION, OpId(2)), Some(done(2)));
+        assert_eq!(third.lookup(SESSION, OpId(1)), Some(done(1)));
+        assert_eq!(third.lookup(SESSION, OpId(2)), Some(done(2)));
     }
 
     /// The reply goes over this server's stream, whose sequence numbers already exclude duplicates.
@@ -195,7 +195,7 @@ mod tests {
         let mut cache = ReplyCache::default();
         cache.queued(SESSION, OpId(1), LockId(1), 7);
         cache.done(SESSION, OpId(1), &done(1));
-        assert_eq!(cache.again(SESSION, OpId(1)), None);
+        assert_eq!(cache.lookup(SESSION, OpId(1)), None);
     }
 
     /// The old master may be lost before it has delivered the callback.

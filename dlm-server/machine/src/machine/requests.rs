@@ -86,15 +86,15 @@ impl ServerMachine {
             } => SlotId::of(*lockspace, name) == *slot,
             _ => true,
         };
-        match self.streams.take(session, number, fits) {
-            SequenceCheck::Next if fits => self.take(session, message, out),
+        match self.streams.accept(session, number, fits) {
+            SequenceCheck::Next if fits => self.dispatch(session, message, out),
             SequenceCheck::Next => self.streams.end(stream, StreamRefusal::OtherSlot, out),
-            SequenceCheck::Again => {}
+            SequenceCheck::Duplicate => {}
             SequenceCheck::Refused(why) => self.streams.end(stream, why, out),
         }
     }
 
-    fn take(&mut self, session: SessionId, message: ToServer, out: &mut Vec<Output>) {
+    fn dispatch(&mut self, session: SessionId, message: ToServer, out: &mut Vec<Output>) {
         match message {
             ToServer::Operation {
                 op,
@@ -127,7 +127,7 @@ impl ServerMachine {
             }
             ToServer::Unreadable { op, lock, why, .. } => {
                 let event = Event::Done(Done::plain(op, lock, Status::Refused(why), None));
-                self.tell(session, None, event, out);
+                self.notify(session, None, event, out);
             }
             ToServer::Hello(_) | ToServer::Acknowledge { .. } => {}
         }

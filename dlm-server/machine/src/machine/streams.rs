@@ -27,7 +27,7 @@ const MAPS_AT_ONCE_MAX: usize = 256;
 pub(super) struct Streams {
     sessions: BTreeMap<SessionId, Link>,
     streams: BTreeMap<StreamId, SessionId>,
-    news: MapNews,
+    changes: MapChanges,
     /// The next session to get the map's changes, if any stream may still lack them.
     spread_from: Option<SessionId>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Streams {
 /// The changes of the slot map: the log index of the latest one, and for each slot the index and result of its last
 /// change. A stream lacks the changes whose index is above its `Link::map_index`.
 #[derive(Debug, Default)]
-struct MapNews {
+struct MapChanges {
     index: LogIndex,
     slots: BTreeMap<SlotId, (LogIndex, SlotPlace)>,
 }
@@ -70,8 +70,7 @@ pub struct StreamStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SequenceCheck {
     Next,
-    /// The message is a duplicate.
-    Again,
+    Duplicate,
     /// The stream ends.
     Refused(StreamRefusal),
 }
@@ -105,7 +104,7 @@ impl Streams {
         if hello.incarnation == Some(ours) {
             link.acknowledge(hello.after);
         }
-        link.map_index = self.news.index;
+        link.map_index = self.changes.index;
         let message = welcome(link.last_number);
         out.push(Output::StreamSend { stream, message });
         link.send_from(0, out);
@@ -140,12 +139,12 @@ impl Streams {
 
     /// Checks a message's number, and consumes it if it is the next one and `fits` is set: the message names the right
     /// slot.
-    pub(super) fn take(&mut self, session: SessionId, number: u64, fits: bool) -> SequenceCheck {
+    pub(super) fn accept(&mut self, session: SessionId, number: u64, fits: bool) -> SequenceCheck {
         let Some(link) = self.sessions.get_mut(&session) else {
             return SequenceCheck::Refused(StreamRefusal::SessionUnknown);
         };
         if number <= link.last_number {
-            return SequenceCheck::Again;
+            return SequenceCheck::Duplicate;
         }
         if number != link.last_number + 1 {
             return SequenceCheck::Refused(StreamRefusal::Numbers);
@@ -192,8 +191,8 @@ impl Streams {
         out: &mut Vec<Output>,
     ) -> bool {
         let link = self.sessions.entry(session).or_default();
-        if link.map_index < self.news.index {
-            link.send_map_changes(&self.news, out);
+        if link.map_index < self.changes.index {
+            link.send_map_changes(&self.changes, out);
         }
         link.sequence += 1;
         let sequence = link.sequence;
@@ -225,9 +224,9 @@ impl Streams {
 
     /// Starts to send changed slots to all streams.
     pub(super) fn map_changed(&mut self, map: SlotMap, out: &mut Vec<Output>) {
-        self.news.index = map.index;
+        self.changes.index = map.index;
         for place in map.slots {
-            self.news.slots.insert(place.slot, (map.index, place));
+            self.changes.slots.insert(place.slot, (map.index, place));
         }
         if self.spread_from.is_none() {
             self.spread_from = Some(SessionId(0));
@@ -248,12 +247,12 @@ impl Streams {
         let full = out.len() + MAPS_AT_ONCE_MAX;
         for part in [from..=SessionId(u64::MAX), SessionId(0)..=from] {
             let links = self.sessions.range_mut(part);
-            for (&session, link) in links.filter(|(_, link)| link.map_index < self.news.index) {
+            for (&session, link) in links.filter(|(_, link)| link.map_index < self.changes.index) {
                 if out.len() == full {
                     self.spread_from = Some(session);
                     return;
                 }
-                link.send_map_changes(&self.news, out);
+                link.send_map_changes(&self.changes, out);
             }
         }
     }
@@ -311,12 +310,15 @@ impl Link {
     }
 
     #[cold]
-    fn send_map_changes(&mut self, news: &MapNews, out: &mut Vec<Output>) {
-        let told = std::mem::replace(&mut self.map_index, news.index);
+    fn send_map_changes(&mut self, changes: &MapChanges, out: &mut Vec<Output>) {
+        let sent_index = std::mem::replace(&mut self.map_index, changes.index);
         if let Some(stream) = self.stream {
-            let new = news.slots.values().filter(|(index, _)| *index > told);
+            let new = changes
+                .slots
+                .values()
+                .filter(|(index, _)| *index > sent_index);
             let message = FromServer::Map(SlotMap {
-                index: news.index,
+                index: changes.index,
                 slots: new.map(|(_, place)| place.clone()).collect(),
             });
             out.push(Output::StreamSend { stream, message });
@@ -467,14 +469,14 @@ mod tests {
         let mut streams = Streams::default();
         open(&mut streams, 1, 5, 0);
         // A message that names the wrong slot may be resent with the same number.
-        assert_eq!(streams.take(SESSION, 1, false), SequenceCheck::Next);
-        assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Next);
-        assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Again);
+        assert_eq!(streams.accept(SESSION, 1, false), SequenceCheck::Next);
+        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Next);
+        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Duplicate);
         let gap = SequenceCheck::Refused(StreamRefusal::Numbers);
-        assert_eq!(streams.take(SESSION, 3, true), gap);
+        assert_eq!(streams.accept(SESSION, 3, true), gap);
         open(&mut streams, 2, 5, 0);
-        assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Again);
-        assert_eq!(streams.take(SESSION, 2, true), SequenceCheck::Next);
+        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Duplicate);
+        assert_eq!(streams.accept(SESSION, 2, true), SequenceCheck::Next);
     }
 
     #[test]
@@ -486,8 +488,8 @@ mod tests {
             streams.tell(SESSION, None, event(), &mut out);
         }
         let full = SequenceCheck::Refused(StreamRefusal::Full);
-        assert_eq!(streams.take(SESSION, 1, true), full);
+        assert_eq!(streams.accept(SESSION, 1, true), full);
         open(&mut streams, 2, 5, 1);
-        assert_eq!(streams.take(SESSION, 1, true), SequenceCheck::Next);
+        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Next);
     }
 }

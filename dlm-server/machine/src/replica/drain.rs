@@ -34,7 +34,7 @@ use crate::storage::{HardState, Snapshot, Write};
 impl Replica {
     /// Appends the actions for all pending readies to `out`.
     pub(super) fn drain(&mut self, now: Tick, out: &mut Vec<Action>) {
-        self.say_role(out);
+        self.report_role(out);
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let number = ready.number();
@@ -56,8 +56,8 @@ impl Replica {
                 compact: None,
                 entries: ready.take_entries(),
             };
-            // `now_sent` collects the messages that go out at once, and `then_sent` those that wait for the write.
-            let mut now_sent = self.close(now, ready.take_messages());
+            // `send_now` collects the messages that go out at once, and `send_later` those that wait for the write.
+            let mut send_now = self.wrap(now, ready.take_messages());
             let (at_once, then): (Vec<_>, Vec<_>) = ready
                 .take_persisted_messages()
                 .into_iter()
@@ -65,15 +65,15 @@ impl Replica {
                     let answers = one.get_msg_type() == MessageType::MsgHeartbeatResponse;
                     answers && one.term == self.term_on_disk
                 });
-            let then_sent = self.close(now, then);
-            now_sent.extend(self.close(now, at_once));
+            let send_later = self.wrap(now, then);
+            send_now.extend(self.wrap(now, at_once));
             let committed = ready.take_committed_entries();
             let reads = ready.take_read_states();
             let restored = write.snapshot.clone();
-            self.persist(number, write, then_sent, out, |raw| {
+            self.persist(number, write, send_later, out, |raw| {
                 raw.advance_append_async(ready);
             });
-            out.extend(now_sent.into_iter().map(Action::from));
+            out.extend(send_now.into_iter().map(Action::from));
             if let Some(snapshot) = restored {
                 self.restored(snapshot, out);
             }
@@ -84,10 +84,10 @@ impl Replica {
             for read in reads {
                 self.read_confirmed(&read.request_ctx, read.index);
             }
-            self.settle();
-            self.say_role(out);
+            self.override_timeout();
+            self.report_role(out);
         }
-        self.say_reads(out);
+        self.answer_reads(out);
         self.want_snapshot(out);
     }
 
@@ -154,14 +154,14 @@ impl Replica {
     }
 
     /// Wraps outgoing messages in their envelopes, and records when each snapshot is sent.
-    fn close(&mut self, now: Tick, messages: Vec<raft::eraftpb::Message>) -> Vec<Sending> {
+    fn wrap(&mut self, now: Tick, messages: Vec<raft::eraftpb::Message>) -> Vec<Sending> {
         let mut sent = Vec::with_capacity(messages.len());
         for mut message in messages {
             self.last_round.sending(now, &mut message);
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots_out.insert(message.to, now);
             }
-            sent.extend(Envelope::close(self.identity, self.members(), &message));
+            sent.extend(Envelope::wrap(self.identity, self.members(), &message));
         }
         sent
     }
@@ -282,7 +282,7 @@ impl Replica {
     }
 
     /// Answers the confirmed reads whose commit index has been applied.
-    fn say_reads(&mut self, out: &mut Vec<Action>) {
+    fn answer_reads(&mut self, out: &mut Vec<Action>) {
         while let Some(&(index, context)) = self.reads_waiting.front() {
             if index > self.applied {
                 break;
@@ -294,7 +294,7 @@ impl Replica {
     }
 
     /// Reports a change of the role, term or leader, if any, which also fails the reads that are not confirmed yet.
-    fn say_role(&mut self, out: &mut Vec<Action>) {
+    fn report_role(&mut self, out: &mut Vec<Action>) {
         let raft = &self.raw.raft;
         let role = match raft.state {
             StateRole::Follower => Role::Follower,
@@ -302,11 +302,11 @@ impl Replica {
             StateRole::Leader => Role::Leader,
         };
         let leader = (raft.leader_id != 0).then_some(ServerId(raft.leader_id));
-        let said = (role, raft.term, leader);
-        if said == self.role {
+        let current = (role, raft.term, leader);
+        if current == self.role {
             return;
         }
-        self.role = said;
+        self.role = current;
         if role != Role::Leader {
             self.snapshots_out.clear();
         }
@@ -315,7 +315,7 @@ impl Replica {
         out.extend(reads.map(|context| Action::ReadDropped { context }));
         out.push(Action::RoleChanged {
             role,
-            term: said.1,
+            term: current.1,
             leader,
         });
     }

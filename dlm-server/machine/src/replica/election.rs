@@ -18,36 +18,36 @@ use super::log_view::LogView;
 
 pub(super) struct Election {
     /// The generator's state (SplitMix64, Steele, Lea and Flood 2014).
-    stream: u64,
+    rng: u64,
     /// The shortest election timeout, in ticks.
-    least: usize,
+    timeout_min: usize,
     timeout: usize,
     /// The role and term for which `timeout` was drawn.
-    seen: Option<(StateRole, u64)>,
-    /// The candidate's retries so far (`asked`), the ticks since its last request for votes (`waited`), and the ticks
-    /// between that request and the next (`again`).
-    asked: u32,
+    drawn_for: Option<(StateRole, u64)>,
+    /// How often the candidate has asked for votes again.
+    retries: u32,
+    /// The ticks since its last request for votes, and from that request to the next.
     waited: usize,
-    again: usize,
+    retry_after: usize,
 }
 
 impl Election {
     pub(super) fn new(seed: u64, config: Config) -> Self {
         Self {
-            stream: seed,
-            least: config.election_ticks,
+            rng: seed,
+            timeout_min: config.election_ticks,
             timeout: config.election_ticks,
-            seen: None,
-            asked: 0,
+            drawn_for: None,
+            retries: 0,
             waited: 0,
-            again: 0,
+            retry_after: 0,
         }
     }
 
     /// Arranges for a new timeout to be drawn if the current one expires on the next tick.
     pub(super) fn before_tick(&mut self, raft: &Raft<LogView>) {
         if raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.timeout {
-            self.seen = None;
+            self.drawn_for = None;
         }
     }
 
@@ -57,12 +57,12 @@ impl Election {
     }
 
     /// Overwrites `raft`'s timeout with ours.
-    pub(super) fn settle(&mut self, raft: &mut Raft<LogView>) {
-        let seen = Some((raft.state, raft.term));
-        if self.seen != seen {
-            self.seen = seen;
-            self.timeout = self.least + (self.draw() % self.least as u64) as usize;
-            self.ask_later();
+    pub(super) fn override_timeout(&mut self, raft: &mut Raft<LogView>) {
+        let drawn_for = Some((raft.state, raft.term));
+        if self.drawn_for != drawn_for {
+            self.drawn_for = drawn_for;
+            self.timeout = self.timeout_min + (self.draw() % self.timeout_min as u64) as usize;
+            self.schedule_retry();
         }
         raft.set_randomized_election_timeout(self.timeout);
     }
@@ -70,29 +70,29 @@ impl Election {
     /// Returns whether to ask for votes again. Called after each tick.
     pub(super) fn asks_again(&mut self, raft: &Raft<LogView>) -> bool {
         if !matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate) {
-            self.asked = 0;
+            self.retries = 0;
             return false;
         }
         self.waited += 1;
-        if self.waited < self.again {
+        if self.waited < self.retry_after {
             return false;
         }
-        self.asked += 1;
-        self.ask_later();
+        self.retries += 1;
+        self.schedule_retry();
         true
     }
 
     /// Schedules the next retry. The first comes after one to three fifths of the shortest election timeout.
-    fn ask_later(&mut self) {
-        let fifth = self.least.div_ceil(5);
+    fn schedule_retry(&mut self) {
+        let fifth = self.timeout_min.div_ceil(5);
         let first = fifth + (self.draw() % (2 * fifth as u64)) as usize;
         self.waited = 0;
-        self.again = first << self.asked.min(8);
+        self.retry_after = first << self.retries.min(8);
     }
 
     fn draw(&mut self) -> u64 {
-        self.stream = self.stream.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = self.stream;
+        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = self.rng;
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)

@@ -50,7 +50,7 @@ pub(super) struct Envelope;
 
 impl Envelope {
     /// Wraps a message. Returns `None` if messages of its type are never sent.
-    pub(super) fn close(
+    pub(super) fn wrap(
         identity: Identity,
         members: &Members,
         message: &Message,

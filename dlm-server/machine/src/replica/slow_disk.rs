@@ -13,7 +13,7 @@ use raft::StateRole;
 use super::Replica;
 
 /// How long the disk may lag, in multiples of the shortest election timeout.
-const PATIENCE: usize = 2;
+const LAG_TIMEOUTS_MAX: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskLag {
@@ -29,7 +29,7 @@ impl Replica {
     /// Returns whether this server's disk has lacked a committed entry for too long.
     #[must_use]
     pub const fn disk_lags(&self) -> bool {
-        self.disk_lag.ticks >= PATIENCE * self.config.election_ticks
+        self.disk_lag.ticks >= LAG_TIMEOUTS_MAX * self.config.election_ticks
     }
 
     /// Returns whether the disk has lagged for two heartbeats, and so holds up a read (a check that this server still

@@ -55,7 +55,7 @@ impl SlotMaster {
         } else {
             Self::arrive(config, &begin, out)
         };
-        master.began_with = Some(Arc::clone(state));
+        master.initial_state = Some(Arc::clone(state));
         master.open_if_empty(now, out);
         master
     }
@@ -70,8 +70,8 @@ impl SlotMaster {
     }
 
     /// Records a session from the master's initial state.
-    pub(super) fn recall(&mut self, session: SessionId) {
-        if let Some(state) = self.began_with.clone() {
+    pub(super) fn record_from_initial_state(&mut self, session: SessionId) {
+        if let Some(state) = self.initial_state.clone() {
             self.introduce(session, &state);
         }
     }
@@ -81,11 +81,11 @@ impl SlotMaster {
         // Prefer the initial state to `state`, because a session's claims refer to the lockspaces that were open then.
         // No later change is lost: if the master had received an event of this session, the record would exist already,
         // so all such events are still to come.
-        let then = self
-            .began_with
+        let initial = self
+            .initial_state
             .clone()
-            .filter(|then| then.sessions().contains_key(&session));
-        let state = then.as_deref().unwrap_or(state);
+            .filter(|initial| initial.sessions().contains_key(&session));
+        let state = initial.as_deref().unwrap_or(state);
         let Some(known) = state.sessions().get(&session) else {
             return;
         };

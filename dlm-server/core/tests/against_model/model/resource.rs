@@ -2,7 +2,7 @@
 //! locks, which every rule scans.
 //!
 //! It follows the rules in the comments and recorded runs of Linux' fs/dlm lock by lock, without the real resource's
-//! counts, shortcuts and queue types. A *step* handles one input, and to *call* a lock sends it a blocking callback.
+//! counts, shortcuts and queue types. A *step* handles one input.
 
 use std::collections::BTreeMap;
 
@@ -51,11 +51,11 @@ pub(crate) struct Step<'a> {
 }
 
 /// Whether a lock can be granted. `Demote` is a conversion deadlock that `CONVDEADLK` resolves by falling back to NL.
-enum Can {
+enum Verdict {
     Grant(Mode),
     Demote,
     Deadlock,
-    Not,
+    Wait,
 }
 
 impl Step<'_> {
@@ -83,7 +83,7 @@ impl Step<'_> {
     }
 
     /// Sends a blocking callback for `mode`, and records `told` in the lock even if the callback is suppressed.
-    fn call(&mut self, lock: &mut Lock, mode: Mode, told: Mode) {
+    fn send_callback(&mut self, lock: &mut Lock, mode: Mode, told: Mode) {
         lock.told = told;
         // A callback is not delivered to an orphan, or if its mode is compatible with the lock's granted mode.
         if lock.orphan || lock.granted.is_some_and(|held| held.compatible(mode)) {
@@ -143,7 +143,7 @@ impl Resource {
 
     /// Returns whether compatibility and queue order allow a grant in `mode`. `arrives` is true for an operation that
     /// has just arrived, and false for one that waits in a queue.
-    fn can_in(&self, lock: &Lock, mode: Mode, arrives: bool) -> bool {
+    fn is_grantable(&self, lock: &Lock, mode: Mode, arrives: bool) -> bool {
         let first_of = |list: &[Lock]| list.first().is_some_and(|first| first.id == lock.id);
         let converts = lock.granted.is_some();
         // A conversion cannot request EXPEDITE, but gets the flag if it is adopted with it while it waits. It must then
@@ -162,7 +162,7 @@ impl Resource {
     }
 
     /// Detects a conversion deadlock: the lock blocks an earlier conversion, or it and a later one block each other.
-    fn waits_for_itself(&self, lock: &Lock) -> bool {
+    fn is_deadlocked(&self, lock: &Lock) -> bool {
         let stops = |one: &Lock, other: &Lock| match (one.granted, other.requested) {
             (Some(held), Some(wanted)) => !held.compatible(wanted),
             _ => false,
@@ -175,16 +175,16 @@ impl Resource {
     }
 
     /// Decides on a lock's requested mode, and falls back to the alternative mode of `ALTPR` or `ALTCW`.
-    fn can(&self, lock: &Lock, arrives: bool) -> Can {
+    fn judge(&self, lock: &Lock, arrives: bool) -> Verdict {
         let wanted = lock.requested.expect("a requested mode");
-        if self.can_in(lock, wanted, arrives) {
-            return Can::Grant(wanted);
+        if self.is_grantable(lock, wanted, arrives) {
+            return Verdict::Grant(wanted);
         }
         let may_queue = !lock.flags.contains(F::NOQUEUE);
-        if lock.granted.is_some() && may_queue && self.waits_for_itself(lock) {
+        if lock.granted.is_some() && may_queue && self.is_deadlocked(lock) {
             return match lock.flags.contains(F::CONVDEADLK) {
-                true => Can::Demote,
-                false => Can::Deadlock,
+                true => Verdict::Demote,
+                false => Verdict::Deadlock,
             };
         }
         let other = if wanted != Mode::Pr && lock.flags.contains(F::ALTPR) {
@@ -192,11 +192,11 @@ impl Resource {
         } else if wanted != Mode::Cw && lock.flags.contains(F::ALTCW) {
             Mode::Cw
         } else {
-            return Can::Not;
+            return Verdict::Wait;
         };
-        match self.can_in(lock, other, arrives) {
-            true => Can::Grant(other),
-            false => Can::Not,
+        match self.is_grantable(lock, other, arrives) {
+            true => Verdict::Grant(other),
+            false => Verdict::Wait,
         }
     }
 
@@ -251,17 +251,17 @@ impl Resource {
         list.insert(place, lock);
     }
 
-    /// Sends a blocking callback to each holder in `list` that blocks `asking`, unless an earlier callback covers it.
-    fn call_list(list: &mut [Lock], step: &mut Step<'_>, asking: &Lock) {
-        let wanted = asking.requested.expect("a requested mode");
-        for lock in list.iter_mut().filter(|lock| lock.id != asking.id) {
+    /// Sends a blocking callback to each holder in `list` that blocks `requester`, unless an earlier one covers it.
+    fn notify_blockers(list: &mut [Lock], step: &mut Step<'_>, requester: &Lock) {
+        let wanted = requester.requested.expect("a requested mode");
+        for lock in list.iter_mut().filter(|lock| lock.id != requester.id) {
             let Some(held) = lock.granted else { continue };
-            let is_news = match (held, wanted) {
+            let is_due = match (held, wanted) {
                 (Mode::Pr, Mode::Cw) | (Mode::Cw, Mode::Pr) => lock.told < Mode::Ex,
                 _ => lock.told < wanted && !held.compatible(wanted),
             };
-            if is_news {
-                step.call(lock, wanted, wanted);
+            if is_due {
+                step.send_callback(lock, wanted, wanted);
             }
         }
     }
@@ -275,13 +275,13 @@ impl Resource {
         answer.requested = None;
         step.answer(&answer, op, Status::TryFailed, None);
         if lock.flags.contains(F::NOQUEUEBAST) {
-            Self::call_list(&mut self.granted, step, lock);
-            Self::call_list(&mut self.converting, step, lock);
+            Self::notify_blockers(&mut self.granted, step, lock);
+            Self::notify_blockers(&mut self.converting, step, lock);
         }
     }
 
     pub(crate) fn request(&mut self, step: &mut Step<'_>, lock: Lock) {
-        if let Can::Grant(mode) = self.can(&lock, true) {
+        if let Verdict::Grant(mode) = self.judge(&lock, true) {
             self.grant(step, lock, mode);
         } else if lock.flags.contains(F::NOQUEUE) {
             self.fail(step, &lock, lock.op);
@@ -289,17 +289,17 @@ impl Resource {
             let full = Status::Refused(Refusal::QueueLength);
             step.answer(&lock, lock.op, full, None);
         } else {
-            Self::call_list(&mut self.granted, step, &lock);
+            Self::notify_blockers(&mut self.granted, step, &lock);
             Self::enqueue(&mut self.waiting, lock);
         }
     }
 
     /// Handles a conversion. `lock` is the granted lock as it will be if the conversion is accepted.
     pub(crate) fn convert(&mut self, step: &mut Step<'_>, mut lock: Lock, op: OpId) {
-        let mut can = self.can(&lock, true);
+        let mut verdict = self.judge(&lock, true);
         let may_queue = !lock.flags.contains(F::NOQUEUE);
-        let fails = matches!(can, Can::Deadlock) && !lock.flags.contains(F::NODLCKWT);
-        if !matches!(can, Can::Grant(_)) && may_queue && !fails && self.is_full(step) {
+        let fails = matches!(verdict, Verdict::Deadlock) && !lock.flags.contains(F::NODLCKWT);
+        if !matches!(verdict, Verdict::Grant(_)) && may_queue && !fails && self.is_full(step) {
             let (_, old) = self.find(lock.id).expect("a granted lock");
             let mut old = old.clone();
             old.status = StatusFlags::empty();
@@ -313,18 +313,18 @@ impl Resource {
             ..lock.clone()
         };
         *self.find_mut(lock.id).expect("a granted lock") = kept;
-        if matches!(can, Can::Demote) {
+        if matches!(verdict, Verdict::Demote) {
             lock.granted = Some(Mode::Nl);
             lock.status |= StatusFlags::DEMOTED;
             self.find_mut(lock.id).expect("a granted lock").granted = Some(Mode::Nl);
             self.grant_converting(step, &mut false);
             let wanted = lock.requested.expect("a requested mode");
-            can = match self.can_in(&lock, wanted, true) {
-                true => Can::Grant(wanted),
-                false => Can::Not,
+            verdict = match self.is_grantable(&lock, wanted, true) {
+                true => Verdict::Grant(wanted),
+                false => Verdict::Wait,
             };
         }
-        if let Can::Grant(mode) = can {
+        if let Verdict::Grant(mode) = verdict {
             self.take(lock.id);
             lock.op = op;
             self.grant(step, lock, mode);
@@ -334,7 +334,7 @@ impl Resource {
             step.answer(&lock, op, Status::Deadlock, None);
         } else if may_queue {
             let told = self.take(lock.id).1.told;
-            Self::call_list(&mut self.granted, step, &lock);
+            Self::notify_blockers(&mut self.granted, step, &lock);
             Self::enqueue(&mut self.converting, Lock { op, told, ..lock });
         } else {
             self.fail(step, &lock, op);
@@ -350,26 +350,26 @@ impl Resource {
             let ids: Vec<Id> = self.converting.iter().map(|lock| lock.id).collect();
             for id in ids {
                 let lock = self.find(id).expect("a converting lock").1.clone();
-                match self.can(&lock, false) {
-                    Can::Grant(mode) => {
+                match self.judge(&lock, false) {
+                    Verdict::Grant(mode) => {
                         let (_, lock) = self.take(id);
                         self.grant(step, lock, mode);
                         granted = true;
                     }
-                    Can::Demote => {
+                    Verdict::Demote => {
                         let lock = self.find_mut(id).expect("a converting lock");
                         lock.granted = Some(Mode::Nl);
                         lock.status |= StatusFlags::DEMOTED;
                         demoted = true;
                     }
-                    Can::Deadlock => {
+                    Verdict::Deadlock => {
                         let lock = self.find_mut(id).expect("a converting lock");
                         let wanted = lock.requested.expect("a converting lock");
                         if lock.flags.contains(F::NODLCKWT) && lock.told < wanted {
-                            step.call(lock, wanted, wanted);
+                            step.send_callback(lock, wanted, wanted);
                         }
                     }
-                    Can::Not => {
+                    Verdict::Wait => {
                         strongest = strongest.max(lock.requested);
                         *cw |= lock.requested == Some(Mode::Cw);
                     }
@@ -392,7 +392,7 @@ impl Resource {
         let ids: Vec<Id> = self.waiting.iter().map(|lock| lock.id).collect();
         for id in ids {
             let lock = self.find(id).expect("a waiting lock").1.clone();
-            if let Can::Grant(mode) = self.can(&lock, false) {
+            if let Verdict::Grant(mode) = self.judge(&lock, false) {
                 let (_, lock) = self.take(id);
                 self.grant(step, lock, mode);
             } else {
@@ -406,9 +406,9 @@ impl Resource {
             let by_cw = held == Mode::Pr && cw;
             if by_cw && lock.told < Mode::Ex {
                 let mode = if wanted == Mode::Pr { Mode::Cw } else { wanted };
-                step.call(lock, mode, wanted);
+                step.send_callback(lock, mode, wanted);
             } else if !by_cw && lock.told < wanted && !held.compatible(wanted) {
-                step.call(lock, wanted, wanted);
+                step.send_callback(lock, wanted, wanted);
             }
         }
     }

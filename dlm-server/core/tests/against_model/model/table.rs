@@ -22,7 +22,7 @@ pub(crate) struct Model {
     sessions: BTreeMap<SessionId, Session>,
     resources: BTreeMap<Name, Resource>,
     /// Resources that were freed with an invalid value block, and when. The value stays invalid for ten seconds.
-    marked: BTreeMap<Name, Tick>,
+    invalid_since: BTreeMap<Name, Tick>,
 }
 
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Model {
             lockspaces: BTreeMap::new(),
             sessions: BTreeMap::new(),
             resources: BTreeMap::new(),
-            marked: BTreeMap::new(),
+            invalid_since: BTreeMap::new(),
         }
     }
 
@@ -90,7 +90,7 @@ impl Model {
             }
             Input::SessionEnded { session } => self.end_session(now, session, &mut out),
             Input::OwnerEnded { session, op, owner } => {
-                self.take_away(now, session, op, &mut out, |_, lock| {
+                self.remove_locks(now, session, op, &mut out, |_, lock| {
                     lock.owner == owner && !lock.orphan
                 });
             }
@@ -99,7 +99,7 @@ impl Model {
                 op,
                 lockspace,
                 owner,
-            } => self.take_away(now, session, op, &mut out, |name, lock| {
+            } => self.remove_locks(now, session, op, &mut out, |name, lock| {
                 lock.orphan && name.0 == lockspace && owner.is_none_or(|owner| owner == lock.owner)
             }),
             Input::ConfigureLockspace { lockspace, options } => {
@@ -127,10 +127,10 @@ impl Model {
                 if let (0, Some(name)) = (serial, self.resource_of(session, lock)) {
                     let queue = self.resources[&name].find(id).map(|(queue, _)| queue);
                     if queue != Some(Queue::Granted) {
-                        self.act(&name, &mut out, None, |resource, step| {
+                        self.on_resource(&name, &mut out, None, |resource, step| {
                             resource.end_wait(step, id, Status::Deadlock, None);
                         });
-                        self.tidy(now, id, &name);
+                        self.forget_if_removed(now, id, &name);
                     }
                 }
             }
@@ -276,7 +276,7 @@ impl Model {
             if self.resources.len() >= self.limits.resources_max {
                 return Err(Refusal::Resources);
             }
-            let mark = self.marked.remove(&name);
+            let mark = self.invalid_since.remove(&name);
             let invalid = mark.is_some_and(|since| now.since(since) <= 10_000_000);
             let resource = Resource {
                 invalid,
@@ -284,12 +284,12 @@ impl Model {
             };
             self.resources.insert(name.clone(), resource);
         }
-        self.act(&name, out, None, |resource, step| {
+        self.on_resource(&name, out, None, |resource, step| {
             resource.request(step, lock)
         });
         let session = self.sessions.get_mut(&id.0).expect("a known session");
         session.locks.push((id.1, name.clone()));
-        self.tidy(now, id, &name);
+        self.forget_if_removed(now, id, &name);
         Ok(())
     }
 
@@ -310,7 +310,7 @@ impl Model {
             None => return Err(Refusal::OrphanMode),
         };
         self.move_last(id);
-        self.act(name, out, None, |resource, step| {
+        self.on_resource(name, out, None, |resource, step| {
             let lock = resource.find_mut(id).expect("a known lock");
             lock.orphan = false;
             lock.owner = asking.owner;
@@ -353,7 +353,7 @@ impl Model {
         lock.values_attached = lock.values_seen;
         lock.requested = Some(mode);
         lock.given = given;
-        self.act(&name, out, None, |resource, step| {
+        self.on_resource(&name, out, None, |resource, step| {
             resource.convert(step, lock, op)
         });
         Ok(())
@@ -375,12 +375,12 @@ impl Model {
             return Err(Refusal::Flags);
         }
         let value = self.fitted(&name, value)?;
-        self.act(&name, out, None, |resource, step| {
+        self.on_resource(&name, out, None, |resource, step| {
             let lock = resource.remove(step, id, flags, value);
             step.answer(&lock, op, Status::Unlocked, None);
             resource.settle(step);
         });
-        self.tidy(now, id, &name);
+        self.forget_if_removed(now, id, &name);
         Ok(())
     }
 
@@ -403,16 +403,16 @@ impl Model {
         }
         if queue == Queue::Granted {
             let lock = lock.clone();
-            self.act(&name, out, None, |_, step| {
+            self.on_resource(&name, out, None, |_, step| {
                 step.answer(&lock, op, Status::NothingToCancel, None);
             });
             return Ok(());
         }
         resource.find_mut(id).expect("a known lock").flags |= flags;
-        self.act(&name, out, None, |resource, step| {
+        self.on_resource(&name, out, None, |resource, step| {
             resource.end_wait(step, id, Status::Cancelled, Some(op));
         });
-        self.tidy(now, id, &name);
+        self.forget_if_removed(now, id, &name);
         Ok(())
     }
 
@@ -422,7 +422,7 @@ impl Model {
         };
         let mut touched: Vec<Name> = Vec::new();
         for (id, name) in ended.locks {
-            self.act(&name, &mut Vec::new(), None, |resource, step| {
+            self.on_resource(&name, &mut Vec::new(), None, |resource, step| {
                 resource.remove(step, (session, id), F::IVVALBLK, None);
             });
             if !touched.contains(&name) {
@@ -430,7 +430,7 @@ impl Model {
             }
         }
         for name in touched {
-            self.act(&name, out, None, |resource, step| resource.settle(step));
+            self.on_resource(&name, out, None, |resource, step| resource.settle(step));
             self.free_if_empty(now, &name);
         }
     }
@@ -454,7 +454,7 @@ impl Model {
                 lock.flags.remove(F::PERSISTENT);
             }
         }
-        self.take_away(now, session, op, out, |name, _| name.0 == lockspace);
+        self.remove_locks(now, session, op, out, |name, _| name.0 == lockspace);
         if let Some(left) = self.sessions.get_mut(&session) {
             left.lockspaces.remove(&lockspace);
         }
@@ -462,7 +462,7 @@ impl Model {
 
     /// Removes the session's locks that `wanted` selects, and answers `op` with their number. A `PERSISTENT` lock that
     /// is not yet an orphan has its wait cancelled instead, and stays as an orphan if it holds a mode.
-    fn take_away(
+    fn remove_locks(
         &mut self,
         now: Tick,
         session: SessionId,
@@ -486,7 +486,7 @@ impl Model {
             if stays {
                 resource.find_mut(id).expect("a known lock").orphan = true;
             }
-            self.act(&name, out, Some(&mut called), |resource, step| {
+            self.on_resource(&name, out, Some(&mut called), |resource, step| {
                 if !stays {
                     resource.remove(step, id, F::IVVALBLK, None);
                     resource.settle(step);
@@ -506,7 +506,7 @@ impl Model {
                 None => {
                     called.remove(&id);
                     count += 1;
-                    self.tidy(now, id, &name);
+                    self.forget_if_removed(now, id, &name);
                 }
             }
         }
@@ -514,9 +514,9 @@ impl Model {
         out.push(Output::Purged { session, op, locks });
     }
 
-    /// Runs `act` on a resource, with a `Step` that appends to `out`. `called` is set only by `take_away`, to suppress
-    /// repeated blocking callbacks across the locks that it removes.
-    fn act(
+    /// Runs `act` on a resource, with a `Step` that appends to `out`. `called` is set only by `remove_locks`, to
+    /// suppress repeated blocking callbacks across the locks that it removes.
+    fn on_resource(
         &mut self,
         name: &Name,
         out: &mut Vec<Output>,
@@ -547,7 +547,7 @@ impl Model {
     }
 
     /// Forgets the lock if it is in no list, and frees its resource if that is empty.
-    fn tidy(&mut self, now: Tick, id: Id, name: &Name) {
+    fn forget_if_removed(&mut self, now: Tick, id: Id, name: &Name) {
         if self.resources[name].find(id).is_none()
             && let Some(session) = self.sessions.get_mut(&id.0)
         {
@@ -560,7 +560,7 @@ impl Model {
         if self.resources[name].all().next().is_none() {
             let resource = self.resources.remove(name).expect("a known resource");
             if resource.invalid {
-                self.marked.insert(name.clone(), now);
+                self.invalid_since.insert(name.clone(), now);
             }
         }
     }

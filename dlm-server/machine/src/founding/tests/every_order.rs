@@ -39,17 +39,17 @@ struct World {
     identities: [ServerIdentity; 3],
     processes: [Process; 3],
     /// A delayed message.
-    late: Option<Message>,
+    delayed: Option<Message>,
     /// How many more messages may be delayed.
-    lates: u8,
+    delays: u8,
     /// How many times the last server's disk may still be wiped. Which server it is makes no difference.
     wipes: u8,
     /// How many more restarts may happen.
     restarts: u8,
     /// All clusters for which a storage was created, with their initial members.
-    made: BTreeMap<ClusterId, BTreeMap<ServerId, ServerIdentity>>,
-    /// The clusters in `made` for which a majority of members had storages at the same time.
-    worked: BTreeSet<ClusterId>,
+    created: BTreeMap<ClusterId, BTreeMap<ServerId, ServerIdentity>>,
+    /// The clusters in `created` for which a majority of members had storages at the same time.
+    had_majority: BTreeSet<ClusterId>,
 }
 
 fn id(at: usize) -> ServerId {
@@ -63,12 +63,12 @@ impl World {
         Self {
             identities,
             processes,
-            late: None,
-            lates: 0,
+            delayed: None,
+            delays: 0,
             wipes: 0,
             restarts: 0,
-            made: BTreeMap::new(),
-            worked: BTreeSet::new(),
+            created: BTreeMap::new(),
+            had_majority: BTreeSet::new(),
         }
     }
 
@@ -85,14 +85,14 @@ impl World {
                 Process::New(founder) => {
                     for to in ALL.into_iter().filter(|&to| to != at) {
                         add(&|world| world.exchange(at, to));
-                        add(&|world| drop(world.ask(at, to)));
-                        if self.lates > 0 && self.late.is_none() {
-                            add(&|world| world.late = world.request(at, to));
-                            add(&|world| world.late = world.ask(at, to));
+                        add(&|world| drop(world.deliver_request(at, to)));
+                        if self.delays > 0 && self.delayed.is_none() {
+                            add(&|world| world.delayed = world.request(at, to));
+                            add(&|world| world.delayed = world.deliver_request(at, to));
                         }
                     }
                     if !matches!(founder.decide(), Ok(Decision::Wait(_))) {
-                        add(&|world| world.act(at));
+                        add(&|world| world.apply_decision(at));
                     }
                     if self.restarts > 0 {
                         add(&|world| world.restart(at));
@@ -101,16 +101,16 @@ impl World {
                 Process::Stopped(_) if self.restarts > 0 => add(&|world| world.restart(at)),
                 Process::Stopped(_) => {}
                 Process::Member(_, members) if members.is_empty() => {
-                    add(&|world| world.learn(at));
+                    add(&|world| world.learn_members(at));
                 }
                 Process::Member(..) => {}
             }
         }
-        if self.late.is_some() {
+        if self.delayed.is_some() {
             add(&|world| {
-                world.lates -= 1;
-                let late = world.late.take();
-                drop(late.and_then(|late| world.arrive(late)));
+                world.delays -= 1;
+                let delayed = world.delayed.take();
+                drop(delayed.and_then(|delayed| world.deliver(delayed)));
             });
         }
         if self.wipes > 0 {
@@ -121,15 +121,15 @@ impl World {
 
     /// Delivers an introduction from `from` to `to`, and then the answer.
     fn exchange(&mut self, from: usize, to: usize) {
-        if let Some(answer) = self.ask(from, to) {
-            self.arrive(answer);
+        if let Some(answer) = self.deliver_request(from, to) {
+            self.deliver(answer);
         }
     }
 
     /// Delivers an introduction from `from` to `to`, and returns the answer without delivering it.
-    fn ask(&mut self, from: usize, to: usize) -> Option<Message> {
+    fn deliver_request(&mut self, from: usize, to: usize) -> Option<Message> {
         let request = self.request(from, to)?;
-        self.arrive(request)
+        self.deliver(request)
     }
 
     fn request(&self, from: usize, to: usize) -> Option<Message> {
@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Delivers a message. If it is a request, returns the receiver's answer.
-    fn arrive(&mut self, message: Message) -> Option<Message> {
+    fn deliver(&mut self, message: Message) -> Option<Message> {
         let Message {
             from,
             to,
@@ -187,7 +187,7 @@ impl World {
         })
     }
 
-    fn act(&mut self, at: usize) {
+    fn apply_decision(&mut self, at: usize) {
         let Process::New(founder) = &self.processes[at] else {
             return;
         };
@@ -202,20 +202,21 @@ impl World {
                         .collect(),
                     _ => BTreeMap::new(),
                 };
-                let first = self.made.entry(identity.cluster);
+                let first = self.created.entry(identity.cluster);
                 let first = first.or_insert_with(|| members.clone());
                 assert!(members.is_empty() || *first == members);
                 Process::Member(identity.cluster, members)
             }
         };
-        for (&cluster, first) in &self.made {
+        for (&cluster, first) in &self.created {
             let has = |at: &usize| {
                 let member = first.get(&id(*at)) == Some(&self.identities[*at]);
-                let made = matches!(self.processes[*at], Process::Member(of, _) if of == cluster);
-                member && made
+                let created =
+                    matches!(self.processes[*at], Process::Member(of, _) if of == cluster);
+                member && created
             };
             if ALL.iter().filter(|at| has(at)).count() > first.len() / 2 {
-                self.worked.insert(cluster);
+                self.had_majority.insert(cluster);
             }
         }
     }
@@ -224,25 +225,29 @@ impl World {
     fn restart(&mut self, at: usize) {
         self.restarts = self.restarts.saturating_sub(1);
         if !matches!(self.processes[at], Process::Member(..)) {
-            self.begin(at);
+            self.spawn(at);
         }
     }
 
     /// Starts a new process. Messages to the old process are lost with its connections; messages from it are not.
-    fn begin(&mut self, at: usize) {
+    fn spawn(&mut self, at: usize) {
         self.processes[at] = start(at, self.identities[at]);
-        if self.late.as_ref().is_some_and(|late| late.to == at) {
-            self.late = None;
-            self.lates -= 1;
+        if self
+            .delayed
+            .as_ref()
+            .is_some_and(|delayed| delayed.to == at)
+        {
+            self.delayed = None;
+            self.delays -= 1;
         }
     }
 
     /// Lets a server that joined learn the members, if its cluster has had a majority.
-    fn learn(&mut self, at: usize) {
+    fn learn_members(&mut self, at: usize) {
         if let Process::Member(cluster, known) = &mut self.processes[at]
-            && self.worked.contains(cluster)
+            && self.had_majority.contains(cluster)
         {
-            known.clone_from(&self.made[cluster]);
+            known.clone_from(&self.created[cluster]);
         }
     }
 
@@ -250,13 +255,13 @@ impl World {
         let at = 2;
         self.wipes -= 1;
         self.identities[at].0 += 100;
-        self.begin(at);
+        self.spawn(at);
     }
 
     /// Returns the final world, after all messages arrive and stopped processes are restarted.
     fn end(mut self) -> Self {
-        if let Some(late) = self.late.take() {
-            self.arrive(late);
+        if let Some(delayed) = self.delayed.take() {
+            self.deliver(delayed);
         }
         for _ in 0..4 {
             for at in ALL.into_iter().rev() {
@@ -266,8 +271,8 @@ impl World {
                 for to in ALL.into_iter().rev().filter(|&to| to != at) {
                     self.exchange(at, to);
                 }
-                self.act(at);
-                self.learn(at);
+                self.apply_decision(at);
+                self.learn_members(at);
             }
         }
         self
@@ -290,13 +295,13 @@ fn start(at: usize, identity: ServerIdentity) -> Process {
     Process::New(Founder::new(plan, identity).expect("a plan"))
 }
 
-/// Calls `look` on every reachable world, and returns the number of worlds.
-fn search(first: World, mut look: impl FnMut(&World)) -> usize {
+/// Calls `check` on every reachable world, and returns the number of worlds.
+fn search(first: World, mut check: impl FnMut(&World)) -> usize {
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&first)]);
     let mut next = vec![first];
     while let Some(world) = next.pop() {
-        look(&world);
+        check(&world);
         let worlds = world.next().into_iter();
         next.extend(worlds.filter(|world| seen.insert(hasher.hash_one(world))));
     }
@@ -313,17 +318,17 @@ fn end_interval() -> usize {
 fn three_servers_found_one_cluster() {
     let first = World {
         restarts: if is_long() { 3 } else { 1 },
-        lates: is_long().into(),
+        delays: is_long().into(),
         ..World::new()
     };
-    let mut looked = 0;
+    let mut visited = 0;
     let worlds = search(first, |world| {
-        assert!(world.made.len() <= 1, "{world:#?}");
+        assert!(world.created.len() <= 1, "{world:#?}");
         for process in &world.processes {
             assert!(!matches!(process, Process::Stopped(_)), "{world:#?}");
         }
-        looked += 1;
-        if looked % end_interval() != 0 {
+        visited += 1;
+        if visited % end_interval() != 0 {
             return;
         }
         let end = world.clone().end();
@@ -340,19 +345,19 @@ fn if_a_disk_is_wiped_during_founding_the_other_servers_form_one_cluster() {
     let first = World {
         wipes: 1,
         restarts: is_long().into(),
-        lates: is_long().into(),
+        delays: is_long().into(),
         ..World::new()
     };
     // Counts the final worlds with the wiped server in the cluster, and without it.
     let mut ends = [0; 2];
-    let mut looked = 0;
+    let mut visited = 0;
     let worlds = search(first, |world| {
         // If a second cluster was created, it existed only on the wiped disk.
-        assert!(world.worked.len() <= 1, "{world:#?}");
+        assert!(world.had_majority.len() <= 1, "{world:#?}");
         let clusters: BTreeSet<_> = ALL.iter().filter_map(|&at| world.cluster(at)).collect();
         assert!(clusters.len() <= 1, "{world:#?}");
-        looked += 1;
-        if looked % end_interval() != 0 {
+        visited += 1;
+        if visited % end_interval() != 0 {
             return;
         }
         let end = world.clone().end();

@@ -188,12 +188,12 @@ fn concurrent_fence_commands_are_limited_and_failing_ones_block_no_others() {
 fn a_starved_leader_does_not_declare_itself_lost() {
     let mut coordinator = Coordinator::new(TIMING, false);
     let slow_us = 2 * TIMING.server_lease_us;
-    for look in 0..100 {
-        let now = Tick(look * slow_us);
+    for tick in 0..100 {
+        let now = Tick(tick * slow_us);
         let mut duties = Vec::new();
-        coordinator.tick(now, Context(look), &state(), &mut duties);
-        coordinator.round_over(now, Context(look), &state(), &mut duties);
-        assert!(!duties.iter().any(is_lost), "tick {look}");
+        coordinator.tick(now, Context(tick), &state(), &mut duties);
+        coordinator.round_over(now, Context(tick), &state(), &mut duties);
+        assert!(!duties.iter().any(is_lost), "tick {tick}");
         coordinator.renew(now, SERVER_RENEWAL);
     }
 }
@@ -201,11 +201,11 @@ fn a_starved_leader_does_not_declare_itself_lost() {
 #[test]
 fn leases_end_however_slow_the_leader_is() {
     let mut coordinator = Coordinator::new(TIMING, false);
-    let looks = TIMING.session_lease_us / GAP_US_MAX;
+    let ticks = TIMING.session_lease_us / GAP_US_MAX;
     let mut duties = Vec::new();
-    for look in 0..looks + 2 {
-        let now = Tick(look * TIMING.session_lease_us);
-        coordinator.tick(now, Context(look), &state(), &mut duties);
+    for tick in 0..ticks + 2 {
+        let now = Tick(tick * TIMING.session_lease_us);
+        coordinator.tick(now, Context(tick), &state(), &mut duties);
     }
     assert!(duties.iter().any(is_expire));
 }

@@ -165,7 +165,7 @@ impl Client {
             flags,
             owner: Owner(0),
         };
-        let lock_of = Lock {
+        let known = Lock {
             name: name(text),
             held: None,
             token: Token(0),
@@ -173,7 +173,7 @@ impl Client {
             serial: None,
             sent: None,
         };
-        self.locks.insert(lock, lock_of);
+        self.locks.insert(lock, known);
         op
     }
 
@@ -317,7 +317,7 @@ impl Client {
                     self.spaces.insert(name, lockspace);
                 }
             }
-            CallAnswer::Map(map) => self.learn(map),
+            CallAnswer::Map(map) => self.merge_map(map),
             CallAnswer::Refused(why) => {
                 self.dead |= matches!(asked, Call::KeepAlive { .. });
                 self.refusals.push(why);
@@ -330,7 +330,7 @@ impl Client {
     }
 
     /// Takes over the slots for which `map` is newer than the client's copy.
-    fn learn(&mut self, map: SlotMap) {
+    fn merge_map(&mut self, map: SlotMap) {
         for place in map.slots {
             let known = self.map.get(&place.slot).map(|(index, _)| *index);
             if known.is_none_or(|known| known < map.index) {
@@ -367,11 +367,11 @@ impl Client {
                 link.sent
                     .retain(|(number, _)| *number > welcome.last_number);
                 for (_, message) in &link.sent {
-                    world.say(stream, message.clone());
+                    world.send_to_server(stream, message.clone());
                 }
-                self.learn(welcome.map);
+                self.merge_map(welcome.map);
             }
-            Some(FromServer::Map(map)) => self.learn(map),
+            Some(FromServer::Map(map)) => self.merge_map(map),
             Some(FromServer::Event {
                 sequence,
                 slot,
@@ -386,8 +386,8 @@ impl Client {
                     "server {server} left an event out"
                 );
                 link.after = sequence;
-                world.say(stream, ToServer::Acknowledge { sequence });
-                self.event(slot, event);
+                world.send_to_server(stream, ToServer::Acknowledge { sequence });
+                self.handle_event(slot, event);
             }
             Some(FromServer::KeepAliveWanted) => self.keepalive = world.now,
             Some(FromServer::Refused { why }) => self.ends.push(why),
@@ -395,7 +395,7 @@ impl Client {
         self.sync(world);
     }
 
-    fn event(&mut self, slot: Option<(SlotId, Epoch)>, event: Event) {
+    fn handle_event(&mut self, slot: Option<(SlotId, Epoch)>, event: Event) {
         if let Some((slot, epoch)) = slot
             && self
                 .claimed
@@ -405,7 +405,7 @@ impl Client {
             return;
         }
         match event {
-            Event::Done(done) => self.is_done(done),
+            Event::Done(done) => self.handle_done(done),
             Event::Queued { op, lock, serial } => {
                 if let Some(known) = self.locks.get_mut(&lock)
                     && known.pending.as_ref().is_some_and(|(of, _)| *of == op)
@@ -424,7 +424,7 @@ impl Client {
     }
 
     /// Handles the final reply to an operation.
-    fn is_done(&mut self, done: Done) {
+    fn handle_done(&mut self, done: Done) {
         let op = done.op;
         if done.lock == UNREADABLE {
             self.answered.push((op, done));
@@ -452,7 +452,7 @@ impl Client {
         let message = message(link.number);
         link.sent.push((link.number, message.clone()));
         if let Some(stream) = link.stream {
-            world.say(stream, message);
+            world.send_to_server(stream, message);
         }
     }
 

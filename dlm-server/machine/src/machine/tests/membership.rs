@@ -27,7 +27,7 @@ fn add(server: usize, identity: ServerIdentity) -> Call {
     }
 }
 
-fn add_it(server: usize) -> Call {
+fn add_server(server: usize) -> Call {
     add(server, identity(server).server_identity)
 }
 
@@ -37,7 +37,7 @@ fn remove(server: usize) -> Call {
 }
 
 /// Returns a server's role in the state and whether it votes, as the server `machine` sees it.
-fn stands(machine: &ServerMachine, server: usize) -> (Option<Role>, Option<bool>) {
+fn membership(machine: &ServerMachine, server: usize) -> (Option<Role>, Option<bool>) {
     let known = machine.state().servers().get(&number(server));
     let member = machine.replica().members().member(number(server));
     (known.map(|known| known.role), member.map(|one| one.voter))
@@ -47,14 +47,19 @@ const VOTES: (Option<Role>, Option<bool>) = (Some(Role::Voter), Some(true));
 const GONE: (Option<Role>, Option<bool>) = (None, None);
 
 impl World {
-    /// Returns the leader's state machine, if there is a leader.
-    pub(super) fn led(&self) -> Option<&ServerMachine> {
-        self.leader().map(|leader| self.machine(leader))
+    fn leader_machine(&self) -> &ServerMachine {
+        self.machine(self.leader().expect("a leader"))
     }
 
-    fn until_stands(&mut self, server: usize, what: (Option<Role>, Option<bool>)) {
+    /// Returns whether there is a leader, and its state machine satisfies `condition`.
+    pub(super) fn leader_satisfies(&self, condition: impl Fn(&ServerMachine) -> bool) -> bool {
+        let leader = self.leader();
+        leader.is_some_and(|leader| condition(self.machine(leader)))
+    }
+
+    fn until_membership(&mut self, server: usize, what: (Option<Role>, Option<bool>)) {
         self.until(&format!("server {server} is {what:?}"), |world| {
-            world.led().is_some_and(|led| stands(led, server) == what)
+            world.leader_satisfies(|machine| membership(machine, server) == what)
         });
     }
 
@@ -76,13 +81,13 @@ impl World {
     }
 
     fn has_logged_removal(&self, server: usize) -> bool {
-        let told = (server, Notice::Removed { said_by: None });
-        self.notices.contains(&told)
+        let logged = (server, Notice::Removed { said_by: None });
+        self.notices.contains(&logged)
     }
 
     fn slots_of(&self, server: usize) -> Vec<SlotId> {
-        let led = self.led().expect("a leader");
-        let slots = led.state().slots();
+        let machine = self.leader_machine();
+        let slots = machine.state().slots();
         let its = slots.filter(|(_, slot)| {
             let master = slot.master.map(|master| master.server);
             master == Some(number(server))
@@ -99,18 +104,18 @@ fn a_server_that_is_added_gets_slots_and_a_vote() {
         let ops = queue_up(&mut world);
         let fourth = world.join();
         world.run(1_000_000);
-        assert_eq!(stands(world.led().expect("a leader"), fourth), GONE);
-        world.ask(add_it(fourth));
-        world.until_stands(fourth, VOTES);
+        assert_eq!(membership(world.leader_machine(), fourth), GONE);
+        world.ask(add_server(fourth));
+        world.until_membership(fourth, VOTES);
         world.settle();
         assert!(world.masters(fourth, PhaseName::Serving) >= 64);
         for slot in world.slots_of(fourth) {
-            let origin = world.led().expect("a leader").state().slot(slot).origin;
+            let origin = world.leader_machine().state().slot(slot).origin;
             assert!(matches!(origin, Origin::Planned { .. }), "{slot}");
         }
         // Adding it again succeeds, and it keeps its vote.
-        world.ask(add_it(fourth));
-        assert_eq!(stands(world.led().expect("a leader"), fourth), VOTES);
+        world.ask(add_server(fourth));
+        assert_eq!(membership(world.leader_machine(), fourth), VOTES);
         // A quorum is three of four, so it needs the new server's vote.
         let victim = world.leader().expect("a leader");
         world.kill(victim);
@@ -132,10 +137,10 @@ fn a_server_that_is_removed_hands_its_tables_over() {
             let its = world.slots_of(victim);
             assert!(its.len() >= 85);
             world.ask(remove(victim));
-            world.until_stands(victim, GONE);
+            world.until_membership(victim, GONE);
             assert_ne!(world.leader(), Some(victim));
             for slot in its {
-                let slot = world.led().expect("a leader").state().slot(slot);
+                let slot = world.leader_machine().state().slot(slot);
                 let planned = matches!(slot.origin, Origin::Planned { from }
                     if from.server == number(victim));
                 assert!(planned && slot.serving, "{slot:?}");
@@ -157,7 +162,7 @@ fn a_server_reads_in_the_log_that_it_is_removed() {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let victim = world.follower();
         world.ask(remove(victim));
-        world.until_stands(victim, GONE);
+        world.until_membership(victim, GONE);
         world.until("the server logs its removal", |world| {
             world.has_logged_removal(victim)
         });
@@ -170,13 +175,13 @@ fn a_server_reads_in_the_log_that_it_is_removed() {
         world.start(victim);
         let said_by = number(world.leader().expect("a leader"));
         world.input(victim, Input::NotAMember { said_by });
-        let told = |(server, notice): &&(usize, Notice)| {
+        let logged = |(server, notice): &&(usize, Notice)| {
             *server == victim && matches!(notice, Notice::Removed { .. })
         };
-        assert_eq!(world.notices.iter().filter(told).count(), 1);
+        assert_eq!(world.notices.iter().filter(logged).count(), 1);
         // It can be added again with its existing storage.
-        world.ask(add_it(victim));
-        world.until_stands(victim, VOTES);
+        world.ask(add_server(victim));
+        world.until_membership(victim, VOTES);
         world.settle();
         assert!(world.masters(victim, PhaseName::Serving) >= 85);
     });
@@ -191,7 +196,7 @@ fn a_removal_reported_by_another_server_is_logged_once() {
     let notice = Notice::Removed {
         said_by: Some(said_by),
     };
-    let told = |world: &World| {
+    let logged = |world: &World| {
         world
             .notices
             .iter()
@@ -200,17 +205,17 @@ fn a_removal_reported_by_another_server_is_logged_once() {
     };
     for _ in 0..2 {
         world.input(0, Input::NotAMember { said_by });
-        assert_eq!(told(&world), 1);
+        assert_eq!(logged(&world), 1);
     }
     let fourth = world.join();
     world.input(fourth, Input::NotAMember { said_by });
-    assert_eq!(told(&world), 1);
+    assert_eq!(logged(&world), 1);
 }
 
 /// A step of a membership change: its description, and a check whether the given server has reached it.
-type Moment = (&'static str, fn(&ServerMachine, usize) -> bool);
+type Stage = (&'static str, fn(&ServerMachine, usize) -> bool);
 
-fn masters_any(machine: &ServerMachine, server: usize) -> bool {
+fn has_slots(machine: &ServerMachine, server: usize) -> bool {
     let its = |(_, slot): (SlotId, &dlm_core::cluster::Slot)| {
         slot.master.map(|master| master.server) == Some(number(server))
     };
@@ -223,27 +228,27 @@ fn runs(machine: &ServerMachine, server: usize) -> bool {
 }
 
 /// The state after each step of adding a server.
-const ADDED: [Moment; 6] = [
+const ADDED: [Stage; 6] = [
     ("it is a learner", |machine, server| {
-        stands(machine, server) == (None, Some(false))
+        membership(machine, server) == (None, Some(false))
     }),
     ("the state knows it", |machine, server| {
-        stands(machine, server) == (Some(Role::Learner), Some(false))
+        membership(machine, server) == (Some(Role::Learner), Some(false))
     }),
     ("it runs", runs),
     ("it has a vote", |machine, server| {
-        stands(machine, server) == (Some(Role::Learner), Some(true))
+        membership(machine, server) == (Some(Role::Learner), Some(true))
     }),
     ("the state knows that it votes", |machine, server| {
-        stands(machine, server) == VOTES
+        membership(machine, server) == VOTES
     }),
     ("it has slots", masters_any),
 ];
 
 /// The state after each step of removing a server.
-const REMOVED: [Moment; 5] = [
+const REMOVED: [Stage; 5] = [
     ("it leaves", |machine, server| {
-        stands(machine, server).0 == Some(Role::Leaving)
+        membership(machine, server).0 == Some(Role::Leaving)
     }),
     ("some slots moved", |machine, server| {
         let from = |slot: &dlm_core::cluster::Slot| match slot.origin {
@@ -251,34 +256,34 @@ const REMOVED: [Moment; 5] = [
             Origin::Lost => false,
         };
         let moved = |(_, slot): (SlotId, &dlm_core::cluster::Slot)| slot.serving && from(slot);
-        stands(machine, server).0 == Some(Role::Leaving) && machine.state().slots().any(moved)
+        membership(machine, server).0 == Some(Role::Leaving) && machine.state().slots().any(moved)
     }),
     ("it has no slots", |machine, server| {
-        stands(machine, server).0 == Some(Role::Leaving) && !masters_any(machine, server)
+        membership(machine, server).0 == Some(Role::Leaving) && !has_slots(machine, server)
     }),
     ("it is no member", |machine, server| {
-        stands(machine, server) == (Some(Role::Leaving), None)
+        membership(machine, server) == (Some(Role::Leaving), None)
     }),
     ("it is gone", |machine, server| {
-        stands(machine, server) == GONE
+        membership(machine, server) == GONE
     }),
 ];
 
 #[test]
 fn the_next_leader_finishes_adding_a_server_if_the_leader_dies() {
     seeds(|seed| {
-        for (name, moment) in ADDED {
+        for (name, reached) in ADDED {
             println!("{name}");
             let mut world = World::with_clients(seed, 3, ClusterOptions::default());
             let ops = queue_up(&mut world);
             let fourth = world.join();
-            world.clients[0].ask(add_it(fourth));
+            world.clients[0].ask(add_server(fourth));
             world.until_by(100, name, |world| {
-                world.led().is_some_and(|led| moment(led, fourth))
+                world.leader_satisfies(|machine| reached(machine, fourth))
             });
             let leader = world.leader().expect("a leader");
             world.kill(leader);
-            world.until_stands(fourth, VOTES);
+            world.until_membership(fourth, VOTES);
             world.settle();
             assert!(world.masters(fourth, PhaseName::Serving) >= 85);
             world.start(leader);
@@ -295,7 +300,7 @@ fn the_next_leader_finishes_removing_a_server_if_the_leader_dies() {
     seeds(|seed| {
         // Every other seed removes the leader.
         let leads = seed % 2 == 0;
-        for (name, moment) in REMOVED {
+        for (name, reached) in REMOVED {
             println!("{name}, it leads: {leads}");
             let mut world = World::with_clients(seed, 3, ClusterOptions::default());
             let ops = queue_up(&mut world);
@@ -303,13 +308,13 @@ fn the_next_leader_finishes_removing_a_server_if_the_leader_dies() {
             let leaves = if leads { leader } else { world.follower() };
             world.clients[0].ask(remove(leaves));
             world.until_by(100, name, |world| {
-                world.led().is_some_and(|led| moment(led, leaves))
+                world.leader_satisfies(|machine| reached(machine, leaves))
             });
             let leader = world.leader().expect("a leader");
             world.kill(leader);
             world.run(3_000_000);
             world.start(leader);
-            world.until_stands(leaves, GONE);
+            world.until_membership(leaves, GONE);
             world.kill(leaves);
             world.settle();
             pass_on(&mut world, &ops);
@@ -341,7 +346,7 @@ fn the_last_server_is_not_removed() {
         let refusals = &world.clients[stays].refusals;
         assert_eq!(refusals[..], [CommandRefusal::LastServer]);
         for server in (0..3).filter(|&server| server != stays) {
-            world.until_stands(server, GONE);
+            world.until_membership(server, GONE);
             world.kill(server);
         }
         world.settle();
@@ -362,17 +367,18 @@ fn a_removal_waits_until_most_remaining_voters_run() {
         let leaves = world.follower();
         world.ask(remove(leaves));
         world.run(5_000_000);
-        let led = world.led().expect("a leader");
-        assert_eq!(stands(led, leaves), (Some(Role::Leaving), Some(true)));
+        let still_votes = (Some(Role::Leaving), Some(true));
+        assert_eq!(membership(world.leader_machine(), leaves), still_votes);
         assert!(world.slots_of(leaves).is_empty());
-        assert_eq!(world.refusal_of(add_it(leaves)), CommandRefusal::Leaving);
+        let refusal = world.refusal_of(add_server(leaves));
+        assert_eq!(refusal, CommandRefusal::Leaving);
         // A stopped server is removed at once, which unblocks the other removal.
         if seed % 2 == 0 {
             world.start(down);
         } else {
             world.ask(remove(down));
         }
-        world.until_stands(leaves, GONE);
+        world.until_membership(leaves, GONE);
         world.kill(leaves);
         world.settle();
         pass_on(&mut world, &ops);
@@ -392,9 +398,9 @@ fn a_member_with_a_wiped_disk_must_be_removed_before_it_is_added_again() {
         assert_eq!(refused, CommandRefusal::OtherStorage);
         // After a removal, it can be added with its new storage.
         world.ask(remove(victim));
-        world.until_stands(victim, GONE);
+        world.until_membership(victim, GONE);
         world.ask(add(victim, new));
-        world.until_stands(victim, VOTES);
+        world.until_membership(victim, VOTES);
         world.settle();
         assert!(world.masters(victim, PhaseName::Serving) >= 85);
         pass_on(&mut world, &ops);

@@ -12,7 +12,7 @@ use super::world::World;
 
 impl World {
     fn order(&mut self, server: usize, make: impl FnOnce(OrderId) -> Input) -> Ordered {
-        let order = OrderId(self.chance(u64::MAX));
+        let order = OrderId(self.random_below(u64::MAX));
         self.input(server, make(order));
         let (answered, outcome) = self.ordered.pop().expect("orders are answered at once");
         assert_eq!(answered, order);
@@ -169,16 +169,16 @@ fn orphans_are_purged_in_all_slots_and_waiters_are_granted() {
         let refused = world.purge(0, SessionId(99), None);
         let why = OrderRefusal::NoSuchSession;
         assert_eq!(refused, Ordered::Refused(why));
-        let (mut gone, mut looked) = (0, 0);
+        let (mut purged, mut slots_searched) = (0, 0);
         for server in 0..3 {
             let none = world.purge(server, session, Some(Owner(7)));
             assert!(matches!(none, Ordered::Purged { locks: 0, .. }));
             let Ordered::Purged { locks, slots } = world.purge(server, session, Some(owner)) else {
                 panic!("server {server} purges");
             };
-            (gone, looked) = (gone + locks, looked + slots.len());
+            (purged, slots_searched) = (purged + locks, slots_searched + slots.len());
         }
-        assert_eq!((gone, looked), (LOCKS, 256));
+        assert_eq!((purged, slots_searched), (LOCKS, 256));
         for wait in waits {
             world.until_status(1, wait, Status::Granted);
         }

@@ -180,8 +180,7 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
         let dead = world.clients[0].session().expect("a session");
         world.clients[0].silent = true;
         world.until("the session is fenced", |world| {
-            let led = world.led();
-            led.is_some_and(|led| led.state().replays_wanted().next().is_some())
+            world.leader_satisfies(|leader| leader.state().replays_wanted().next().is_some())
         });
         let fenced = world.now;
         world.until("the survivor gets the replay order", |world| {

@@ -93,7 +93,7 @@ pub(super) struct World {
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
     /// The state of the random number generator.
-    stream: u64,
+    rng: u64,
     /// The pairs of sender and recipient whose messages are lost.
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// How many ticks all servers have had.
@@ -168,7 +168,7 @@ impl World {
             clients: Vec::new(),
             due: BTreeMap::new(),
             sequence: 0,
-            stream: seed,
+            rng: seed,
             cuts: BTreeSet::new(),
             ticks: 0,
             loss: 0,
@@ -221,9 +221,9 @@ impl World {
     }
 
     /// Returns a random number less than `below`.
-    pub(super) fn chance(&mut self, below: u64) -> u64 {
-        self.stream = self.stream.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.stream ^ (self.stream >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    pub(super) fn random_below(&mut self, below: u64) -> u64 {
+        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (z ^ (z >> 31)) % below
     }
 
@@ -237,8 +237,8 @@ impl World {
     }
 
     pub(super) fn start(&mut self, server: usize) {
-        let seed = self.chance(u64::MAX);
-        let nonce = u128::from(self.chance(u64::MAX));
+        let seed = self.random_below(u64::MAX);
+        let nonce = u128::from(self.random_below(u64::MAX));
         let one = &mut self.servers[server];
         let stored = one.disk.open().expect("an intact disk");
         let mut actions = Vec::new();
@@ -271,11 +271,11 @@ impl World {
     pub(super) fn kill(&mut self, server: usize) {
         self.servers[server].life = None;
         let unsynced = self.servers[server].disk.unsynced() as u64;
-        let kept = self.chance(unsynced + 1);
+        let kept = self.random_below(unsynced + 1);
         self.servers[server].disk.crash(kept as usize);
         let broken = self.wires.iter().filter(|(_, wire)| wire.server == server);
         for stream in broken.map(|(&stream, _)| stream).collect::<Vec<_>>() {
-            self.down(stream, None);
+            self.send_to_client(stream, None);
         }
     }
 
@@ -373,19 +373,19 @@ impl World {
             }
             let ((at, _), due) = first.remove_entry();
             self.now = at;
-            self.happen(due);
+            self.handle(due);
         }
         self.now = until;
     }
 
     /// Returns whether the server is still in its run number `life`.
-    fn is(&self, server: usize, life: u64) -> bool {
+    fn is_current_life(&self, server: usize, life: u64) -> bool {
         self.servers[server].life.is_some() && self.servers[server].lives == life
     }
 
-    fn happen(&mut self, due: Due) {
+    fn handle(&mut self, due: Due) {
         match due {
-            Due::Tick { server, life } if self.is(server, life) => {
+            Due::Tick { server, life } if self.is_current_life(server, life) => {
                 let now = self.now;
                 let life = self.life_mut(server);
                 if life.ticks_at <= now {
@@ -394,7 +394,7 @@ impl World {
                     self.input(server, Input::Tick);
                 }
             }
-            Due::Disk { server, life } if self.is(server, life) => {
+            Due::Disk { server, life } if self.is_current_life(server, life) => {
                 let write = self.life_mut(server).writes.pop_front();
                 let write = write.expect("a pending write");
                 let disk = &mut self.servers[server].disk;
@@ -410,7 +410,7 @@ impl World {
             } => self.with_client(client, |one, world| one.answered(call, answer, world)),
             Due::ToServer { stream, input } => {
                 let Wire { server, life, .. } = self.wires[&stream];
-                if self.is(server, life) {
+                if self.is_current_life(server, life) {
                     self.input(server, input);
                 }
             }
@@ -461,25 +461,25 @@ impl World {
     /// Carries out a server's outputs on the simulated disk and network.
     fn act(&mut self, server: usize, out: Vec<Output>) {
         for output in out {
-            self.act_one(server, output);
+            self.carry_out(server, output);
         }
     }
 
-    fn act_one(&mut self, server: usize, output: Output) {
+    fn carry_out(&mut self, server: usize, output: Output) {
         let life = self.servers[server].lives;
         match output {
             Output::Persist(write) => {
                 self.life_mut(server).writes.push_back(*write);
-                let micros = 100 + self.chance(900);
-                let busy = self.disk_busy(server);
+                let micros = 100 + self.random_below(900);
+                let busy = self.disk_idle_at(server);
                 let at = busy.max(self.now.plus(micros));
                 self.at(at, Due::Disk { server, life });
             }
             Output::Send { to, message } => {
                 let to = to.0 as usize - 1;
-                let lost = self.chance(100) < self.loss;
+                let lost = self.random_below(100) < self.loss;
                 if !lost && !self.cuts.contains(&(server, to)) {
-                    let micros = 100 + self.chance(1_000);
+                    let micros = 100 + self.random_below(1_000);
                     let from = identity(server).server;
                     let input = Input::Peer { from, message };
                     self.later(micros, Due::Input { to, input });
@@ -488,7 +488,7 @@ impl World {
             Output::Answer { call, answer } => {
                 self.answers.push((call, answer.clone()));
                 if let Some(client) = self.calls.remove(&call) {
-                    let micros = 100 + self.chance(1_000);
+                    let micros = 100 + self.random_below(1_000);
                     let answered = Due::Answered {
                         client,
                         call,
@@ -497,10 +497,10 @@ impl World {
                     self.later(micros, answered);
                 }
             }
-            Output::StreamSend { stream, message } => self.down(stream, Some(message)),
+            Output::StreamSend { stream, message } => self.send_to_client(stream, Some(message)),
             Output::StreamEnd { stream, why } => {
-                self.down(stream, Some(FromServer::Refused { why }));
-                self.down(stream, None);
+                self.send_to_client(stream, Some(FromServer::Refused { why }));
+                self.send_to_client(stream, None);
             }
             Output::Fence { session, age, .. } => {
                 self.fenced_age = age;
@@ -519,7 +519,7 @@ impl World {
     }
 
     /// Returns when the server's disk completes its last pending write.
-    fn disk_busy(&self, server: usize) -> Tick {
+    fn disk_idle_at(&self, server: usize) -> Tick {
         let mut disks = self.due.iter().rev().filter_map(|(key, due)| match due {
             Due::Disk { server: one, .. } if *one == server => Some(key.0),
             _ => None,
@@ -528,8 +528,8 @@ impl World {
     }
 
     /// Sends a message from the server to the client of a stream. `None` breaks the stream.
-    fn down(&mut self, stream: StreamId, message: Option<FromServer>) {
-        let micros = 100 + self.chance(1_000);
+    fn send_to_client(&mut self, stream: StreamId, message: Option<FromServer>) {
+        let micros = 100 + self.random_below(1_000);
         let wire = self.wires.get_mut(&stream).expect("a stream");
         let at = wire.down.max(self.now.plus(micros));
         wire.down = at;
@@ -539,7 +539,7 @@ impl World {
     /// Adds a client that joins, and returns its number.
     pub(super) fn client(&mut self) -> usize {
         let client = self.clients.len();
-        let nonce = u128::from(self.chance(u64::MAX));
+        let nonce = u128::from(self.random_below(u64::MAX));
         self.clients.push(Client::new(nonce, client));
         self.later(0, Due::Client { client });
         self.until("a client joins", |world| {
@@ -561,7 +561,7 @@ impl World {
     }
 
     pub(super) fn call(&mut self, client: usize, call: CallId, to: usize, asked: Call) {
-        let micros = 100 + self.chance(1_000);
+        let micros = 100 + self.random_below(1_000);
         self.calls.insert(call, client);
         let input = Input::Call { call, asked };
         self.later(micros, Due::Input { to, input });
@@ -572,7 +572,7 @@ impl World {
         self.servers[server].life.as_ref()?;
         self.sequence += 1;
         let stream = StreamId(self.sequence);
-        let up = self.now.plus(100 + self.chance(1_000));
+        let up = self.now.plus(100 + self.random_below(1_000));
         let wire = Wire {
             client,
             server,
@@ -587,8 +587,8 @@ impl World {
     }
 
     /// Sends a message from the client to the server of a stream.
-    pub(super) fn say(&mut self, stream: StreamId, message: ToServer) {
-        let micros = 50 + self.chance(500);
+    pub(super) fn send_to_server(&mut self, stream: StreamId, message: ToServer) {
+        let micros = 50 + self.random_below(500);
         let wire = self.wires.get_mut(&stream).expect("a stream");
         let at = wire.up.max(self.now.plus(micros));
         wire.up = at;

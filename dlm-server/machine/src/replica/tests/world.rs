@@ -68,7 +68,7 @@ pub(super) struct World {
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
     /// The state of the random number generator.
-    stream: u64,
+    rng: u64,
     /// The `(from, to)` pairs whose messages are dropped, in that direction only.
     cuts: BTreeSet<(usize, usize)>,
     /// The percentage of messages that are lost.
@@ -111,7 +111,7 @@ impl World {
             servers: Vec::new(),
             due: BTreeMap::new(),
             sequence: 0,
-            stream: seed,
+            rng: seed,
             cuts: BTreeSet::new(),
             loss: 0,
             proposed: 0,
@@ -138,9 +138,9 @@ impl World {
         self.add(identity(server.0), Founding::Join);
     }
 
-    fn chance(&mut self, below: u64) -> u64 {
-        self.stream = self.stream.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.stream ^ (self.stream >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    fn random_below(&mut self, below: u64) -> u64 {
+        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (z ^ (z >> 31)) % below
     }
 
@@ -158,7 +158,7 @@ impl World {
             return;
         }
         let stored = self.open(server).expect("an intact disk");
-        let seed = self.chance(u64::MAX);
+        let seed = self.random_below(u64::MAX);
         let mut out = Vec::new();
         let replica = Replica::new(self.now, CONFIG, stored, seed, &mut out).expect("a replica");
         let one = &mut self.servers[server];
@@ -177,7 +177,7 @@ impl World {
     pub(super) fn crash(&mut self, server: usize) {
         self.servers[server].life = None;
         let unsynced = self.servers[server].disk.unsynced() as u64;
-        let kept = self.chance(unsynced + 1);
+        let kept = self.random_below(unsynced + 1);
         self.servers[server].disk.crash(kept as usize);
     }
 
@@ -198,7 +198,7 @@ impl World {
     }
 
     pub(super) fn damage(&mut self, server: usize) -> bool {
-        let which = self.chance(1000) as usize;
+        let which = self.random_below(1000) as usize;
         self.servers[server].disk.corrupt(which)
     }
 
@@ -216,16 +216,16 @@ impl World {
     /// Starts or ends one random fault.
     pub(super) fn disturb(&mut self) {
         let count = self.servers.len() as u64;
-        let server = self.chance(count) as usize;
-        let other = self.chance(count) as usize;
-        match self.chance(10) {
+        let server = self.random_below(count) as usize;
+        let other = self.random_below(count) as usize;
+        match self.random_below(10) {
             0 => self.crash(server),
             1 | 2 => self.start(server),
             3 => self.cut(server),
             4 => {
                 self.cuts.insert((server, other));
             }
-            5 => self.loss = self.chance(30),
+            5 => self.loss = self.random_below(30),
             6 => {
                 self.fail(server, Some(Fault::Io));
             }
@@ -288,9 +288,9 @@ impl World {
     /// Proposes a random membership change to the leader, which may refuse it, and requests a leadership transfer.
     pub(super) fn change_any(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let server = ServerId(1 + self.chance(self.servers.len() as u64));
+        let server = ServerId(1 + self.random_below(self.servers.len() as u64));
         let identity = identity(server.0).server_identity;
-        let change = match self.chance(5) {
+        let change = match self.random_below(5) {
             0 => MemberChange::Remove { server },
             1 | 2 => MemberChange::Promote { server },
             _ => MemberChange::AddLearner { server, identity },
@@ -361,12 +361,12 @@ impl World {
             }
             let ((at, _), due) = first.remove_entry();
             self.now = at;
-            self.happen(due);
+            self.handle(due);
         }
         self.now = until;
     }
 
-    fn happen(&mut self, due: Due) {
+    fn handle(&mut self, due: Due) {
         let lives = |world: &Self, server: usize, life| {
             let one = &world.servers[server];
             one.life.is_some() && one.lives == life
@@ -375,7 +375,7 @@ impl World {
             Due::Tick { server, life } if lives(self, server, life) => {
                 self.event(server, Event::Tick);
                 // No server's clock is exact.
-                let period = 9_500 + self.chance(1_000);
+                let period = 9_500 + self.random_below(1_000);
                 self.later(period, Due::Tick { server, life });
             }
             Due::Disk { server, life } if lives(self, server, life) => {
@@ -412,19 +412,19 @@ impl World {
                 (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3) ^ (hash >> 31)
             };
             self.trace = text.bytes().fold(self.trace, hash);
-            self.act_one(server, action);
+            self.carry_out(server, action);
         }
     }
 
-    fn act_one(&mut self, server: usize, action: Action) {
+    fn carry_out(&mut self, server: usize, action: Action) {
         let life = self.servers[server].lives;
         let process = self.servers[server].life.as_mut();
         let Life { state, writes, .. } = process.expect("a running server");
         match action {
             Action::Persist(write) => {
                 writes.push_back(write);
-                let micros = 100 + self.chance(3_000);
-                let after = self.disk_busy(server).max(self.now.plus(micros));
+                let micros = 100 + self.random_below(3_000);
+                let after = self.disk_idle_at(server).max(self.now.plus(micros));
                 self.sequence += 1;
                 let key = (after, self.sequence);
                 self.due.insert(key, Due::Disk { server, life });
@@ -461,7 +461,7 @@ impl World {
     }
 
     /// Returns when this server's disk will complete its last pending write.
-    fn disk_busy(&self, server: usize) -> Tick {
+    fn disk_idle_at(&self, server: usize) -> Tick {
         let due = self.due.iter().rev();
         let mut disks = due.filter_map(|(key, due)| match due {
             Due::Disk { server: one, .. } if *one == server => Some(key.0),
@@ -471,14 +471,18 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
-        let lost = self.cuts.contains(&(from, to)) || self.chance(100) < self.loss;
+        let lost = self.cuts.contains(&(from, to)) || self.random_below(100) < self.loss;
         if lost || to >= self.servers.len() {
             return;
         }
         // Most messages arrive quickly. Some are delayed and thus reordered, and a few are duplicated.
-        for _ in 0..=u64::from(self.chance(50) == 0) {
-            let most = if self.chance(20) == 0 { 80_000 } else { 1_000 };
-            let micros = 100 + self.chance(most);
+        for _ in 0..=u64::from(self.random_below(50) == 0) {
+            let most = if self.random_below(20) == 0 {
+                80_000
+            } else {
+                1_000
+            };
+            let micros = 100 + self.random_below(most);
             let bytes = bytes.clone();
             self.later(micros, Due::Arrive { from, to, bytes });
         }
