@@ -15,7 +15,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod compat;
 pub mod direct_io;
 pub mod gfs2;
 pub mod kernel_cache;
@@ -31,5 +30,8 @@ pub mod ranges;
 pub mod reservations;
 pub mod tenure;
 
+/// The earlier names of [`direct_io`] and its items, so that code written for an older release compiles.
 #[doc(hidden)]
-pub use compat::fault;
+pub mod fault {
+    pub use crate::direct_io::{InodeLock as Held, LockSet as Record, *};
+}

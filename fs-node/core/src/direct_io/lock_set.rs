@@ -159,13 +159,7 @@ impl LockSet {
             (_, Event::NeedsExclusive) if self.held.contains_key(&self.target) => {
                 self.leave(Why::Exclusive, out);
             }
-            (IoPhase::Start, Event::Begin) => {
-                let target = InodeLock {
-                    key: self.target,
-                    state: State::Df,
-                };
-                self.take(alloc::vec![target], Then::Begin, out);
-            }
+            (IoPhase::Start, Event::Begin) => self.lock_target(Then::Begin, out),
             (
                 IoPhase::Walking,
                 Event::Page {
@@ -269,6 +263,18 @@ impl LockSet {
         out.push(Action::Lock(first));
     }
 
+    /// Waits for the target's lock.
+    pub(super) fn lock_target(&mut self, then: Then, out: &mut Vec<Action>) {
+        let (key, state) = (self.target, State::Df);
+        self.take(alloc::vec![InodeLock { key, state }], then, out);
+    }
+
+    /// Tries to get the lock that `page` needs, without waiting for it.
+    pub(super) fn try_lock(&mut self, page: Page, trial: Trial, out: &mut Vec<Action>) {
+        self.phase = IoPhase::Trying { page, trial };
+        out.push(Action::Try(page.needed(), trial));
+    }
+
     fn taken(&mut self, out: &mut Vec<Action>) {
         let IoPhase::Taking { rest, then } = &mut self.phase else {
             unreachable!()
@@ -292,11 +298,7 @@ impl LockSet {
             Then::Rewalk => self.rewalk(out),
             Then::ReleaseAndRetake(key) => {
                 self.unlock(key, false, out);
-                let target = InodeLock {
-                    key: self.target,
-                    state: State::Df,
-                };
-                self.take(alloc::vec![target], Then::Rewalk, out);
+                self.lock_target(Then::Rewalk, out);
             }
         }
     }

@@ -8,9 +8,7 @@
 
 use alloc::vec::Vec;
 
-use glock_core::State;
-
-use super::action::{Action, Direction, InodeLock, Trial, Why};
+use super::action::{Action, Direction, Trial, Why};
 use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
 use crate::limits::{NOFAULT_WINDOW_BYTES, PAGE_BYTES};
 
@@ -27,13 +25,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
         Some(_) if page.mapping == set.target => set.pin(out),
         Some(state) if state.covers(needed.state) => set.pin(out),
         Some(_) => set.submit(page, Next::FaultIn, out),
-        None => {
-            set.phase = IoPhase::Trying {
-                page,
-                trial: Trial::Local,
-            };
-            out.push(Action::Try(needed, Trial::Local));
-        }
+        None => set.try_lock(page, Trial::Local, out),
     }
 }
 
@@ -76,9 +68,5 @@ pub(super) fn prefaulted(set: &mut LockSet, bytes: usize, out: &mut Vec<Action>)
         out.push(Action::Stop);
         return;
     }
-    let target = InodeLock {
-        key: set.target,
-        state: State::Df,
-    };
-    set.take(alloc::vec![target], Then::Rewalk, out);
+    set.lock_target(Then::Rewalk, out);
 }

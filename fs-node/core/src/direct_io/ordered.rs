@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::action::{Action, InodeLock, Trial, Why};
-use super::lock_set::{IoPhase, LockSet, Page, Then};
+use super::lock_set::{LockSet, Page, Then};
 use crate::order::Key;
 
 /// Gets the lock for the buffer's next page, so that the page can be pinned. If the page is mapped from the target and
@@ -27,13 +27,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
         None if highest.is_none_or(|highest| page.mapping > highest) => {
             set.take(alloc::vec![needed], Then::Pin, out);
         }
-        None => {
-            set.phase = IoPhase::Trying {
-                page,
-                trial: Trial::OneCallback,
-            };
-            out.push(Action::Try(needed, Trial::OneCallback));
-        }
+        None => set.try_lock(page, Trial::OneCallback, out),
     }
 }
 

@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 
 use super::action::{Action, Trial, Why};
-use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
+use super::lock_set::{LockSet, Next, Page, Then};
 
 /// Handles the buffer's next page: pins it if its file's lock is held strongly enough, and tries that lock if not held.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
@@ -18,16 +18,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
         Some(state) if state.covers(needed.state) => set.pin(out),
         Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
         Some(_) => set.submit(page, Next::Wait, out),
-        None => {
-            let in_order = page.mapping > set.target;
-            let trial = if in_order {
-                Trial::Local
-            } else {
-                Trial::OneCallback
-            };
-            set.phase = IoPhase::Trying { page, trial };
-            out.push(Action::Try(needed, trial));
-        }
+        None if page.mapping > set.target => set.try_lock(page, Trial::Local, out),
+        None => set.try_lock(page, Trial::OneCallback, out),
     }
 }
 
@@ -47,9 +39,7 @@ pub(super) fn wait(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
         set.take(alloc::vec![page.needed()], Then::Pin, out);
     } else {
         // The lock was held in too weak a state and has been released. It is out of order, so only try it.
-        let trial = Trial::OneCallback;
-        set.phase = IoPhase::Trying { page, trial };
-        out.push(Action::Try(page.needed(), trial));
+        set.try_lock(page, Trial::OneCallback, out);
     }
 }
 

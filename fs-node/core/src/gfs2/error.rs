@@ -107,18 +107,20 @@ pub enum Flaw {
 }
 
 impl Corrupt {
+    pub(super) const fn new(block: u64, flaw: Flaw) -> Self {
+        Self { block, flaw }
+    }
+
     /// Reports an invalid field in `block`.
     #[must_use]
     pub const fn field(block: u64, name: &'static str, value: u64) -> Self {
-        let flaw = Flaw::Field { name, value };
-        Self { block, flaw }
+        Self::new(block, Flaw::Field { name, value })
     }
 
     /// Reports an invalid pointer in `block`.
     #[must_use]
     pub const fn pointer(block: u64, to: u64) -> Self {
-        let flaw = Flaw::Pointer { to };
-        Self { block, flaw }
+        Self::new(block, Flaw::Pointer { to })
     }
 }
 

@@ -7,8 +7,8 @@
 //! and collects its changes in a [`Transaction`] without touching that source. So an operation that fails midway, or
 //! finds that it needs another glock, has changed nothing. A completed operation goes to the journal atomically.
 //!
-//! The disk's contents are not trusted. The code validates what it reads before using it, and reports damage as an
-//! [`Error`] that names the block.
+//! The disk's contents are not trusted. The code validates what it reads before using it, and reports damage as
+//! [`Error::Corrupt`], which names the block. Any function that reads blocks can fail with that, or with [`Error::Io`].
 
 pub mod attribute;
 mod block;

@@ -108,25 +108,16 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns the existing metadata block `number`, for changing.
-    ///
-    /// # Errors
-    /// As [`Blocks::read`].
     pub fn edit(&mut self, number: u64, under: GlockName) -> Result<&mut [u8], Error> {
         self.change(number, under, false)
     }
 
     /// Returns the journaled data block `number`, for changing.
-    ///
-    /// # Errors
-    /// As [`Blocks::read`].
     pub fn edit_data(&mut self, number: u64, under: GlockName) -> Result<&mut [u8], Error> {
         self.change(number, under, true)
     }
 
     /// Writes an inode into its block. The rest of the block, with its pointers or stuffed data, stays unchanged.
-    ///
-    /// # Errors
-    /// As [`Blocks::read`].
     pub fn put_inode(&mut self, inode: &Dinode) -> Result<(), Error> {
         let number = inode.inum.address;
         inode.encode(self.edit(number, GlockName::inode(number))?);

@@ -5,9 +5,9 @@ use glock_core::GlockName;
 
 use super::grow::make_room;
 use super::read::{Page, each_page, find, of_entry};
-use super::records::{has_room, put, records, take_out};
+use super::records::{fill, has_room, put, records, take_out};
 use super::{Found, check_name, look_up};
-use crate::gfs2::disk::{Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, name_hash};
+use crate::gfs2::disk::{Dinode, DinodeFlags, Entry, FileType, Inum, Leaf};
 use crate::gfs2::{Corrupt, Error, Transaction};
 
 /// Adds an entry `name` for `inode` to `directory`. The caller holds both glocks in EX. Updates the directory's entry
@@ -110,19 +110,15 @@ pub fn replace(
     Ok(found)
 }
 
-/// Builds the header of an entry for `inode`. Its record length is 0 until the entry is placed in a block.
+/// Builds the header of an entry for `inode`.
 fn entry_of(inode: &Dinode, name: &[u8]) -> Result<Entry, Error> {
     let Inum { address, .. } = inode.inum;
     let kind = inode.file_type();
     let kind = kind.ok_or_else(|| Corrupt::field(address, "di_mode", inode.mode.into()))?;
     Ok(Entry {
-        inum: inode.inum,
-        hash: name_hash(name),
-        length: 0,
-        name_length: name.len() as u16,
-        kind: kind as u16,
         // If the extended attributes are in the block after the dinode, a reader should fetch both at once.
         read_ahead: (inode.attributes == address + 1).into(),
+        ..Entry::new(inode.inum, kind, name)
     })
 }
 
@@ -173,18 +169,8 @@ fn touch(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> 
 
 /// Writes the entries `.` and `..` into a new directory's block, after the dinode.
 pub fn put_first_entries(block: &mut [u8], own: Inum, parent: Inum) {
-    let entry = |inum, name: &[u8]| Entry {
-        inum,
-        hash: name_hash(name),
-        length: 0,
-        name_length: 0,
-        kind: FileType::Directory as u16,
-        read_ahead: 0,
-    };
-    let names: [&[u8]; 2] = [b".", b".."];
-    let entries = [
-        (entry(own, names[0]), names[0]),
-        (entry(parent, names[1]), names[1]),
-    ];
-    super::records::fill(block, Dinode::BYTES, &entries);
+    let kind = FileType::Directory;
+    let dots = [(own, "."), (parent, "..")];
+    let entries = dots.map(|(inum, name)| (Entry::new(inum, kind, name.as_bytes()), name));
+    fill(block, Dinode::BYTES, &entries);
 }

@@ -109,12 +109,7 @@ fn chain(tx: &mut Transaction<'_>, directory: &mut Dinode, first: u64) -> Result
         }
         number = leaf.next;
     }
-    let flaw = Flaw::Loop;
-    Err(Corrupt {
-        block: number,
-        flaw,
-    }
-    .into())
+    Err(Corrupt::new(number, Flaw::Loop).into())
 }
 
 /// Allocates a leaf, fills it with `entries` and returns its address. `distance` is its position in its chain, counted

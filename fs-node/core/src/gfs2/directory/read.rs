@@ -169,8 +169,7 @@ pub(super) fn each_page(
         }
         (from, next) = (next, leaf.next);
     }
-    let flaw = Flaw::Loop;
-    Err(Corrupt { block: from, flaw }.into())
+    Err(Corrupt::new(from, Flaw::Loop).into())
 }
 
 pub(super) fn of_entry(entry: &Entry, number: u64) -> Result<Found, Corrupt> {

@@ -178,6 +178,7 @@ fn set_length(block: &mut [u8], at: usize, length: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gfs2::disk::FileType;
 
     const START: usize = 104;
 
@@ -186,14 +187,7 @@ mod tests {
             formal: number,
             address: number,
         };
-        Entry {
-            inum,
-            hash: 0,
-            length: 0,
-            name_length: 0,
-            kind: 8,
-            read_ahead: 0,
-        }
+        Entry::new(inum, FileType::Regular, b"")
     }
 
     fn names(block: &[u8]) -> Vec<Vec<u8>> {

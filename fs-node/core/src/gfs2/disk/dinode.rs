@@ -139,7 +139,6 @@ pub struct Dinode {
     pub goal_data: u64,
     /// For file handles.
     pub generation: u64,
-    /// `GFS2_DIF_*`.
     pub flags: DinodeFlags,
     /// `GFS2_FORMAT_DE` for directories, otherwise 0.
     pub payload: u32,

@@ -39,6 +39,18 @@ impl Entry {
     /// The size of the header.
     pub const BYTES: usize = 40;
 
+    /// Builds the header for `name`. Its `length` is 0 until the entry is placed in a block.
+    pub(in crate::gfs2) const fn new(inum: Inum, kind: FileType, name: &[u8]) -> Self {
+        Self {
+            inum,
+            hash: name_hash(name),
+            length: 0,
+            name_length: name.len() as u16,
+            kind: kind as u16,
+            read_ahead: 0,
+        }
+    }
+
     /// Returns the minimum length of an entry whose name has `name` bytes.
     #[must_use]
     pub const fn length(name: usize) -> usize {

@@ -107,7 +107,6 @@ bitflags! {
 /// `gfs2_rgrp`: the header in a resource group's first block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// `GFS2_RGF_*`.
     pub flags: GroupFlags,
     /// Free blocks.
     pub free: u32,
@@ -137,10 +136,7 @@ impl Group {
         BlockHeader::expect(block, number, BlockKind::Group)?;
         let checksum = u32_at(block, 64);
         if checksum != 0 && checksum != Self::checksum(block) {
-            return Err(Corrupt {
-                block: number,
-                flaw: Flaw::Checksum,
-            });
+            return Err(Corrupt::new(number, Flaw::Checksum));
         }
         Ok(Self {
             flags: GroupFlags::from_bits_retain(u32_at(block, 24)),
@@ -180,16 +176,12 @@ impl Group {
 }
 
 /// `gfs2_rgrp_lvb`: the value block of a resource group's lock. It lets a node search for free blocks without reading
-/// the disk.
+/// the disk. Its fields are copies of those in [`Group`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupValue {
-    /// As in [`Group`].
     pub flags: GroupFlags,
-    /// As in [`Group`].
     pub free: u32,
-    /// As in [`Group`].
     pub dinodes: u32,
-    /// As in [`Group`].
     pub generation: u64,
 }
 

@@ -50,9 +50,6 @@ impl BlockHeader {
                 wanted,
             },
         };
-        Err(Corrupt {
-            block: number,
-            flaw,
-        })
+        Err(Corrupt::new(number, flaw))
     }
 }

@@ -8,9 +8,8 @@ use core::ops::Range;
 
 use glock_core::GlockName;
 
-use super::rules::{BYTES_MAX, blocks_of, check};
 use super::unstuff::move_out;
-use super::{Extent, extents};
+use super::{BYTES_MAX, Extent, blocks_of, check, extents};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;

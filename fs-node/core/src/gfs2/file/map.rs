@@ -6,7 +6,7 @@ use core::ops::Range;
 
 use glock_core::GlockName;
 
-use super::rules::blocks_of;
+use super::blocks_of;
 use crate::gfs2::disk::fields::u64_at;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
@@ -169,12 +169,7 @@ impl Extents<'_> {
         self.read += 1;
         self.highest = self.highest.max(number);
         if self.read > self.highest {
-            let flaw = Flaw::Loop;
-            return Err(Corrupt {
-                block: number,
-                flaw,
-            }
-            .into());
+            return Err(Corrupt::new(number, Flaw::Loop).into());
         }
         let (kind, start) = match self.path.is_empty() {
             true => (BlockKind::Dinode, Dinode::BYTES),

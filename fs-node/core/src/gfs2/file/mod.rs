@@ -6,13 +6,12 @@
 //!
 //! An inode passed to these functions must equal the one stored in its block. They write it back on success, and leave
 //! it unchanged on failure. The caller checks permissions, and derives quota changes from the change in
-//! [`super::disk::Dinode::blocks`].
+//! [`Dinode::blocks`].
 
 mod allocate;
 mod cut;
 mod map;
 mod read;
-mod rules;
 mod truncate;
 mod unstuff;
 mod write;
@@ -23,3 +22,33 @@ pub use read::{read, read_all};
 pub use truncate::{Stale, Truncated, punch, release, truncate};
 pub use unstuff::unstuff;
 pub use write::write;
+
+use super::disk::{Dinode, DinodeFlags, Geometry, Time};
+use super::{Error, Need};
+
+/// The maximum file size. File offsets are signed 64-bit numbers.
+const BYTES_MAX: u64 = i64::MAX as u64;
+
+/// Counts the data blocks that a file's first `bytes` occupy.
+const fn blocks_of(geometry: Geometry, bytes: u64) -> u64 {
+    bytes.div_ceil(geometry.block_bytes() as u64)
+}
+
+/// Checks that the inode's data may be changed.
+fn check(inode: &Dinode) -> Result<(), Error> {
+    if inode.is_directory() {
+        return Err(Error::IsDirectory);
+    }
+    // An unfinished truncation has left blocks beyond the end.
+    if inode.flags.contains(DinodeFlags::TRUNCATING) {
+        Err(Error::Needs(Need::Truncation(inode.inum.address)))
+    } else {
+        Ok(())
+    }
+}
+
+/// Sets the timestamps for a change of content.
+const fn touch(inode: &mut Dinode, now: Time) {
+    inode.modified = now;
+    inode.changed = now;
+}

@@ -12,9 +12,6 @@ use crate::gfs2::{Blocks, Error};
 
 /// Reads from byte `offset` into `to`, and returns the count read, which is short at the end of the file. Holes read as
 /// zeros. A directory's data is its hash table.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
 pub fn read(
     blocks: &dyn Blocks,
     inode: &Dinode,

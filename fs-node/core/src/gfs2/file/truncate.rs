@@ -10,9 +10,8 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::cut::cut;
-use super::extent;
-use super::rules::{BYTES_MAX, blocks_of, check, touch};
 use super::unstuff::move_out;
+use super::{BYTES_MAX, blocks_of, check, extent, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 

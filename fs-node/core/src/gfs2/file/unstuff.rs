@@ -3,7 +3,7 @@
 
 use glock_core::GlockName;
 
-use super::rules::check;
+use super::check;
 use crate::gfs2::disk::fields::put_u64;
 use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Transaction};

@@ -7,8 +7,7 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::allocate::fill;
-use super::rules::{BYTES_MAX, blocks_of, check, touch};
-use super::{Extent, extents};
+use super::{BYTES_MAX, Extent, blocks_of, check, extents, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Need, Transaction};

@@ -28,9 +28,6 @@ pub struct Layout {
 }
 
 /// Decides where each structure of a new volume goes.
-///
-/// # Errors
-/// [`FormatError`].
 pub fn lay_out(options: &Options) -> Result<Layout, FormatError> {
     let mib = options.check()?;
     let geometry = options.geometry;

@@ -8,7 +8,7 @@ use super::draft::Draft;
 use super::options::FormatError;
 use crate::gfs2::directory::fill;
 use crate::gfs2::disk::{
-    BlockKind, Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, PAYLOAD_DIRECTORY, name_hash,
+    BlockKind, Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, PAYLOAD_DIRECTORY,
 };
 use crate::gfs2::limits::HASH_DEPTH_MAX;
 
@@ -29,14 +29,7 @@ impl Name {
     }
 
     fn entry(&self) -> (Entry, &str) {
-        let entry = Entry {
-            inum: self.inum,
-            hash: name_hash(self.name.as_bytes()),
-            length: 0,
-            name_length: 0,
-            kind: self.kind as u16,
-            read_ahead: 0,
-        };
+        let entry = Entry::new(self.inum, self.kind, self.name.as_bytes());
         (entry, &self.name)
     }
 }

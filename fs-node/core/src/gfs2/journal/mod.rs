@@ -15,20 +15,38 @@ mod fragile;
 mod head;
 mod layout;
 pub mod log;
-mod look;
 mod map;
 mod numbers;
-mod recover;
 mod replay;
-mod store;
 
 pub use commit::commit;
 pub use fragile::FragileDisk;
-pub use head::Head;
+pub use head::{Head, look};
 pub use log::Log;
-pub use look::look;
 pub use map::Journal;
 pub use numbers::{numbers, publish, publish_at_once, publish_own};
-pub use recover::recover;
-pub use replay::{Replay, replay};
-pub use store::Store;
+pub use replay::{Replay, recover, replay};
+
+use crate::gfs2::{Block, Blocks, Error};
+
+/// A volume whose blocks can be written in place, bypassing any block cache.
+///
+/// Until [`Store::flush`] returns, writes may reach the disk in any order, and may be torn.
+pub trait Store: Blocks {
+    type Error;
+
+    /// Converts `source` to this store's error type.
+    fn error(&self, source: Error) -> Self::Error;
+
+    /// Writes a block. Later reads return the new contents.
+    ///
+    /// # Errors
+    /// If the device fails.
+    fn write(&self, number: u64, block: Block) -> Result<(), Self::Error>;
+
+    /// Waits until all earlier writes are durable, so that they survive a power cut.
+    ///
+    /// # Errors
+    /// If the device fails. It is then unknown which writes are durable.
+    fn flush(&self) -> Result<(), Self::Error>;
+}

@@ -11,9 +11,6 @@ use crate::gfs2::disk::{Dinode, StatfsChange};
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction, inode};
 
 /// Reads the statfs file whose inode is `number`: either the volume's counts, or one node's unpublished changes.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
 pub fn numbers(blocks: &dyn Blocks, number: u64) -> Result<StatfsChange, Error> {
     let file = inode(blocks, number)?;
     if !file.is_stuffed() || file.size < StatfsChange::BYTES as u64 {
@@ -25,9 +22,6 @@ pub fn numbers(blocks: &dyn Blocks, number: u64) -> Result<StatfsChange, Error> 
 
 /// Adds `change` to the shared statfs file `all`, and zeroes the node's statfs file `own`. The caller holds the glocks
 /// of both inodes, and the journal that `own` belongs to.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
 pub fn publish(
     transaction: &mut Transaction<'_>,
     all: u64,

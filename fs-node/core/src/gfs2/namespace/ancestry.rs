@@ -35,8 +35,7 @@ pub fn is_ancestor<E: From<Error>>(
             return Ok(false);
         }
         if next == marked {
-            let flaw = Flaw::Loop;
-            return Err(Error::from(Corrupt { block: at, flaw }).into());
+            return Err(Error::from(Corrupt::new(at, Flaw::Loop)).into());
         }
         steps += 1;
         if steps == steps_max {

@@ -11,9 +11,6 @@ use crate::gfs2::{Blocks, Corrupt, Error, Transaction, inode};
 
 /// Counts the blocks of all inodes, including unlinked ones, by user and group. The volume must not change meanwhile. A
 /// damaged inode is skipped and reported to `damaged`.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
 pub fn count(
     blocks: &dyn Blocks,
     index: &Index,

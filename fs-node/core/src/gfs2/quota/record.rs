@@ -12,9 +12,6 @@ use crate::gfs2::{Blocks, Error, Transaction, file, inode};
 const PIECE_BYTES: u64 = (QuotaRecord::BYTES as u64) << 14;
 
 /// Reads the record of `id` from the quota file `all`. An id without a record has no usage and no limit.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
 pub fn record(blocks: &dyn Blocks, all: u64, id: QuotaId) -> Result<QuotaRecord, Error> {
     let mut bytes = [0; QuotaRecord::BYTES];
     // Bytes past the end of the file are not read, and stay zero.

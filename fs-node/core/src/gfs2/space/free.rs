@@ -140,8 +140,7 @@ impl Transaction<'_> {
             BlockHeader::expect(bits, part.block, group.kind_of(part.block))?;
             if let Some(other) = part.find_other(bits, within.clone(), was) {
                 let block = group.data_start + u64::from(other);
-                let flaw = Flaw::Bitmap;
-                return Err(Corrupt { block, flaw }.into());
+                return Err(Corrupt::new(block, Flaw::Bitmap).into());
             }
             offset = within.end;
             part.fill(bits, within, is);
