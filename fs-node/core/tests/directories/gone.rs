@@ -1,12 +1,11 @@
 //! Tests freeing the blocks of a removed gfs2 directory, which takes several transactions.
 
-use fs_core::gfs2::namespace::{self, Dentry};
-use fs_core::gfs2::{Progress, directory, limits};
+use fs_core::gfs2::{Progress, directory, limits, namespace};
 use glockwork_testing::needs::has_gfs2_utils;
 
 use super::names::{Kind, name};
 use super::{BLOCK_SIZES, with_names};
-use crate::volume::Volume;
+use crate::volume::{Volume, dentry};
 
 /// Fills a directory, empties it and removes it. Returns the volume and the directory's inode number.
 fn removed(size: u32) -> (Volume, u64) {
@@ -17,11 +16,7 @@ fn removed(size: u32) -> (Volume, u64) {
     };
     let (mut volume, file, number) = with_names(size, names());
     names().for_each(|name| volume.unlink(file, number, &name));
-    let dentry = Dentry {
-        directory: volume.root(),
-        name: b"directory",
-        inode: Some(number),
-    };
+    let dentry = dentry(volume.root(), b"directory", number);
     let gone = volume.run(|tx| namespace::remove_directory(tx, &dentry));
     assert_eq!(gone.expect("an empty directory").address, number);
     (volume, number)

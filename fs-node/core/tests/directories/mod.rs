@@ -12,15 +12,9 @@ mod one;
 mod tree;
 mod whiteout;
 
-use fs_core::gfs2::namespace::{self, Content, Dentry, New};
+use fs_core::gfs2::namespace;
 
-use crate::volume::{BLOCK_SIZES, FILE, Volume};
-
-const DIRECTORY: New<'_> = New {
-    content: Content::Directory,
-    permissions: 0o755,
-    ..FILE
-};
+use crate::volume::{BLOCK_SIZES, DIRECTORY, FILE, Volume, dentry};
 
 /// Creates a file, and a directory with these names as hard links to it. Returns the volume, the file and the
 /// directory.
@@ -44,11 +38,7 @@ impl Volume {
 
     /// Removes a hard link, which must not be the inode's last.
     fn unlink(&mut self, inode: u64, directory: u64, name: &[u8]) {
-        let dentry = Dentry {
-            directory,
-            name,
-            inode: Some(inode),
-        };
+        let dentry = dentry(directory, name, inode);
         let unlinked = self.run(|tx| namespace::unlink(tx, &dentry));
         assert_eq!(unlinked, Ok(None), "{name:?}");
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use fs_core::gfs2::namespace::{self, Dentry, RenameMode};
+use fs_core::gfs2::namespace::{self, RenameMode};
 use fs_core::gfs2::{directory, inode};
 use glockwork_testing::effort::{cases, is_long};
 use proptest::prelude::*;
 
 use super::names::{KINDS, Kind, name};
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
-use crate::volume::Volume;
+use crate::volume::{Volume, dentry};
 
 /// An operation on `count` generated names of one kind (short, long, colliding), from number `first` on.
 #[derive(Clone, Debug)]
@@ -104,16 +104,8 @@ impl One {
     fn replace(&mut self, name: Vec<u8>, file: u64) {
         let other = self.files[usize::from(file == self.files[0])];
         self.volume.link(other, self.spare, b"other");
-        let from = Dentry {
-            directory: self.spare,
-            name: b"other",
-            inode: Some(other),
-        };
-        let to = Dentry {
-            directory: self.directory,
-            name: &name,
-            inode: Some(file),
-        };
+        let from = dentry(self.spare, b"other", other);
+        let to = dentry(self.directory, &name, file);
         let replaced = self
             .volume
             .run(|tx| namespace::rename(tx, &from, &to, RenameMode::Replace));

@@ -2,12 +2,11 @@
 //!
 //! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
+mod allocation;
 mod crash;
 mod cutting;
 mod damage;
-mod full;
 mod model;
-mod pieces;
 mod random;
 
 use std::ops::Range;

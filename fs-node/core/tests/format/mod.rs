@@ -1,11 +1,9 @@
-//! Compares our mkfs with `mkfs.gfs2`: byte for byte, or file by file if they place blocks differently.
+//! Tests making a gfs2 volume (mkfs) and growing it. `reference` compares our mkfs with `mkfs.gfs2`.
 //!
 //! `GLOCKWORK_LONG=1` also tests large volumes.
 
-mod bytes;
-mod files;
 mod growth;
-mod theirs;
+mod reference;
 
 use fs_core::gfs2::disk::{Geometry, Time};
 use fs_core::gfs2::format::{FormatError, Options, lay_out};

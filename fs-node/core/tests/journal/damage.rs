@@ -8,12 +8,11 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::node::NOW;
-use super::operation::Operation;
-use super::tokens::{self, Places, Way};
+use super::synthetic::{self, Operation, Places, Way};
 
 /// Builds a volume whose journal has metadata, data and revokes that are not yet written in place.
 fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
-    let (places, journal, image, mut state) = tokens::make(random);
+    let (places, journal, image, mut state) = synthetic::make(random);
     let head = journal::look(&image, &journal).expect("a header");
     let disk = FragileDisk::new(image);
     let mut log = Log::new(journal.clone(), &head, StatfsChange::default());

@@ -5,9 +5,8 @@
 mod calls;
 mod damage;
 pub(crate) mod node;
-mod operation;
 mod sizes;
-mod tokens;
+mod synthetic;
 mod unflushed;
 
 use glockwork_testing::effort::pick;

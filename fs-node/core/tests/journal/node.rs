@@ -14,8 +14,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
-use super::operation::Operation;
-use super::tokens::{self, BLOCKS, INODES, Places, State, Used, Way};
+use super::synthetic::{self, BLOCKS, INODES, Operation, Places, State, Used, Way};
 
 pub(crate) const NOW: Time = Time {
     seconds: 1,
@@ -69,7 +68,7 @@ impl Node {
     /// Runs one seed: the node repeatedly works, loses power and is recovered.
     pub(crate) fn run(seed: u64) {
         let mut random = SmallRng::seed_from_u64(seed);
-        let (places, journal, mut image, mut state) = tokens::make(&mut random);
+        let (places, journal, mut image, mut state) = synthetic::make(&mut random);
         let mut before = 0;
         for _ in 0..CRASHES {
             let head = journal::look(&image, &journal).expect("a header");

@@ -10,8 +10,7 @@ use fs_core::gfs2::{Blocks, Changes};
 use glock_core::GlockName;
 
 use super::node::NOW;
-use super::operation::Operation;
-use super::tokens::{Places, State, Way, lay_out};
+use super::synthetic::{Operation, Places, State, Way, lay_out};
 
 fn flush(log: &mut Log) -> Flush {
     log.begin_flush(NOW, LogFlags::NORMAL)

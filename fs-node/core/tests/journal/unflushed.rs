@@ -8,12 +8,11 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::node::{NOW, repair};
-use super::operation::Operation;
-use super::tokens::{self, Way};
+use super::synthetic::{self, Operation, Way};
 
 pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
-    let (places, journal, before, state) = tokens::make(&mut random);
+    let (places, journal, before, state) = synthetic::make(&mut random);
     let (under, numbers) = (places.group(), places.bitmap()..places.bitmap() + 6);
     let mut operation = Operation::new(places, 1, state);
     for number in numbers.clone() {

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use fs_core::gfs2::disk::{Dinode, Geometry, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
 use fs_core::gfs2::format::{Options, lay_out};
-use fs_core::gfs2::namespace::{self, Content, New};
+use fs_core::gfs2::namespace::{self, Content, Dentry, New};
 use fs_core::gfs2::quota::{self, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, Need, Progress, System, Transaction};
@@ -28,6 +28,21 @@ pub(crate) const FILE: New<'_> = New {
     uid: 1,
     gid: 2,
 };
+
+pub(crate) const DIRECTORY: New<'_> = New {
+    content: Content::Directory,
+    permissions: 0o755,
+    ..FILE
+};
+
+/// Describes an existing name of `inode` in `directory`.
+pub(crate) fn dentry(directory: u64, name: &[u8], inode: u64) -> Dentry<'_> {
+    Dentry {
+        directory,
+        name,
+        inode: Some(inode),
+    }
+}
 
 /// A volume in memory. Every operation updates its statfs counts.
 #[derive(Clone)]
@@ -93,25 +108,15 @@ impl Volume {
 
     /// Loads a volume from an image file.
     pub(crate) fn load(path: &Path) -> Self {
-        let mut file = File::open(path).expect("a volume");
-        let length = file.metadata().expect("its length").len();
-        let mut head = vec![0; 4096];
-        file.seek(SeekFrom::Start(SUPERBLOCK_OFFSET)).expect("seek");
-        file.read_exact(&mut head).expect("a superblock");
-        let superblock = Superblock::decode(&head).expect("a superblock of gfs2");
+        let bytes = fs::read(path).expect("a volume");
+        let superblock = Superblock::decode(&bytes[SUPERBLOCK_OFFSET as usize..]);
+        let superblock = superblock.expect("a superblock of gfs2");
         let geometry = superblock.geometry;
-        let bytes = geometry.block_bytes();
-        let mut image = Image::new(geometry, length / bytes as u64);
-        file.seek(SeekFrom::Start(0)).expect("seek");
-        let mut chunk = vec![0; 1 << 20];
-        for first in (0..image.length()).step_by(chunk.len() / bytes) {
-            let rest = (image.length() - first) as usize * bytes;
-            let part = &mut chunk[..rest.min(1 << 20)];
-            file.read_exact(part).expect("a readable image");
-            for (number, block) in (first..).zip(part.chunks_exact(bytes)) {
-                if block.iter().any(|&byte| byte != 0) {
-                    image.write(number, block.into());
-                }
+        let blocks = bytes.chunks_exact(geometry.block_bytes());
+        let mut image = Image::new(geometry, blocks.len() as u64);
+        for (number, block) in (0..).zip(blocks) {
+            if block.iter().any(|&byte| byte != 0) {
+                image.write(number, block.into());
             }
         }
         let index = System::group_index(&image, &superblock).expect("its index");
