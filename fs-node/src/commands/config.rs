@@ -144,18 +144,14 @@ pub(crate) fn mount_options(args: &NodeArgs, switches: &[Switch]) -> MountOption
 fn any_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -> NodeConfig {
     NodeConfig {
         name,
-        volume: volume.into(),
         servers,
         lockspace: args.lockspace.clone(),
         fenced: args.fenced,
-        policy: Policy::Ordered,
         hold: args
             .hold_ms
             .map_or_else(HoldTime::default, |ms| HoldTime::fixed(ms * 1000)),
-        cache_pages_max: CACHE_PAGES_DEFAULT,
-        quotas: args.quota,
         allow_faults: args.allow_faults,
-        on_withdraw: OnWithdraw::default(),
+        ..lone_node(volume, args.quota)
     }
 }
 

@@ -48,9 +48,6 @@ pub struct Device {
 
 impl Device {
     /// Opens the volume, and reads its superblock and resource group index.
-    ///
-    /// # Errors
-    /// [`VolumeError`].
     pub fn open(path: &Path, access: Access) -> Result<Self, VolumeError> {
         Self::find(path, access)?.with_index()
     }
@@ -177,9 +174,6 @@ impl Device {
     }
 
     /// Makes all earlier writes survive a power loss.
-    ///
-    /// # Errors
-    /// The device's error.
     pub fn flush(&self) -> io::Result<()> {
         self.file.file().sync_data()
     }

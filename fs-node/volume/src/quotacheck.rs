@@ -1,7 +1,7 @@
 //! `fs-node quotacheck`: counts the usage of users and groups, and corrects their quota records.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,7 +12,7 @@ use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Blocks, Changes, Error, System, Transaction};
 
-use crate::inspect::table;
+use crate::inspect::{table, write_json};
 use crate::quotas::{self, Document, HEADS, Quota};
 use crate::replay::{Overlay, now, replay};
 use crate::{Access, Device, ReportError, VolumeError};
@@ -60,9 +60,7 @@ impl Quotacheck {
         let wrong = quotas.into_iter().filter(|(_, quota)| !quota.is_right());
         let wrong = Document::all(&wrong.collect(), geometry);
         if self.json {
-            serde_json::to_writer_pretty(&mut *out, &wrong).map_err(io::Error::from)?;
-            writeln!(out)?;
-            return Ok(());
+            return Ok(write_json(out, &wrong)?);
         }
         let done = if self.dry_run { "are" } else { "were" };
         writeln!(out, "{} of {all} quotas {done} wrong", wrong.len())?;

@@ -10,7 +10,6 @@ use glockwork_volume::mkfs::{Mkfs, MkfsError, Report};
 use glockwork_volume::replay::{self, JournalState};
 use glockwork_volume::{Access, Device};
 
-/// Parses the command's arguments.
 #[derive(Debug, Parser)]
 struct Cli {
     #[command(flatten)]

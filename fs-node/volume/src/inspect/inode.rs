@@ -8,7 +8,7 @@ use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{Error, attribute};
 use serde::Serialize;
 
-use super::text::{Shown, count, fact, hex, moment, size};
+use super::text::{Shown, count, fact, hex, moment, size, write_json};
 use super::view::link_target;
 use super::{InspectError, View, Which};
 
@@ -157,8 +157,7 @@ pub(super) fn show(
         }
     }
     if json {
-        serde_json::to_writer_pretty(&mut *out, &document)?;
-        writeln!(out)?;
+        write_json(out, &document)?;
     }
     Ok(())
 }
@@ -170,23 +169,16 @@ fn facts(
     document: &Document,
     out: &mut dyn Write,
 ) -> std::io::Result<()> {
-    let number = inode.inum.address;
-    let formal = inode.inum.formal;
-    fact(
-        out,
-        "inode",
-        format_args!("{number} ({number:#x}), formal number {formal}"),
-    )?;
+    let (number, formal) = (inode.inum.address, inode.inum.formal);
+    let numbers = format!("{number} ({number:#x}), formal number {formal}");
+    fact(out, "inode", numbers)?;
     if let Some(state) = document.state.filter(|&state| state != "dinode") {
         fact(out, "state", format_args!("{state}, says the bitmap"))?;
     }
     fact(out, "type", described(inode, document))?;
     fact(out, "mode", &document.mode)?;
-    fact(
-        out,
-        "owner",
-        format_args!("uid {}, gid {}", inode.uid, inode.gid),
-    )?;
+    let owner = format!("uid {}, gid {}", inode.uid, inode.gid);
+    fact(out, "owner", owner)?;
     fact(out, "links", inode.links)?;
     let bytes = match inode.size {
         0..1024 => String::new(),
@@ -204,21 +196,15 @@ fn facts(
     fact(out, "flags", flags)?;
     fact(out, "tree", tree(view, inode))?;
     let (metadata, data) = (inode.goal_metadata, inode.goal_data);
-    fact(
-        out,
-        "goals",
-        format_args!("metadata {metadata}, data {data}"),
-    )?;
+    fact(out, "goals", format!("metadata {metadata}, data {data}"))?;
     fact(out, "generation", inode.generation)?;
-    match inode.attributes {
-        0 => fact(out, "attributes", "none"),
-        block if inode.flags.contains(DinodeFlags::EA_INDIRECT) => fact(
-            out,
-            "attributes",
-            format_args!("in blocks that block {block} points to"),
-        ),
-        block => fact(out, "attributes", format_args!("in block {block}")),
-    }
+    let is_indirect = inode.flags.contains(DinodeFlags::EA_INDIRECT);
+    let attributes = match inode.attributes {
+        0 => "none".into(),
+        block if is_indirect => format!("in blocks that block {block} points to"),
+        block => format!("in block {block}"),
+    };
+    fact(out, "attributes", attributes)
 }
 
 fn described(inode: &Dinode, document: &Document) -> String {

@@ -2,12 +2,14 @@
 
 use std::io::Write;
 
-use fs_core::gfs2::journal::{self, Head, Journal, Replay};
+use fs_core::gfs2::journal::{Head, Replay};
 use fs_core::gfs2::{Error, JournalFiles, System};
 use serde::Serialize;
 
-use super::text::{moment, table};
+use super::error::damage_text;
+use super::text::{moment, table, write_json};
 use super::{InspectError, View};
+use crate::replay::plan_replay;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -60,19 +62,13 @@ pub(super) fn look(view: &View<'_>, system: &System) -> Vec<JournalView> {
     journals
         .map(|(number, files)| {
             // A replayed view has already read every journal, except any that the replay itself adds.
-            let read = view.replays.and_then(|replays| replays.get(number));
-            match read {
-                Some(replay) => JournalView::new(number, files, Ok(replay)),
-                None => JournalView::new(number, files, read_one(view, *files).as_ref()),
+            if let Some(replay) = view.replays.and_then(|replays| replays.get(number)) {
+                return JournalView::new(number, files, Ok(replay));
             }
+            let replay = plan_replay(view.blocks, *files, view.length);
+            JournalView::new(number, files, replay.as_ref())
         })
         .collect()
-}
-
-fn read_one(view: &View<'_>, files: JournalFiles) -> Result<Replay, Error> {
-    let journal = Journal::find(view.blocks, files)?;
-    let head = journal::look(view.blocks, &journal)?;
-    journal::replay(view.blocks, &journal, &head, view.length)
 }
 
 impl JournalView {
@@ -88,10 +84,7 @@ impl JournalView {
             statfs_change_ino: files.statfs,
             quota_change_ino: files.quota,
             log: read.ok().map(Log::new),
-            error: read.err().map(|error| match error {
-                Error::Corrupt(corrupt) => corrupt.to_string(),
-                error => error.to_string(),
-            }),
+            error: read.err().map(damage_text),
         }
     }
 
@@ -162,8 +155,7 @@ impl Log {
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
     let journals = look(view, &view.system()?);
     if json {
-        serde_json::to_writer_pretty(&mut *out, &journals)?;
-        writeln!(out)?;
+        write_json(out, &journals)?;
     } else {
         let heads = [
             "JOURNAL", "<STATE", "INODE", "BLOCKS", "SEQUENCE", "HEAD", "TAIL", "<",

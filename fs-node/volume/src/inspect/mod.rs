@@ -22,8 +22,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 pub use error::InspectError;
-pub(crate) use superblock::uuid;
-pub(crate) use text::{count, fact, size, table};
+pub(crate) use text::{count, fact, hex, lock_settings, size, table, write_json};
 pub use view::View;
 pub use which::Which;
 

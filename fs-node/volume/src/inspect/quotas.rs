@@ -4,7 +4,7 @@ use std::io::Write;
 
 use fs_core::gfs2::quota::{Duplicate, Pending};
 
-use super::text::table;
+use super::text::{table, write_json};
 use super::{InspectError, View};
 use crate::quotas::{self, Document, HEADS};
 
@@ -19,8 +19,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     }
     let documents = Document::all(&quotas, view.superblock.geometry);
     if json {
-        serde_json::to_writer_pretty(&mut *out, &documents)?;
-        writeln!(out)?;
+        write_json(out, &documents)?;
     } else {
         let rows: Vec<_> = documents.iter().map(Document::row).collect();
         table(out, HEADS, &rows)?;

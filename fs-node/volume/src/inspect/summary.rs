@@ -6,8 +6,9 @@ use fs_core::gfs2::journal;
 use serde::Serialize;
 
 use super::journals::{JournalView, State};
-use super::text::{count, fact, size};
-use super::{InspectError, View, journals, superblock};
+use super::text::{count, fact, lock_settings, size, write_json};
+use super::{InspectError, View, journals};
+use crate::mkfs::Uuid;
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -42,12 +43,11 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
         resource_groups: view.index.groups().len(),
         lock_protocol: &superblock.lock_protocol,
         lock_table: &superblock.lock_table,
-        uuid: superblock::uuid(superblock.uuid),
+        uuid: Uuid(superblock.uuid).to_string(),
         journals: journals::look(view, &system),
     };
     if json {
-        serde_json::to_writer_pretty(&mut *out, &document)?;
-        return Ok(writeln!(out)?);
+        return Ok(write_json(out, &document)?);
     }
     let used = document.blocks.saturating_sub(document.free).max(0) as u64;
     let all = document.blocks.max(1) as u64;
@@ -65,24 +65,14 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     );
     fact(out, "volume", view.name.display())?;
     fact(out, "format", format_args!("gfs2, {}", document.format))?;
-    fact(
-        out,
-        "size",
-        format_args!("{}, {blocks}", size(document.bytes)),
-    )?;
+    let bytes = size(document.bytes);
+    fact(out, "size", format_args!("{bytes}, {blocks}"))?;
     fact(out, "used", used)?;
-    let groups = document.resource_groups;
-    fact(
-        out,
-        "groups",
-        format_args!("{} resource groups", count(groups as u64)),
-    )?;
+    let groups = count(document.resource_groups as u64);
+    fact(out, "groups", format_args!("{groups} resource groups"))?;
     fact(out, "journals", describe_journals(&document.journals))?;
-    fact(
-        out,
-        "locks",
-        locks(document.lock_protocol, document.lock_table),
-    )?;
+    let locks = lock_settings(document.lock_protocol, document.lock_table);
+    fact(out, "locks", locks)?;
     fact(out, "uuid", document.uuid)?;
     Ok(())
 }
@@ -102,12 +92,5 @@ fn describe_journals(journals: &[JournalView]) -> String {
         }
         (_, 1) => "1, clean".into(),
         _ => format!("{count}, all clean"),
-    }
-}
-
-fn locks(protocol: &str, table: &str) -> String {
-    match table {
-        "" => protocol.into(),
-        _ => format!("{protocol}, table {table}"),
     }
 }

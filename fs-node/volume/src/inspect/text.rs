@@ -4,6 +4,7 @@ use std::fmt::{self, Write};
 use std::io;
 
 use fs_core::gfs2::disk::Time;
+use serde::Serialize;
 use time::OffsetDateTime;
 
 /// Displays arbitrary bytes, with escapes for unprintable characters and invalid UTF-8.
@@ -27,7 +28,7 @@ impl fmt::Display for Shown<'_> {
 }
 
 /// Formats bytes as hexadecimal digits.
-pub(super) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     let mut digits = String::with_capacity(2 * bytes.len());
     for byte in bytes {
         write!(digits, "{byte:02x}").expect("writing to a string");
@@ -77,6 +78,20 @@ pub(super) fn moment(time: Time) -> String {
     let (hour, minute, second) = date.to_hms();
     let month = u8::from(month);
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{nanoseconds:09} UTC")
+}
+
+/// Formats a volume's lock protocol and, if it has one, its lock table.
+pub(crate) fn lock_settings(protocol: &str, table: &str) -> String {
+    match table {
+        "" => protocol.into(),
+        _ => format!("{protocol}, table {table}"),
+    }
+}
+
+/// Writes a value as indented JSON, and a newline.
+pub(crate) fn write_json(out: &mut dyn io::Write, value: &impl Serialize) -> io::Result<()> {
+    serde_json::to_writer_pretty(&mut *out, value)?;
+    writeln!(out)
 }
 
 /// Writes a line with a label and a value. The values of consecutive lines are aligned.

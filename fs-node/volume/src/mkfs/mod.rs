@@ -1,13 +1,11 @@
 //! `fs-node mkfs`: makes a volume, as `mkfs.gfs2` does.
 
+mod arguments;
 mod content;
 mod error;
-mod extended;
 mod report;
-mod size;
 mod target;
 mod topology;
-mod uuid;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -15,13 +13,13 @@ use std::path::{Path, PathBuf};
 use fs_core::gfs2::disk::{FORMAT_MAX, Geometry};
 use fs_core::gfs2::format::{self, Options, Stripe};
 
+pub use arguments::{Extended, Size, Uuid};
 pub use error::MkfsError;
-pub use extended::Extended;
 pub use report::Report;
-pub use size::Size;
-pub use uuid::Uuid;
 
+use crate::inspect::write_json;
 use crate::replay::now;
+use arguments::{Alignment, apply_extended};
 use target::Target;
 
 /// Create a gfs2 volume
@@ -92,7 +90,7 @@ impl Mkfs {
     pub fn run(&self, out: &mut dyn Write) -> Result<(), MkfsError> {
         let report = self.make()?;
         if self.json {
-            report.write_json(out)?;
+            write_json(out, &report)?;
         } else if !self.quiet {
             report.write_text(out)?;
         }
@@ -147,11 +145,11 @@ impl Mkfs {
             group_mib: self.group_size,
             ..Options::new(self.block_size, target.blocks(self.size)?, now())
         };
-        let stripe = extended::apply(&self.extended, &mut options);
-        options.stripe = match stripe {
-            extended::Alignment::Device => target.stripe(),
-            extended::Alignment::None => None,
-            extended::Alignment::Bytes { unit, width } => {
+        let alignment = apply_extended(&self.extended, &mut options);
+        options.stripe = match alignment {
+            Alignment::Device => target.stripe(),
+            Alignment::None => None,
+            Alignment::Bytes { unit, width } => {
                 // A size that is not a whole number of blocks becomes 0, which the layout rejects.
                 let blocks = |bytes: u64| {
                     let is_whole = bytes.is_multiple_of(self.block_size.block_bytes() as u64);

@@ -8,7 +8,7 @@ use fs_core::gfs2::format::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::Uuid;
-use crate::inspect::{count, fact, size};
+use crate::inspect::{count, fact, lock_settings, size};
 
 /// Describes the new or existing volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,11 +73,6 @@ impl Report {
         }
     }
 
-    pub(super) fn write_json(&self, out: &mut dyn Write) -> io::Result<()> {
-        serde_json::to_writer_pretty(&mut *out, self)?;
-        writeln!(out)
-    }
-
     pub(super) fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(new) = &self.new else {
             let device = self.device.display();
@@ -89,19 +84,13 @@ impl Report {
         let bytes = size(new.blocks * self.block_size as u64);
         let blocks = count(new.blocks);
         let block = count(self.block_size as u64);
-        fact(
-            out,
-            "size",
-            format_args!("{bytes}, {blocks} blocks of {block} bytes"),
-        )?;
+        let sizes = format!("{bytes}, {blocks} blocks of {block} bytes");
+        fact(out, "size", sizes)?;
         let groups = count(new.resource_groups as u64);
         fact(out, "groups", format_args!("{groups} resource groups"))?;
         let (journals, mib) = (new.journals, new.journal_mib);
         fact(out, "journals", format_args!("{journals} of {mib} MiB"))?;
-        let locks = match self.lock_table.as_str() {
-            "" => self.lock_protocol.clone(),
-            table => format!("{}, table {table}", self.lock_protocol),
-        };
+        let locks = lock_settings(&self.lock_protocol, &self.lock_table);
         fact(out, "locks", locks)?;
         fact(out, "uuid", &self.uuid)?;
         for note in &new.notes {

@@ -5,15 +5,16 @@
 mod overlay;
 mod report;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use fs_core::gfs2::disk::{LogFlags, StatfsChange, Time};
 use fs_core::gfs2::journal::{self, Head, Journal};
 use fs_core::gfs2::space::{Index, Space};
-use fs_core::gfs2::{Blocks, Changes, Error, System, Transaction};
+use fs_core::gfs2::{Blocks, Changes, Error, JournalFiles, System, Transaction};
 
+use crate::inspect::write_json;
 use crate::{Access, Device, ReportError, VolumeError};
 
 pub use overlay::Overlay;
@@ -41,20 +42,13 @@ impl Replay {
     /// # Errors
     /// [`ReportError`]. Journals that were not yet replayed stay unchanged.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), ReportError> {
-        let access = if self.dry_run {
-            Access::Read
-        } else {
-            Access::Write
-        };
-        let device = Device::find(&self.image, access)?;
         let report = if self.dry_run {
-            look(&device)?
+            look(&Device::find(&self.image, Access::Read)?)?
         } else {
-            replay(&device, now())?
+            replay(&Device::find(&self.image, Access::Write)?, now())?
         };
         if self.json {
-            serde_json::to_writer_pretty(&mut *out, &report).map_err(io::Error::from)?;
-            writeln!(out)?;
+            write_json(out, &report)?;
         } else {
             write!(out, "{report}")?;
         }
@@ -72,24 +66,27 @@ pub(crate) fn now() -> Time {
     }
 }
 
+/// Plans the replay of one journal, on a volume of `length` blocks.
+pub(crate) fn plan_replay(
+    blocks: &dyn Blocks,
+    files: JournalFiles,
+    length: u64,
+) -> Result<journal::Replay, Error> {
+    let journal = Journal::find(blocks, files)?;
+    let head = journal::look(blocks, &journal)?;
+    journal::replay(blocks, &journal, &head, length)
+}
+
 /// Plans the replay of each journal.
-fn read(device: &Device, system: &System) -> Result<Vec<journal::Replay>, Error> {
-    let files = system.journals.iter();
-    let read = files.map(|&files| {
-        let journal = Journal::find(device, files)?;
-        let head = journal::look(device, &journal)?;
-        journal::replay(device, &journal, &head, device.length())
-    });
-    read.collect()
+fn plan_replays(device: &Device, system: &System) -> Result<Vec<journal::Replay>, Error> {
+    let plan = |&files: &JournalFiles| plan_replay(device, files, device.length());
+    system.journals.iter().map(plan).collect()
 }
 
 /// Reports what a replay would do, and writes nothing.
-///
-/// # Errors
-/// [`VolumeError`].
 pub fn look(device: &Device) -> Result<Report, VolumeError> {
     let system = System::find(device, device.superblock());
-    let replays = system.and_then(|system| read(device, &system));
+    let replays = system.and_then(|system| plan_replays(device, &system));
     let replays = replays.map_err(|source| device.error(source))?;
     Ok(Report::new(&replays, JournalState::Dirty))
 }
@@ -102,7 +99,7 @@ pub fn replay(device: &Device, now: Time) -> Result<Report, VolumeError> {
     let error = |source| device.error(source);
     let system = System::find(device, device.superblock()).map_err(error)?;
     // Plan all replays before the first write, so that a malformed journal leaves the volume unchanged.
-    let replays = read(device, &system).map_err(error)?;
+    let replays = plan_replays(device, &system).map_err(error)?;
     let mut last: Option<(&Journal, Head)> = None;
     for replay in &replays {
         let mut head = replay.head;

@@ -8,7 +8,7 @@ use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Error, System};
 use glock_core::GlockName;
 
-use super::{now, publish, read};
+use super::{now, plan_replays, publish};
 use crate::{Device, VolumeError};
 
 /// A volume with its journals' blocks laid over it. It reads as it would after a kernel has mounted it.
@@ -24,13 +24,10 @@ pub struct Overlay {
 
 impl Overlay {
     /// Creates the overlay for a device from [`Device::find`]. The journals' block copies are read only on demand.
-    ///
-    /// # Errors
-    /// [`VolumeError`].
     pub fn new(device: Device) -> Result<Self, VolumeError> {
         let error = |source| device.error(source);
         let system = System::find(&device, device.superblock()).map_err(error)?;
-        let replays = read(&device, &system).map_err(error)?;
+        let replays = plan_replays(&device, &system).map_err(error)?;
         let mut overlay = Self {
             device,
             system,

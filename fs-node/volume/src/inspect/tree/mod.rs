@@ -3,18 +3,20 @@
 mod content;
 mod entry;
 mod json;
-mod outline;
 mod walk;
 
 use std::io::Write;
 
 use fs_core::gfs2::Error;
+use fs_core::gfs2::disk::FileType;
 
 use super::error::damage_text;
+use super::text::{Shown, size};
+use super::view::link_target;
 use super::{InspectError, View};
 use entry::Entry;
 use json::Array;
-use walk::Walk;
+use walk::{Found, Visit, Walk};
 
 /// The number of errors found, and the first one.
 #[derive(Default)]
@@ -28,7 +30,7 @@ impl Damage {
         self.count += 1;
         let error = damage_text(error);
         self.first
-            .get_or_insert_with(|| format!("/{}: {error}", super::text::Shown(path)));
+            .get_or_insert_with(|| format!("/{}: {error}", Shown(path)));
     }
 }
 
@@ -52,13 +54,68 @@ pub(super) fn show(
         }
         array.end()?;
     } else {
-        outline::head(out)?;
+        writeln!(out, "{:>10}  {:>10}  NAME", "INODE", "SIZE")?;
         while let Some(visit) = walk.next() {
-            if let Some(error) = outline::line(view, &visit, out)? {
+            if let Some(error) = write_line(view, &visit, out)? {
                 damage.note(visit.path, &error);
             }
             out.flush()?;
         }
     }
     view.damage(damage.count, damage.first.as_ref())
+}
+
+/// Writes one file's line of the indented text output, and returns any damage found in it.
+fn write_line(
+    view: &View<'_>,
+    visit: &Visit<'_>,
+    out: &mut dyn Write,
+) -> Result<Option<Error>, InspectError> {
+    let indent = 2 * visit.depth;
+    let name = visit
+        .path
+        .rsplit(|&byte| byte == b'/')
+        .next()
+        .unwrap_or_default();
+    let name = Shown(name);
+    let mut error = visit.error.clone();
+    match &visit.found {
+        Found::Inode(inode) => {
+            let number = inode.inum.address;
+            let kind = inode.file_type();
+            let size = match kind {
+                Some(FileType::Regular) => size(inode.size),
+                _ => String::new(),
+            };
+            write!(out, "{number:>10}  {size:>10}  {:indent$}{name}", "")?;
+            match kind {
+                Some(FileType::Directory) => write!(out, "/")?,
+                Some(FileType::Link) => match link_target(view.blocks, inode) {
+                    Ok(target) => write!(out, " -> {}", Shown(&target))?,
+                    Err(found) => error = error.or(Some(found)),
+                },
+                Some(FileType::CharacterDevice | FileType::BlockDevice) => {
+                    let (major, minor) = inode.device;
+                    write!(out, " ({major}:{minor})")?;
+                }
+                _ => {}
+            }
+        }
+        Found::Again(path) => {
+            let number = visit.place.map_or(0, |place| place.inode);
+            write!(
+                out,
+                "{number:>10}  {:>10}  {:indent$}{name} = /{}",
+                "",
+                "",
+                Shown(path)
+            )?;
+        }
+        Found::Nothing => write!(out, "{:>10}  {:>10}  {:indent$}{name}", "", "", "")?,
+    }
+    match &error {
+        Some(error) => writeln!(out, "  ! {}", damage_text(error))?,
+        None => writeln!(out)?,
+    }
+    Ok(error)
 }
