@@ -16,7 +16,7 @@ use dlm_core::link::OperationKind;
 use dlm_core::operation::{Action, Operation};
 use dlm_core::outputs::Outputs;
 use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Owner};
-use dlm_core::{RequestFlags, ResourceName, SessionId, Tick};
+use dlm_core::{RequestFlags as F, ResourceName, SessionId, Tick};
 use std::time::{Duration, Instant};
 
 /// An allocator that counts the bytes currently allocated.
@@ -106,16 +106,10 @@ impl Bench {
     }
 
     fn request(&mut self, session: u64, lock: u64, on: u64, mode: Mode) -> usize {
-        self.request_with(session, lock, on, (mode, RequestFlags::empty()))
+        self.request_with(session, lock, on, mode, F::empty())
     }
 
-    fn request_with(
-        &mut self,
-        session: u64,
-        lock: u64,
-        on: u64,
-        (mode, flags): (Mode, RequestFlags),
-    ) -> usize {
+    fn request_with(&mut self, session: u64, lock: u64, on: u64, mode: Mode, flags: F) -> usize {
         let request = OperationKind::Request {
             lockspace: LOCKSPACE,
             lock: LockId(lock),
@@ -128,10 +122,10 @@ impl Bench {
     }
 
     fn convert(&mut self, session: u64, lock: u64, mode: Mode) -> usize {
-        self.convert_with(session, lock, mode, RequestFlags::empty())
+        self.convert_with(session, lock, mode, F::empty())
     }
 
-    fn convert_with(&mut self, session: u64, lock: u64, mode: Mode, flags: RequestFlags) -> usize {
+    fn convert_with(&mut self, session: u64, lock: u64, mode: Mode, flags: F) -> usize {
         let convert = OperationKind::Convert {
             lock: LockId(lock),
             mode,
@@ -145,7 +139,7 @@ impl Bench {
     fn unlock(&mut self, session: u64, lock: u64) -> usize {
         let unlock = OperationKind::Unlock {
             lock: LockId(lock),
-            flags: RequestFlags::empty(),
+            flags: F::empty(),
             value: None,
             quiet: false,
         };
@@ -191,16 +185,16 @@ fn contended(criterion: &mut Criterion) {
 }
 
 fn waiters(criterion: &mut Criterion) {
-    let plain = RequestFlags::empty();
+    let plain = F::empty();
     for (count, flags) in [
         (1_000, plain),
         (10_000, plain),
-        (1_000, RequestFlags::NOORDER),
-        (10_000, RequestFlags::NOORDER),
+        (1_000, F::NOORDER),
+        (10_000, F::NOORDER),
     ] {
         let mut bench = Bench::new(1);
         for lock in 0..=count {
-            bench.request_with(1, lock, 1, (Mode::Ex, flags));
+            bench.request_with(1, lock, 1, Mode::Ex, flags);
         }
         let mut next = 0;
         let name = format!(
@@ -211,7 +205,7 @@ fn waiters(criterion: &mut Criterion) {
             bencher.iter(|| {
                 let lock = next;
                 next = (next + 1) % (count + 1);
-                bench.unlock(1, lock) + bench.request_with(1, lock, 1, (Mode::Ex, flags))
+                bench.unlock(1, lock) + bench.request_with(1, lock, 1, Mode::Ex, flags)
             });
         });
     }
@@ -222,20 +216,19 @@ fn waiters(criterion: &mut Criterion) {
 fn worst_cases(_: &mut Criterion) {
     for count in [1_000, 10_000] {
         once("HEADQUE waiters served", count, |bench| {
-            let headque = (Mode::Ex, RequestFlags::HEADQUE);
-            (0..count).for_each(|lock| _ = bench.request_with(1, lock, 1, headque));
+            (0..count).for_each(|lock| _ = bench.request_with(1, lock, 1, Mode::Ex, F::HEADQUE));
             bench.unlock(1, 0);
             (1..count).rev().for_each(|lock| _ = bench.unlock(1, lock));
         });
         once("ALTPR NOORDER waiters behind PW served", count, |bench| {
-            let flags = RequestFlags::ALTPR | RequestFlags::NOORDER;
+            let flags = F::ALTPR | F::NOORDER;
             bench.request(1, count, 1, Mode::Pw);
-            (0..count).for_each(|lock| _ = bench.request_with(1, lock, 1, (Mode::Ex, flags)));
+            (0..count).for_each(|lock| _ = bench.request_with(1, lock, 1, Mode::Ex, flags));
             bench.unlock(1, count);
         });
         once("NOORDER conversions to EX served", count, |bench| {
             (0..count).for_each(|lock| _ = bench.request(1, lock, 1, Mode::Nl));
-            let noorder = RequestFlags::NOORDER;
+            let noorder = F::NOORDER;
             (0..count).for_each(|lock| _ = bench.convert_with(1, lock, Mode::Ex, noorder));
             (0..count).for_each(|lock| _ = bench.unlock(1, lock));
         });

@@ -58,7 +58,6 @@ use crate::storage::{Identity, Stored};
 
 use action::Sending;
 use election::Election;
-use envelope::Envelope;
 use last_round::LastRound;
 use log_view::LogView;
 use slow_disk::DiskLag;
@@ -366,7 +365,7 @@ impl Replica {
     }
 
     fn message(&mut self, now: Tick, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
-        let message = Envelope::open(self.identity, self.members(), from, bytes)?;
+        let message = envelope::open(self.identity, self.members(), from, bytes)?;
         self.last_round.received(now, &message);
         // A leader that hands over asks this server to campaign at once. As in `tick`, it must not do so while writes
         // are pending.

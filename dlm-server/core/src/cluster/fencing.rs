@@ -256,18 +256,11 @@ impl ClusterState {
         effects.append(&mut unassigned);
     }
 
-    /// Checks that `by` is live and assigned to this replay.
-    fn check_assigned(
-        &self,
-        NamedReplay {
-            dead,
-            lockspace,
-            by,
-        }: NamedReplay,
-    ) -> Result<(), CommandRefusal> {
-        self.live(by)?;
-        let mut owed = self.replays_owed(by, lockspace);
-        let assigned = owed.any(|owed| owed == dead);
+    /// Checks that the replaying session is live and assigned to this replay.
+    fn check_assigned(&self, replay: NamedReplay) -> Result<(), CommandRefusal> {
+        self.live(replay.by)?;
+        let mut owed = self.replays_owed(replay.by, replay.lockspace);
+        let assigned = owed.any(|owed| owed == replay.dead);
         assigned.then_some(()).ok_or(CommandRefusal::NoSuchReplay)
     }
 
@@ -277,9 +270,7 @@ impl ClusterState {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
         self.check_assigned(replay)?;
-        let NamedReplay {
-            dead, lockspace, ..
-        } = replay;
+        let (dead, lockspace) = (replay.dead, replay.lockspace);
         let Some(known) = self.sessions.get_mut(&dead) else {
             return Err(CommandRefusal::NoSuchReplay);
         };

@@ -87,7 +87,7 @@ impl ClusterState {
                 session,
                 lockspace: id,
             });
-            // Dead sessions' journals may have no replayer yet (`unassigned`). The new session can replay them.
+            // Dead sessions' journals may have no replayer yet. The new session can replay them.
             let unassigned = self.indexes.unassigned.range((id, SessionId(0))..);
             let unassigned = unassigned.map_while(|&(of, dead)| (of == id).then_some((dead, id)));
             self.assign_replays(unassigned.collect(), effects);

@@ -124,16 +124,13 @@ impl ClusterState {
         } else if self.servers.len() >= SERVERS_MAX {
             return Err(CommandRefusal::Servers);
         } else {
-            let life = Life::Down;
-            self.servers.insert(
-                server,
-                Server {
-                    peer_endpoint,
-                    role,
-                    versions: None,
-                    life,
-                },
-            );
+            let added = Server {
+                peer_endpoint,
+                role,
+                versions: None,
+                life: Life::Down,
+            };
+            self.servers.insert(server, added);
         }
         effects.push(Effect::MemberChanged { server });
         Ok(Reply::Done)

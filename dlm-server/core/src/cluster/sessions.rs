@@ -153,16 +153,14 @@ impl ClusterState {
         let session = self.session_next;
         let next = session.0.checked_add(1).ok_or(CommandRefusal::Exhausted)?;
         self.session_next = SessionId(next);
-        self.sessions.insert(
-            session,
-            Session {
-                nonce,
-                name,
-                joined: at,
-                version,
-                phase: SessionPhase::Live,
-            },
-        );
+        let record = Session {
+            nonce,
+            name,
+            joined: at,
+            version,
+            phase: SessionPhase::Live,
+        };
+        self.sessions.insert(session, record);
         if let Some(us) = lease_us {
             let is_assumed = false;
             self.leases.insert(session, SessionLease { us, is_assumed });

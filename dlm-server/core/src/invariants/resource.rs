@@ -98,11 +98,7 @@ fn no_lost_waiter(table: &LockTable, resource: &Resource) -> Checked {
 }
 
 fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
-    let Queues {
-        converting,
-        waiting,
-        ..
-    } = resource.queues();
+    let (converting, waiting) = (resource.converting(), resource.waiting());
     let may_deadlock = |key| {
         let Lock { flags, marks, .. } = &table.locks[key];
         let out_of_turn = marks.intersects(LockFlags::OUT_OF_TURN | LockFlags::ADOPTED);
@@ -112,19 +108,12 @@ fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
         return Ok(());
     }
     for key in resource.granted.iter(&table.locks) {
-        let Lock {
-            session,
-            id,
-            granted,
-            told,
-            marks,
-            ..
-        } = &table.locks[key];
-        let Some(mode) = *granted else { continue };
+        let lock = &table.locks[key];
+        let Some(mode) = lock.granted else { continue };
         let in_the_way = !converting.wanted.admit(mode) || !waiting.wanted.admit(mode);
-        let passed = marks.contains(LockFlags::PASSED);
-        if in_the_way && !passed && *told == Mode::Nl {
-            let detail = format!("{session:?} {id:?} got no callback");
+        let passed = lock.marks.contains(LockFlags::PASSED);
+        if in_the_way && !passed && lock.told == Mode::Nl {
+            let detail = format!("{:?} {:?} got no callback", lock.session, lock.id);
             return broken("blockers-called", resource, detail);
         }
     }
@@ -137,17 +126,12 @@ fn no_conversion_deadlock(table: &LockTable, resource: &Resource) -> Checked {
     }
     let mut before = ModeCounts::default();
     for key in resource.converting().list.iter(&table.locks) {
-        let Lock {
-            session,
-            id,
-            granted,
-            requested,
-            ..
-        } = &table.locks[key];
-        let (Some(held), Some(wanted)) = (*granted, *requested) else {
+        let lock = &table.locks[key];
+        let (Some(held), Some(wanted)) = (lock.granted, lock.requested) else {
             continue;
         };
         if !before.admit(held) {
+            let Lock { session, id, .. } = lock;
             let detail = format!("{session:?} {id:?} converts behind one that it blocks");
             return broken("no-conversion-deadlock", resource, detail);
         }
@@ -267,11 +251,7 @@ fn resource_counts_agree(table: &LockTable, place: ResourceKey) -> Checked {
             _ => {}
         }
     }
-    let Queues {
-        converting,
-        waiting,
-        ..
-    } = resource.queues();
+    let (converting, waiting) = (resource.converting(), resource.waiting());
     let kept = [resource.held_counts(), converting.wanted, waiting.wanted];
     let kept_out_of_turn = [converting.out_of_turn, waiting.out_of_turn];
     let boxed_in_vain = resource.queues.as_deref().is_some_and(Queues::is_empty);

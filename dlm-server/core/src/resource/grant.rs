@@ -1,4 +1,4 @@
-//! Decides whether an arriving lock request or conversion is granted, queued or refused.
+//! Decides whether an arriving lock request or conversion is granted, queued or refused, and carries out grants.
 //!
 //! As in fs/dlm (`_can_be_granted`, `can_be_granted`):
 //!
@@ -18,6 +18,7 @@ use super::queue::ModeSet;
 use super::{LockFlags, LockKey, Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
+use crate::ids::Token;
 use crate::link::Done;
 use crate::mode::Mode;
 use crate::outputs::{HeldSince, Trace};
@@ -197,5 +198,28 @@ impl Resource {
             ..lock.done(op, Status::Granted, sequence)
         };
         step.send(key, done);
+    }
+
+    /// Returns the fencing token for granting `wanted` to an unqueued lock that held `own`. `counter` is the table's
+    /// last token.
+    ///
+    /// A grant's token is larger than that of every earlier conflicting grant. Compatible grants may share a token, and
+    /// locks held together in PR or in CW always do: if two nodes write under CW, storage must not take either for a
+    /// late writer. So after a resource's first grant, only two cases need a new token: a conflicting mode was granted
+    /// under the current token, or a conversion changes which modes other locks can get.
+    fn next_token(&mut self, own: Option<Mode>, wanted: Mode, counter: &mut u64) -> Token {
+        let others = self.held.modes();
+        let affects_others = own.is_some_and(|own| {
+            Mode::ALL
+                .into_iter()
+                .any(|mode| others.admit(mode) && mode.compatible(own) != mode.compatible(wanted))
+        });
+        if self.token == Token::default() || affects_others || !self.token_modes.admit(wanted) {
+            *counter += 1;
+            self.token = Token(*counter);
+            self.token_modes = ModeSet::default();
+        }
+        self.token_modes.insert(wanted);
+        self.token
     }
 }

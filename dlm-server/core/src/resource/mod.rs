@@ -4,9 +4,8 @@
 //! |---|---|
 //! | `queue.rs` | a list of locks; the counts of locks by mode |
 //! | `name.rs` | compact resource names |
-//! | `grant.rs` | the grant rule for arriving requests |
+//! | `grant.rs` | the grant rule for arriving requests; a grant's fencing token |
 //! | `pending.rs` | granting queued locks after a release |
-//! | `token.rs` | a grant's fencing token |
 //! | `wait.rs` | a new lock, and adopting an orphan |
 //! | `convert.rs` | conversions and conversion deadlocks |
 //! | `release.rs` | cancelling, unlocking, purging |
@@ -34,7 +33,6 @@ pub(crate) mod name;
 pub(crate) mod pending;
 pub(crate) mod queue;
 pub(crate) mod release;
-pub(crate) mod token;
 pub(crate) mod value;
 pub(crate) mod wait;
 

@@ -272,13 +272,9 @@ fn invalid_plans_are_refused() {
     assert_eq!(start(&[0, 2], false), Err(FoundingError::Zero));
     let seven: Vec<u64> = (1..=7).collect();
     assert!(start(&seven, false).is_ok());
-    let servers = 8;
-    let eight: Vec<u64> = (1..=servers).collect();
-    let servers = servers as usize;
-    assert_eq!(
-        start(&eight, false),
-        Err(FoundingError::TooMany { servers })
-    );
+    let eight: Vec<u64> = (1..=8).collect();
+    let too_many = FoundingError::TooMany { servers: 8 };
+    assert_eq!(start(&eight, false), Err(too_many));
     assert!(start(&eight, true).is_ok(), "a joiner may list more peers");
 }
 
@@ -295,17 +291,13 @@ fn a_members_introduction_reports_the_recipients_standing() {
         voter,
     };
     let members = Members::new([(ServerId(1), one)]);
-    for (members, to, expected) in [
-        (&members, (1, ME), Some(Standing::Member)),
-        (
-            &members,
-            (1, ServerIdentity(11)),
-            Some(Standing::OtherStorage),
-        ),
-        (&members, (3, ME), Some(Standing::Stranger)),
-        (&Members::default(), (1, ME), None),
+    let wiped = ServerIdentity(11);
+    for (members, server, storage, expected) in [
+        (&members, 1, ME, Some(Standing::Member)),
+        (&members, 1, wiped, Some(Standing::OtherStorage)),
+        (&members, 3, ME, Some(Standing::Stranger)),
+        (&Members::default(), 1, ME, None),
     ] {
-        let (server, storage) = to;
         let said = Introduction::of_member(identity, members, (ServerId(server), storage));
         assert_eq!(said.you, expected);
         assert_eq!(

@@ -55,14 +55,12 @@ impl ServerMachine {
             let reply = from;
             return match &mut self.coordinator {
                 Some(coordinator) if coordinator.waiting() < CALLS_MAX => {
-                    coordinator.renew(
-                        self.now,
-                        Renewal::Session {
-                            session,
-                            nonce,
-                            reply,
-                        },
-                    );
+                    let renewal = Renewal::Session {
+                        session,
+                        nonce,
+                        reply,
+                    };
+                    coordinator.renew(self.now, renewal);
                 }
                 _ => self.answer(from, CallAnswer::NotLeader(None), out),
             };

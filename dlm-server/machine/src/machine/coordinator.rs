@@ -407,9 +407,7 @@ impl<R: Copy> Coordinator<R> {
 
     /// Converts a reading of the clock to counted time.
     fn counted_time(&self, now: Tick) -> Tick {
-        let passed_us = self
-            .last_reading
-            .map_or(0, |last_reading| now.since(last_reading));
+        let passed_us = self.last_reading.map_or(0, |last| now.since(last));
         let counted_us_max = self.sleep_us_max + self.timing.tick_us;
         self.counted.plus(passed_us.min(counted_us_max))
     }

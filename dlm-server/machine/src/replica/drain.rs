@@ -24,7 +24,7 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, MessageType};
 
 use super::action::Sending;
-use super::envelope::Envelope;
+use super::envelope;
 use super::log_view::from_raft;
 use super::propose::from_entry;
 use super::{Action, Context, Dropped, Persisting, Replica, Role};
@@ -161,7 +161,7 @@ impl Replica {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots_out.insert(message.to, now);
             }
-            sent.extend(Envelope::wrap(self.identity, self.members(), &message));
+            sent.extend(envelope::wrap(self.identity, self.members(), &message));
         }
         sent
     }

@@ -46,80 +46,72 @@ const KINDS: [MessageType; 10] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-pub(super) struct Envelope;
-
-impl Envelope {
-    /// Wraps a message. Returns `None` if messages of its type are never sent.
-    pub(super) fn wrap(
-        identity: Identity,
-        members: &Members,
-        message: &Message,
-    ) -> Option<Sending> {
-        if !KINDS.contains(&message.get_msg_type()) {
-            return None;
-        }
-        let to = ServerId(message.to);
-        let recipient = members
-            .member(to)
-            .map_or(ServerIdentity(0), |member| member.identity);
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + message.compute_size() as usize);
-        bytes.push(FORM);
-        bytes.extend(identity.cluster.0.to_le_bytes());
-        bytes.extend(identity.server_identity.0.to_le_bytes());
-        bytes.extend(recipient.0.to_le_bytes());
-        message
-            .write_to_vec(&mut bytes)
-            .expect("a message fits into memory");
-        Some(Sending { to, bytes })
+/// Wraps a message. Returns `None` if messages of its type are never sent.
+pub(super) fn wrap(identity: Identity, members: &Members, message: &Message) -> Option<Sending> {
+    if !KINDS.contains(&message.get_msg_type()) {
+        return None;
     }
+    let to = ServerId(message.to);
+    let recipient = members
+        .member(to)
+        .map_or(ServerIdentity(0), |member| member.identity);
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + message.compute_size() as usize);
+    bytes.push(FORM);
+    bytes.extend(identity.cluster.0.to_le_bytes());
+    bytes.extend(identity.server_identity.0.to_le_bytes());
+    bytes.extend(recipient.0.to_le_bytes());
+    message
+        .write_to_vec(&mut bytes)
+        .expect("a message fits into memory");
+    Some(Sending { to, bytes })
+}
 
-    /// Unwraps a message, and checks that it is addressed to this server and that its sender is `from`.
-    pub(super) fn open(
-        identity: Identity,
-        members: &Members,
-        from: ServerId,
-        bytes: &[u8],
-    ) -> Result<Message, MessageRefusal> {
-        if bytes.len() > MESSAGE_BYTES_MAX {
-            return Err(MessageRefusal::Length);
-        }
-        let (&form, rest) = bytes.split_first().ok_or(MessageRefusal::Garbled)?;
-        let mut rest = rest;
-        let mut number = || -> Result<u128, MessageRefusal> {
-            let (number, after) = rest.split_first_chunk().ok_or(MessageRefusal::Garbled)?;
-            rest = after;
-            Ok(u128::from_le_bytes(*number))
-        };
-        let (cluster, sender, recipient) = (number()?, number()?, number()?);
-        if form != FORM {
-            return Err(MessageRefusal::Garbled);
-        }
-        if ClusterId(cluster) != identity.cluster {
-            return Err(MessageRefusal::Cluster);
-        }
-        if recipient != 0 && ServerIdentity(recipient) != identity.server_identity {
-            return Err(MessageRefusal::Recipient);
-        }
-        let known = members.member(from);
-        if known.is_some_and(|member| member.identity != ServerIdentity(sender)) {
-            return Err(MessageRefusal::Sender);
-        }
-        let mut message = Message::default();
-        let parsed = message.merge_from_bytes(rest);
-        parsed.map_err(|_| MessageRefusal::Garbled)?;
-        if message.from != from.0 {
-            return Err(MessageRefusal::Sender);
-        }
-        if message.to != identity.server.0 {
-            return Err(MessageRefusal::Recipient);
-        }
-        if !KINDS.contains(&message.get_msg_type()) {
-            return Err(MessageRefusal::Kind);
-        }
-        let snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        if snapshot && from_raft(message.get_snapshot()).is_none() {
-            return Err(MessageRefusal::Garbled);
-        }
-        Ok(message)
+/// Unwraps a message, and checks that it is addressed to this server and that its sender is `from`.
+pub(super) fn open(
+    identity: Identity,
+    members: &Members,
+    from: ServerId,
+    bytes: &[u8],
+) -> Result<Message, MessageRefusal> {
+    if bytes.len() > MESSAGE_BYTES_MAX {
+        return Err(MessageRefusal::Length);
     }
+    let (&form, rest) = bytes.split_first().ok_or(MessageRefusal::Garbled)?;
+    let mut rest = rest;
+    let mut number = || -> Result<u128, MessageRefusal> {
+        let (number, after) = rest.split_first_chunk().ok_or(MessageRefusal::Garbled)?;
+        rest = after;
+        Ok(u128::from_le_bytes(*number))
+    };
+    let (cluster, sender, recipient) = (number()?, number()?, number()?);
+    if form != FORM {
+        return Err(MessageRefusal::Garbled);
+    }
+    if ClusterId(cluster) != identity.cluster {
+        return Err(MessageRefusal::Cluster);
+    }
+    if recipient != 0 && ServerIdentity(recipient) != identity.server_identity {
+        return Err(MessageRefusal::Recipient);
+    }
+    let known = members.member(from);
+    if known.is_some_and(|member| member.identity != ServerIdentity(sender)) {
+        return Err(MessageRefusal::Sender);
+    }
+    let mut message = Message::default();
+    let parsed = message.merge_from_bytes(rest);
+    parsed.map_err(|_| MessageRefusal::Garbled)?;
+    if message.from != from.0 {
+        return Err(MessageRefusal::Sender);
+    }
+    if message.to != identity.server.0 {
+        return Err(MessageRefusal::Recipient);
+    }
+    if !KINDS.contains(&message.get_msg_type()) {
+        return Err(MessageRefusal::Kind);
+    }
+    let snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+    if snapshot && from_raft(message.get_snapshot()).is_none() {
+        return Err(MessageRefusal::Garbled);
+    }
+    Ok(message)
 }

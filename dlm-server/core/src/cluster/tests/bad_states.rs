@@ -53,13 +53,11 @@ fn generations(parts: &mut Parts) -> &mut BTreeMap<LockspaceBase, u32> {
     &mut parts.numbers.generations
 }
 
-fn ended(parts: &mut Parts, base: u32, name: &str, at: u64) {
+fn ended(parts: &mut Parts, base: u32, name: &str) {
     let base = LockspaceBase::new(base).unwrap();
-    let (name, at) = (Name::lossy(name), LogIndex(at));
-    parts
-        .numbers
-        .ended
-        .insert(base, EndedLockspace { name, at });
+    let (name, at) = (Name::lossy(name), LogIndex(1));
+    let ended = &mut parts.numbers.ended;
+    ended.insert(base, EndedLockspace { name, at });
 }
 
 fn members(parts: &mut Parts, lockspace: LockspaceId) -> &mut BTreeSet<SessionId> {
@@ -130,7 +128,7 @@ fn ids_and_epochs_that_were_never_issued_are_rejected() {
     assert_eq!(broken_by(given_out(GENERATION_MAX + 2)), property);
     let first = |parts: &mut Parts| parts.numbers.generation_first = u32::MAX;
     assert_eq!(broken_by(first), property);
-    let never = |parts: &mut Parts| ended(parts, 2, "old", 1);
+    let never = |parts: &mut Parts| ended(parts, 2, "old");
     assert_eq!(broken_by(never), property, "the base was never allocated");
     assert_eq!(broken_by(|parts| parts.applied = LogIndex(1)), property);
     assert_eq!(
@@ -155,7 +153,7 @@ fn duplicate_nonces_names_and_incarnations_are_rejected() {
     let ended = |base, name| {
         move |parts: &mut Parts| {
             generations(parts).insert(OLD, 5);
-            ended(parts, base, name, 1);
+            ended(parts, base, name);
         }
     };
     assert_eq!(broken_by(ended(2, "old")), "none");
@@ -232,7 +230,7 @@ fn counts_beyond_the_limits_are_rejected() {
         move |parts: &mut Parts| {
             for base in (2..BASES).take(count) {
                 generations(parts).insert(LockspaceBase::new(base).unwrap(), 2);
-                ended(parts, base, &std::format!("old {base}"), 1);
+                ended(parts, base, &std::format!("old {base}"));
             }
         }
     };

@@ -72,10 +72,7 @@ pub(super) fn expire(state: &mut ClusterState, session: SessionId, why: Death) {
 
 /// Runs a test for six seeds, or only for `GLOCKWORK_SEED`.
 fn seeds(script: impl Fn(u64)) {
-    let one = std::env::var("GLOCKWORK_SEED").ok();
-    let one = one.map(|seed| seed.parse().expect("GLOCKWORK_SEED is a number"));
-    let seeds = one.map_or(1..=6, |seed: u64| seed..=seed);
-    for seed in seeds {
+    for seed in glockwork_testing::seeds::given().unwrap_or(1..7) {
         println!("seed {seed}; replay it alone with GLOCKWORK_SEED={seed}");
         script(seed);
     }
