@@ -49,6 +49,14 @@ async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     assert!(waited.is_ok(), "{what}: not within {PATIENCE:?}");
 }
 
+/// Runs `action`, and panics if the lock `request` completes first.
+async fn while_waiting<T>(request: impl Future, action: impl Future<Output = T>) -> T {
+    tokio::select! {
+        _ = request => panic!("the request was granted, but must wait"),
+        output = action => output,
+    }
+}
+
 /// Asserts that the client batches concurrent requests into far fewer network messages (frames).
 async fn assert_operations_share_frames(space: &Lockspace) {
     let before = space.client().counters();

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::stage::{Held, children, is_alive, serve_allowing_faults, succeeds};
+use super::stage::{Held, assert_contains, children, is_alive, serve_allowing_faults, succeeds};
 use super::terminal::Terminal;
 use crate::{eventually, open, serve};
 
@@ -142,7 +142,7 @@ async fn a_child_that_dlm_has_inherited_is_spared() {
     let script =
         "sleep 100 >&- 2>&- & echo $!; exec $0 lock a -- sh -c 'kill -9 $PPID; exec sleep 100'";
     let (_, said) = leaves_alive(script).await;
-    assert!(said.contains("watchdog"), "{said}");
+    assert_contains(&said, &["watchdog"]);
 }
 
 #[tokio::test]
@@ -155,8 +155,5 @@ async fn a_descendant_that_dlm_may_not_signal_is_named() {
     let other = format!(r#"setsid -f {as_other} sh -c "echo \$\$; exec sleep 100 >&- 2>&-""#);
     let script = format!("{powerless} $0 lock a -- sh -c 'echo $({other}); kill $$'");
     let (pid, said) = leaves_alive(&script).await;
-    assert!(
-        said.contains(&format!("next holder: {pid} (sleep);")),
-        "{said}"
-    );
+    assert_contains(&said, &[&format!("next holder: {pid} (sleep);")]);
 }

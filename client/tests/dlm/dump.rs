@@ -11,7 +11,7 @@ use glockwork_testing::wait::PATIENCE;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::stage::{fails, succeeds};
+use super::stage::{assert_contains, fails, succeeds};
 use crate::{join, serve};
 
 /// A stub for the data that glocks protect. It only supplies the inode line of a gfs2 dump.
@@ -166,10 +166,7 @@ async fn dump_file_covers_one_lockspace_and_goes_to_the_output_path() {
     let cluster = Cluster::start().await;
     let _other = cluster.nodes[0].0.lockspace("other").await.unwrap();
     let said = fails(&cluster.endpoint, &["dump"]).await;
-    assert!(
-        said.contains("volume, other; name one with --lockspace"),
-        "{said}"
-    );
+    assert_contains(&said, &["volume, other; name one with --lockspace"]);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("locks");
     let path = path.to_str().unwrap();
@@ -179,10 +176,7 @@ async fn dump_file_covers_one_lockspace_and_goes_to_the_output_path() {
     assert_eq!(said, "");
     assert_eq!(std::fs::read_to_string(path).unwrap().lines().count(), 3);
     let said = fails(&cluster.endpoint, &["dump", "--tree", path]).await;
-    assert!(
-        said.contains("name another directory with --tree"),
-        "{said}"
-    );
+    assert_contains(&said, &["name another directory with --tree"]);
 }
 
 fn read(root: &Path, path: &str) -> String {
@@ -239,15 +233,16 @@ async fn glocktop_reads_the_tree() {
         .unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     let waiter = cluster.nodes[1].0.id().0;
-    for part in [
-        "@ volume ",
-        " G:  s:EX n:2/102ab f:Dqo t:EX d:UN/",
-        "  D: Granted EX on this node to pid 1 ",
-        &format!("  D: Waiting for node {waiter}, pid "),
-        "  H: s:EX f:H e:0 p:1 [task of node1]",
-        "Held:Exclusive",
-        "held by pid 1 [task of node1]",
-    ] {
-        assert!(said.contains(part), "{part:?}:\n{said}");
-    }
+    assert_contains(
+        &said,
+        &[
+            "@ volume ",
+            " G:  s:EX n:2/102ab f:Dqo t:EX d:UN/",
+            "  D: Granted EX on this node to pid 1 ",
+            &format!("  D: Waiting for node {waiter}, pid "),
+            "  H: s:EX f:H e:0 p:1 [task of node1]",
+            "Held:Exclusive",
+            "held by pid 1 [task of node1]",
+        ],
+    );
 }

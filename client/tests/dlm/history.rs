@@ -4,7 +4,7 @@ use dlm_client::{Mode, State};
 use serde_json::Value;
 
 use super::node::Node;
-use super::stage::{fails, run, succeeds};
+use super::stage::{fails, run, succeeds, wait_for_output};
 use crate::{open, serve};
 
 fn kinds(history: &str) -> Vec<Value> {
@@ -18,21 +18,10 @@ fn kinds(history: &str) -> Vec<Value> {
 async fn history_lists_events_in_order() {
     let (_server, endpoint) = serve().await;
     let jobs = open(&endpoint, "backup", "jobs").await;
-    let mut guard = jobs
-        .lock("nightly", Mode::Ex)
-        .await
-        .expect("the lock is free");
+    let mut guard = jobs.lock("nightly", Mode::Ex).await.unwrap();
     guard.convert(Mode::Pr).await.expect("a down-conversion");
     drop(guard);
-    let until_released = async {
-        loop {
-            let text = succeeds(&endpoint, &["history", "jobs", "nightly"]).await;
-            if text.contains("released") {
-                return text;
-            }
-        }
-    };
-    let text = until_released.await;
+    let text = wait_for_output(&endpoint, &["history", "jobs", "nightly"], "released").await;
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].starts_with("jobs \"nightly\": slot "), "{text}");
     let told = |kind: &str, how: &str| {

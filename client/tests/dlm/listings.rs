@@ -1,13 +1,68 @@
 //! Tests of `dlm locks`, `dlm lockspaces`, `dlm purge`, the completions and the manual.
 
-use dlm_client::{Mode, RequestFlags};
-use glockwork_testing::wait::PATIENCE;
+use dlm_client::asts::{Ast, AstEvents, Asts};
+use dlm_client::{Lockspace, Mode, Owner, RequestFlags};
 use serde_json::Value;
-use tokio::time::timeout;
 
-use super::session::Session;
-use super::stage::{document, fails, run, succeeds, survives_its_reader};
+use super::stage::{
+    assert_contains, document, fails, hold_many, hold_nightly, run, succeeds, survives_its_reader,
+    wait_for_output,
+};
 use crate::{join, open, serve};
+
+/// A session on the low-level interface, which delivers fs/dlm-style callbacks (ASTs). With it a test can store lock
+/// value blocks, end tasks and leave orphan locks.
+struct Session {
+    number: u64,
+    lockspace: Lockspace,
+    asts: Asts,
+    events: AstEvents,
+}
+
+impl Session {
+    async fn join(endpoint: &str, name: &str, lockspace: &str) -> Self {
+        let client = join(endpoint, name).await;
+        let (asts, events) = client.asts();
+        Self {
+            number: client.id().0,
+            lockspace: client.lockspace(lockspace).await.unwrap(),
+            asts,
+            events,
+        }
+    }
+
+    /// Takes an uncontended lock and returns its id.
+    async fn lock(&mut self, name: &[u8], how: (Mode, RequestFlags, u64)) -> u64 {
+        let (mode, flags, owner) = how;
+        let lock = self.asts.new_lock();
+        let asked = self
+            .asts
+            .request(&self.lockspace, lock, name, mode, flags, Owner(owner));
+        asked.unwrap();
+        let event = self.events.next().await;
+        let granted =
+            matches!(event, Some(Ast::Completion { mode: Some(held), .. }) if held == mode);
+        assert!(granted, "{event:?}");
+        lock.0
+    }
+
+    /// Converts the lock to NL and stores a value.
+    async fn store(&mut self, lock: u64, value: &[u8]) {
+        let (lock, flags) = (dlm_client::LockId(lock), RequestFlags::VALBLK);
+        let asked = self
+            .asts
+            .convert(lock, Mode::Nl, flags, Owner(0), Some(value));
+        asked.unwrap();
+        self.events.next().await.unwrap();
+    }
+
+    /// Ends a task. Its persistent locks become orphans.
+    async fn end_task(&mut self, owner: u64) {
+        self.asts.owner_ended(Owner(owner)).unwrap();
+        self.asts.barrier(&self.lockspace).await.unwrap();
+        while self.events.arrived().is_some() {}
+    }
+}
 
 /// Returns the words of the first line that ends with `end`.
 fn line<'a>(text: &'a str, end: &str) -> Vec<&'a str> {
@@ -31,8 +86,7 @@ async fn every_lock_is_listed_whatever_it_is_called() {
     let jobs = open(&endpoint, "backup", "jobs").await;
     let _held = jobs.lock("nightly", Mode::Ex).await.unwrap();
     let _other = jobs.lock(b"a\n\xff", Mode::Cr).await.unwrap();
-    let waiter = join(&endpoint, "waiter").await;
-    let waits = waiter.lockspace("jobs").await.unwrap();
+    let waits = open(&endpoint, "waiter", "jobs").await;
     let waiting = tokio::spawn(async move { waits.lock("nightly", Mode::Pr).await.map(drop) });
     let mut session = Session::join(&endpoint, "raw", "values").await;
     let first = session
@@ -44,15 +98,7 @@ async fn every_lock_is_listed_whatever_it_is_called() {
         .await;
     session.end_task(7).await;
 
-    let listed = async {
-        loop {
-            let text = succeeds(&endpoint, &["locks"]).await;
-            if text.contains("waiter") {
-                break text;
-            }
-        }
-    };
-    let text = timeout(PATIENCE, listed).await.expect("a lock waits");
+    let text = wait_for_output(&endpoint, &["locks"], "waiter").await;
     let header = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE";
     assert_eq!(text.lines().next(), Some(header));
     assert_eq!(text.lines().count(), 1 + 5, "{text}");
@@ -94,8 +140,7 @@ async fn lockspaces_are_listed_with_their_options_and_sessions() {
         succeeds(&endpoint, &["lockspaces"]).await,
         "No lockspace is open.\n"
     );
-    let jobs = open(&endpoint, "backup", "jobs").await;
-    let _held = jobs.lock("nightly", Mode::Ex).await.unwrap();
+    let _held = hold_nightly(&endpoint).await;
     let text = succeeds(&endpoint, &["lockspaces"]).await;
     let words: Vec<_> = text.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!(
@@ -128,13 +173,13 @@ async fn purge_releases_only_the_named_sessions_orphans() {
     )
     .await;
     let both = format!("twin ({}), twin ({})", a.number, b.number);
-    assert!(wrong.contains(&both), "{wrong}");
+    assert_contains(&wrong, &[&both]);
     let wrong = fails(
         &endpoint,
         &["purge", "--lockspace", "nowhere", "--session", &number],
     )
     .await;
-    assert!(wrong.contains("\"nowhere\""), "{wrong}");
+    assert_contains(&wrong, &["\"nowhere\""]);
 
     let one = succeeds(&endpoint, &[&purge[..], &["--owner", "6"]].concat()).await;
     assert_eq!(
@@ -158,22 +203,23 @@ async fn completions_and_the_manual_need_no_server() {
         assert!(script.contains("lockspaces"), "{shell}");
     }
     let page = succeeds(nowhere, &["manual"]).await;
-    for part in [
-        ".TH dlm 1",
-        ".SH \"EXIT STATUS\"",
-        ".SH ENVIRONMENT",
-        ".SH FILES",
-        "dlm\\-purge(1)",
-        "GLOCKWORK_ENDPOINTS",
-    ] {
-        assert!(page.contains(part), "{part}: {page}");
-    }
+    assert_contains(
+        &page,
+        &[
+            ".TH dlm 1",
+            ".SH \"EXIT STATUS\"",
+            ".SH ENVIRONMENT",
+            ".SH FILES",
+            "dlm\\-purge(1)",
+            "GLOCKWORK_ENDPOINTS",
+        ],
+    );
     for command in ["lock", "locks", "dump"] {
         let page = succeeds(nowhere, &["manual", command]).await;
-        assert!(page.contains(&format!("dlm\\-{command}")), "{page}");
+        assert_contains(&page, &[&format!("dlm\\-{command}")]);
     }
     let wrong = fails(nowhere, &["manual", "nothing"]).await;
-    assert!(wrong.contains("\"nothing\""), "{wrong}");
+    assert_contains(&wrong, &["\"nothing\""]);
     let help = succeeds(nowhere, &["--help"]).await;
     assert!(
         help.contains("Exit status:") && help.lines().all(|line| line.len() <= 100),
@@ -202,7 +248,7 @@ async fn commands_report_a_missing_server_and_bad_arguments() {
         &["purge", "--lockspace", "a", "--session", "b"],
     ] {
         let said = fails(&endpoint, arguments).await;
-        assert!(said.contains("cannot reach a lock server"), "{said}");
+        assert_contains(&said, &["cannot reach a lock server"]);
     }
     for arguments in [
         &["locks", "--format", "text"][..],
@@ -217,13 +263,8 @@ async fn commands_report_a_missing_server_and_bad_arguments() {
 #[tokio::test]
 async fn long_listing_exits_cleanly_if_its_reader_closes_the_pipe() {
     let (_server, endpoint) = serve().await;
-    let lockspace = open(&endpoint, "backup", "jobs").await;
-    let mut guards = Vec::new();
     // More than a page, and more than a pipe holds.
-    for number in 0..3000 {
-        let name = format!("job {number}");
-        guards.push(lockspace.lock(&name, Mode::Pr).await.unwrap());
-    }
+    let _guards = hold_many(&endpoint, 3000).await;
     for arguments in [
         &["locks"][..],
         &["locks", "--json"],

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::stage::{Held, dlm, fails, run, servers, spawn, succeeds};
+use super::stage::{Held, assert_contains, dlm, fails, run, servers, spawn, succeeds};
 use crate::{open, serve};
 
 #[tokio::test]
@@ -155,13 +155,10 @@ async fn command_inherits_the_standard_streams() {
 async fn failures_before_the_command_print_one_line_and_exit_with_1() {
     let (server, endpoint) = serve().await;
     let said = fails(&endpoint, &["lock", "job", "--", "/nowhere/program"]).await;
-    assert!(
-        said.contains("\"/nowhere/program\": No such file"),
-        "{said}"
-    );
+    assert_contains(&said, &["\"/nowhere/program\": No such file"]);
     let long = "n".repeat(65);
     let said = fails(&endpoint, &["lock", &long, "--", "true"]).await;
-    assert!(said.contains("64 bytes"), "{said}");
+    assert_contains(&said, &["64 bytes"]);
     assert_eq!(inspect::status(&servers(&endpoint)).await.unwrap().locks, 0);
     server.stop().await;
     let said = fails(&endpoint, &["lock", "job", "--", "true"]).await;

@@ -1,6 +1,6 @@
 //! Tests that run the `dlm` program as a process, against a server.
 //!
-//! `stage`, `node`, `session` and `engine` (a mock of Docker) are fixtures. Most other modules are named after a
+//! `stage`, `node` and `engine` (a mock of Docker) are fixtures. Most other modules are named after a
 //! subcommand. `descendants`, `jobs`, `nesting`, `terminal` and `watchdog` test how `dlm lock` runs its command.
 //! `finding` tests the discovery of nodes, and `leaving` how `dlm` exits if it is interrupted or has no servers.
 
@@ -12,7 +12,6 @@ mod fault;
 mod fence;
 mod finding;
 mod graph;
-mod graph_parts;
 mod history;
 mod jobs;
 mod leaving;
@@ -21,7 +20,6 @@ mod lock;
 mod names;
 mod nesting;
 mod node;
-mod session;
 mod stage;
 mod terminal;
 mod top;

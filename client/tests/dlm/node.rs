@@ -18,7 +18,7 @@ impl Objects for Nothing {
 
 /// A node with one task.
 pub(crate) struct Node {
-    pub(crate) glocks: Glocks,
+    glocks: Glocks,
     task: dlm_client::Owner,
     client: Client,
 }
@@ -49,12 +49,7 @@ impl Node {
         self.lock(inode, state, Role::Operation).await.unwrap()
     }
 
-    pub(crate) async fn lock(
-        &self,
-        inode: u64,
-        state: State,
-        role: Role,
-    ) -> Result<Holder, GlockError> {
+    async fn lock(&self, inode: u64, state: State, role: Role) -> Result<Holder, GlockError> {
         let request = HolderRequest {
             name: GlockName::inode(inode),
             state,
@@ -64,4 +59,23 @@ impl Node {
         };
         self.glocks.lock_async(request).await
     }
+}
+
+/// Runs `observe` while two nodes are deadlocked, then interrupts their waits. Node `a` must hold inode 1, and node `b`
+/// inode 2: each has a page fault on the other's inode.
+pub(crate) async fn during_deadlock<T>(a: &Node, b: &Node, observe: impl Future<Output = T>) -> T {
+    let observe_and_interrupt = async {
+        let observed = observe.await;
+        a.glocks.interrupt_all(true);
+        b.glocks.interrupt_all(true);
+        observed
+    };
+    let (a_fault, b_fault, observed) = tokio::join!(
+        a.lock(2, State::Sh, Role::Fault),
+        b.lock(1, State::Ex, Role::Fault),
+        observe_and_interrupt
+    );
+    assert!(matches!(a_fault, Err(GlockError::Interrupted)));
+    assert!(matches!(b_fault, Err(GlockError::Interrupted)));
+    observed
 }

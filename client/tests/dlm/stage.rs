@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Servers, inspect};
+use dlm_client::{Guard, Mode, Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
-use crate::within;
+use crate::{open, within};
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     // Do not inherit the test's signal dispositions or its terminal. A shell's background job ignores SIGINT, and so
@@ -51,6 +51,26 @@ pub(crate) async fn succeeds(endpoint: &str, arguments: &[&str]) -> String {
 pub(crate) async fn document(endpoint: &str, arguments: &[&str]) -> Value {
     let text = succeeds(endpoint, arguments).await;
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+/// Repeats [`succeeds`] until the output contains `wanted`, and returns that output.
+pub(crate) async fn wait_for_output(endpoint: &str, arguments: &[&str], wanted: &str) -> String {
+    let before = Instant::now();
+    loop {
+        let text = succeeds(endpoint, arguments).await;
+        if text.contains(wanted) {
+            return text;
+        }
+        assert!(before.elapsed() < PATIENCE, "no {wanted:?} in:\n{text}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in:\n{text}");
+    }
 }
 
 /// Closes the output of `dlm` after its first bytes, and asserts that it exits with 0 and no message.
@@ -91,6 +111,22 @@ pub(crate) async fn serve_allowing_faults() -> (Server, String) {
 
 pub(crate) fn servers(endpoint: &str) -> Servers {
     Servers::parse(endpoint).unwrap()
+}
+
+/// Takes the lock `nightly` of the lockspace `jobs` in EX, in a new session named `backup`.
+pub(crate) async fn hold_nightly(endpoint: &str) -> Guard {
+    let jobs = open(endpoint, "backup", "jobs").await;
+    jobs.lock("nightly", Mode::Ex).await.unwrap()
+}
+
+/// Takes `count` locks in a new session.
+pub(crate) async fn hold_many(endpoint: &str, count: usize) -> Vec<Guard> {
+    let jobs = open(endpoint, "backup", "jobs").await;
+    let mut guards = Vec::new();
+    for number in 0..count {
+        guards.push(jobs.lock(format!("job {number}"), Mode::Pr).await.unwrap());
+    }
+    guards
 }
 
 /// Waits until the server has exactly `sessions` sessions and `waiting` waiting locks.
@@ -208,9 +244,7 @@ impl Held {
     }
 
     pub(crate) async fn end_command(&mut self) {
-        tokio::io::AsyncWriteExt::write_all(&mut self.stdin, b"end\n")
-            .await
-            .unwrap();
+        self.stdin.write_all(b"end\n").await.unwrap();
     }
 
     /// Lets the command end, and asserts that `dlm` exits cleanly.

@@ -3,51 +3,23 @@
 
 use std::fs;
 
-use dlm_client::{Role, State};
-use glockwork_testing::wait::PATIENCE;
+use dlm_client::State;
 use rustix::termios::{LocalModes, tcgetattr};
 
-use super::node::Node;
-use super::stage::{run, succeeds};
+use super::node::{Node, during_deadlock};
+use super::stage::{run, succeeds, wait_for_output};
 use super::terminal::Terminal;
 use crate::serve;
-
-/// Runs `look` while two nodes are deadlocked.
-async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> T {
-    let a = Node::join(endpoint, "node1").await;
-    let b = Node::join(endpoint, "node2").await;
-    let a_held = a.hold(1, State::Df).await;
-    let b_held = b.hold(2, State::Df).await;
-    let looking = async {
-        let looked = look.await;
-        for each in [&a, &b] {
-            each.glocks.interrupt_all(true);
-        }
-        looked
-    };
-    let (_, _, looked) = tokio::join!(
-        a.lock(2, State::Sh, Role::Fault),
-        b.lock(1, State::Ex, Role::Fault),
-        looking
-    );
-    drop((a_held, b_held));
-    looked
-}
 
 #[tokio::test]
 async fn a_frame_shows_the_deadlock_the_waiters_and_the_caches() {
     let (_server, endpoint) = serve().await;
-    let text = during_a_deadlock(&endpoint, async {
-        let before = std::time::Instant::now();
-        loop {
-            let text = succeeds(&endpoint, &["top", "--once"]).await;
-            if text.contains("DEADLOCK of 2 tasks:") {
-                return text;
-            }
-            assert!(before.elapsed() < PATIENCE, "{text}");
-        }
-    })
-    .await;
+    let a = Node::join(&endpoint, "node1").await;
+    let b = Node::join(&endpoint, "node2").await;
+    let held = (a.hold(1, State::Df).await, b.hold(2, State::Df).await);
+    let frame = wait_for_output(&endpoint, &["top", "--once"], "DEADLOCK of 2 tasks:");
+    let text = during_deadlock(&a, &b, frame).await;
+    drop((held, b, a));
     assert!(
         text.starts_with("dlm top  1 server (leader 1), 2 sessions, 4 locks, 2 waiting"),
         "{text}"
@@ -91,8 +63,8 @@ async fn without_a_terminal_top_prints_one_line_and_exits_with_2() {
 }
 
 /// Returns whether the terminal is in canonical mode with echo, as a shell passes it to a program.
-fn is_as_before(terminal: &Terminal) -> bool {
-    let modes = tcgetattr(terminal.keys()).expect("a terminal").local_modes;
+fn is_canonical(terminal: &fs::File) -> bool {
+    let modes = tcgetattr(terminal).expect("a terminal").local_modes;
     modes.contains(LocalModes::ICANON | LocalModes::ECHO)
 }
 
@@ -104,7 +76,7 @@ async fn top_restores_the_terminal_on_exit() {
         let mut terminal = Terminal::run(&endpoint, script);
         terminal.shows("dlm top").await;
         terminal.shows("Hottest resources").await;
-        assert!(!is_as_before(&terminal));
+        assert!(!is_canonical(terminal.keys()));
         match end {
             "kill" => terminal.terminate(),
             keys => terminal.types(keys),
@@ -114,10 +86,6 @@ async fn top_restores_the_terminal_on_exit() {
         terminal.shows("\u{1b}[?25h").await;
         let keys = terminal.keys().try_clone().expect("a terminal");
         assert_eq!(terminal.exit_code().await, Some(code), "{end:?}");
-        let modes = tcgetattr(&keys).expect("a terminal").local_modes;
-        assert!(
-            modes.contains(LocalModes::ICANON | LocalModes::ECHO),
-            "{end:?}"
-        );
+        assert!(is_canonical(&keys), "{end:?}");
     }
 }

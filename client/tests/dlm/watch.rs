@@ -1,15 +1,14 @@
 //! Tests of `dlm watch`, which prints lock events live.
 
-use dlm_client::glocks::GlockError;
-use dlm_client::{Mode, Role, State};
+use dlm_client::{Mode, State};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
-use super::node::Node;
-use super::stage::{lines_of, next_line, pid_of, spawn};
-use crate::{join, open, serve};
+use super::node::{Node, during_deadlock};
+use super::stage::{hold_nightly, lines_of, next_line, pid_of, spawn};
+use crate::{open, serve};
 
 /// A running `dlm watch`.
 struct Watching {
@@ -65,25 +64,11 @@ async fn watch_prints_matching_events_until_ctrl_c() {
         "granted,released",
     ];
     let mut watching = Watching::start(&endpoint, &asked).await;
-    let client = join(&endpoint, "backup").await;
-    let other = join(&endpoint, "other").await;
-    let jobs = client.lockspace("jobs").await.expect("the lockspace opens");
-    let others = other.lockspace("jobs").await.expect("the lockspace opens");
-    drop(
-        others
-            .lock("nightly", Mode::Pr)
-            .await
-            .expect("the lock is free"),
-    );
-    drop(
-        jobs.lock("daily", Mode::Ex)
-            .await
-            .expect("the lock is free"),
-    );
-    let mut guard = jobs
-        .lock("nightly", Mode::Ex)
-        .await
-        .expect("the lock is granted");
+    let jobs = open(&endpoint, "backup", "jobs").await;
+    let others = open(&endpoint, "other", "jobs").await;
+    drop(others.lock("nightly", Mode::Pr).await.unwrap());
+    drop(jobs.lock("daily", Mode::Ex).await.unwrap());
+    let mut guard = jobs.lock("nightly", Mode::Ex).await.unwrap();
     guard.convert(Mode::Pr).await.expect("a down-conversion");
     let token = guard.token().0;
     drop(guard);
@@ -110,26 +95,18 @@ async fn watch_reports_the_start_and_end_of_a_deadlock() {
     let mut watching = Watching::start(&endpoint, &["--kind", "moved"]).await;
     let a_held = a.hold(1, State::Df).await;
     let b_held = b.hold(2, State::Df).await;
-    let show = async {
+    let reports = async {
         let deadlock = watching.next_of("deadlock").await;
         // A watch that starts now reports the existing deadlock too.
         let mut later = Watching::start(&endpoint, &["--kind", "moved"]).await;
-        let again = later.next_of("deadlock").await;
-        for each in [&a, &b] {
-            each.glocks.interrupt_all(true);
-        }
-        (deadlock, again)
+        [deadlock, later.next_of("deadlock").await]
     };
-    let (first, second, (deadlock, again)) = tokio::join!(
-        a.lock(2, State::Sh, Role::Fault),
-        b.lock(1, State::Ex, Role::Fault),
-        show
-    );
-    for fault in [first, second] {
-        assert!(matches!(fault, Err(GlockError::Interrupted)));
-    }
-    for told in [deadlock, again] {
-        assert_eq!(told["edges"].as_array().map(Vec::len), Some(2), "{told}");
+    for report in during_deadlock(&a, &b, reports).await {
+        assert_eq!(
+            report["edges"].as_array().map(Vec::len),
+            Some(2),
+            "{report}"
+        );
     }
     let gone = watching.next_of("deadlock-gone").await;
     assert_eq!(gone["edges"].as_array().map(Vec::len), Some(2));
@@ -144,11 +121,7 @@ async fn watch_switches_to_another_server_if_its_server_is_lost() {
     first.stop().await;
     assert_eq!(watching.next_of("lost").await["endpoint"], endpoint[..]);
     assert_eq!(watching.next_of("back").await["endpoint"], other[..]);
-    let jobs = open(&other, "backup", "jobs").await;
-    let _guard = jobs
-        .lock("nightly", Mode::Ex)
-        .await
-        .expect("the lock is free");
+    let _guard = hold_nightly(&other).await;
     loop {
         let event = watching.next_of("event").await;
         if event["name"] == "nightly" {
@@ -165,11 +138,7 @@ async fn text_output_has_a_header_and_a_line_for_each_event() {
     let mut lines = lines_of(&mut child);
     assert!(next_line(&mut lines).await.starts_with("TIME (UTC)"));
     assert_eq!(next_line(&mut lines).await, "* all servers are reporting");
-    let jobs = open(&endpoint, "backup", "jobs").await;
-    let _guard = jobs
-        .lock("nightly", Mode::Ex)
-        .await
-        .expect("the lock is free");
+    let _guard = hold_nightly(&endpoint).await;
     let line = next_line(&mut lines).await;
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(

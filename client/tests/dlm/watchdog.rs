@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dlm_client::{Mode, inspect};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::stage::{
@@ -13,6 +13,12 @@ use super::stage::{
 use crate::{eventually, open, serve};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
+
+async fn wait_until_ended(pids: &[Pid]) {
+    for &pid in pids {
+        eventually("the process ends", || !is_alive(pid)).await;
+    }
+}
 
 #[tokio::test]
 async fn command_ends_if_the_server_stops() {
@@ -67,9 +73,7 @@ async fn command_ends_if_dlm_is_killed() {
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
     held.signal(Signal::KILL);
-    for pid in pids {
-        eventually("the process ends", || !is_alive(pid)).await;
-    }
+    wait_until_ended(&pids).await;
     let lockspace = open(&endpoint, "other", "default").await;
     lockspace.lock("nightly", Mode::Ex).await.unwrap();
 }
@@ -84,9 +88,7 @@ async fn command_of_a_stopped_dlm_ends_before_the_lock_expires() {
     };
     assert_eq!(*dlm, held.pid());
     held.signal(Signal::STOP);
-    for &pid in commands {
-        eventually("the process ends", || !is_alive(pid)).await;
-    }
+    wait_until_ended(commands).await;
     assert_eq!(inspect::status(&servers(&endpoint)).await.unwrap().locks, 1);
     eventually("the watchdog ends", || !is_alive(*watchdog)).await;
     held.signal(Signal::CONT);
@@ -114,13 +116,11 @@ async fn command_ends_if_the_watchdog_is_killed() {
     let (_server, endpoint) = serve().await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
-    rustix::process::kill_process(pids[1], Signal::KILL).unwrap();
+    kill_process(pids[1], Signal::KILL).unwrap();
     let (status, said) = held.wait().await;
     assert_eq!(status.code(), Some(1));
     assert!(said.contains("watchdog"), "{said}");
-    for pid in pids {
-        eventually("the process ends", || !is_alive(pid)).await;
-    }
+    wait_until_ended(&pids).await;
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn leftover_processes_end_before_the_lock_is_released() {
     let output = run(&endpoint, &["lock", "job", "--", "sh", "-c", script]).await;
     assert_eq!(output.status.code(), Some(0));
     let pid = String::from_utf8(output.stdout).unwrap();
-    let pid = rustix::process::Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
+    let pid = Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
     assert!(!is_alive(pid));
 }
 
@@ -157,10 +157,8 @@ async fn command_ends_if_the_watchdog_hangs() {
         std::fs::read_dir(&threads).unwrap().count() > 1
     })
     .await;
-    rustix::process::kill_process(pids[1], Signal::STOP).unwrap();
-    for pid in pids {
-        eventually("the process ends", || !is_alive(pid)).await;
-    }
+    kill_process(pids[1], Signal::STOP).unwrap();
+    wait_until_ended(&pids).await;
     let (status, said) = held.wait().await;
     assert_eq!(status.code(), Some(1));
     assert!(said.contains("watchdog"), "{said}");
@@ -171,7 +169,7 @@ async fn term_ends_a_command_that_is_stopped() {
     let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     let command = held.pids()[2];
-    rustix::process::kill_process(command, Signal::STOP).unwrap();
+    kill_process(command, Signal::STOP).unwrap();
     eventually("the command stops", || is_stopped(command)).await;
     held.signal(Signal::TERM);
     eventually("the process ends", || !is_alive(command)).await;

@@ -5,9 +5,24 @@ use std::time::Duration;
 
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
+use dlm_server::embedded::Server;
 
 use super::stage::{Hooks, Node, PLAIN, inode, request, server, two_nodes};
-use crate::{eventually, within};
+use crate::{eventually, while_waiting, within};
+
+const HOUR_US: u64 = 3_600_000_000;
+
+/// Starts a server and the nodes `a` and `b`. Node `a` has a fixed minimum hold time.
+async fn nodes_with_hold_time(hold_us: u64) -> (Server, Node, Node) {
+    let server = server().await;
+    let config = GlockConfig {
+        hold: HoldTime::fixed(hold_us),
+        ..GlockConfig::default()
+    };
+    let a = Node::with(&server, "a", config, Hooks::default()).await;
+    let b = Node::start(&server, "b").await;
+    (server, a, b)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cached_glock_costs_no_message() {
@@ -93,21 +108,11 @@ async fn releasing_all_writes_back_and_unlocks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_served_fault_keeps_the_glock_until_its_task_yields() {
-    let server = server().await;
-    let hold = HoldTime::fixed(Duration::from_secs(3600).as_micros() as u64);
-    let config = GlockConfig {
-        hold,
-        ..GlockConfig::default()
-    };
-    let a = Node::with(&server, "a", config, Hooks::default()).await;
-    let b = Node::start(&server, "b").await;
+    let (_server, a, b) = nodes_with_hold_time(HOUR_US).await;
     drop(a.lock_with(State::Ex, HolderFlags::FAULT).await.unwrap());
     let wants = b.lock(State::Ex);
     tokio::pin!(wants);
-    tokio::select! {
-        _ = &mut wants => panic!("the hold time is an hour"),
-        () = a.shows("d:UN") => {}
-    }
+    while_waiting(&mut wants, a.shows("d:UN")).await;
     let again = a.lock_with(State::Ex, HolderFlags::FAULT).await.unwrap();
     again.release(Release::Yield);
     drop(within(wants).await.unwrap());
@@ -115,13 +120,7 @@ async fn a_served_fault_keeps_the_glock_until_its_task_yields() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn glock_is_given_up_when_the_hold_time_expires() {
-    let server = server().await;
-    let config = GlockConfig {
-        hold: HoldTime::fixed(2_000),
-        ..GlockConfig::default()
-    };
-    let a = Node::with(&server, "a", config, Hooks::default()).await;
-    let b = Node::start(&server, "b").await;
+    let (_server, a, b) = nodes_with_hold_time(2_000).await;
     drop(a.lock_with(State::Ex, HolderFlags::FAULT).await.unwrap());
     within(b.lock(State::Ex)).await.unwrap();
 }
@@ -255,13 +254,7 @@ async fn a_glock_ages_until_it_is_used_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_a_glock_ends_the_hold_time_of_higher_numbered_glocks() {
-    let server = server().await;
-    let config = GlockConfig {
-        hold: HoldTime::fixed(3_600_000_000),
-        ..GlockConfig::default()
-    };
-    let a = Node::with(&server, "a", config, Hooks::default()).await;
-    let b = Node::start(&server, "b").await;
+    let (_server, a, b) = nodes_with_hold_time(HOUR_US).await;
     let low = a.glocks.lock_async(inode(1, State::Ex)).await.unwrap();
     let high = a.glocks.lock_async(inode(3, State::Ex)).await.unwrap();
     a.glocks.keep_together([&low, &high].into_iter());

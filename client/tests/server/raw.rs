@@ -7,7 +7,7 @@ use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
 use super::stage::{lockspace, server, two_sessions};
-use crate::{assert_operations_share_frames, within};
+use crate::{assert_operations_share_frames, while_waiting, within};
 
 /// Returns when the server has read everything that this session sent before.
 async fn barrier(lockspace: &Lockspace) {
@@ -81,15 +81,9 @@ async fn second_of_two_conflicting_upgrades_fails_with_deadlock() {
 async fn a_dropped_request_leaves_no_lock_behind() {
     let (server, a, b) = two_sessions().await;
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
-    {
-        let waits = b.lock("x", Mode::Ex);
-        tokio::pin!(waits);
-        // The callback says that the request has reached the queue.
-        tokio::select! {
-            _ = &mut waits => panic!("granted although held"),
-            wanted = held.blocked() => assert_eq!(wanted, Some(Mode::Ex)),
-        }
-    }
+    // The callback says that the request has reached the queue. The request is then dropped.
+    let wanted = while_waiting(b.lock("x", Mode::Ex), held.blocked()).await;
+    assert_eq!(wanted, Some(Mode::Ex));
     barrier(&b).await;
     held.unlock().await.unwrap();
     let c = lockspace(&server, "c").await;
@@ -118,14 +112,8 @@ async fn a_dropped_conversion_keeps_the_lock_usable() {
     let (_server, a, b) = two_sessions().await;
     let mut mine = a.lock("x", Mode::Pr).await.unwrap();
     let mut other = b.lock("x", Mode::Pr).await.unwrap();
-    {
-        let waits = mine.convert(Mode::Ex);
-        tokio::pin!(waits);
-        tokio::select! {
-            _ = &mut waits => panic!("granted although held"),
-            wanted = other.blocked() => assert_eq!(wanted, Some(Mode::Ex)),
-        }
-    }
+    let wanted = while_waiting(mine.convert(Mode::Ex), other.blocked()).await;
+    assert_eq!(wanted, Some(Mode::Ex));
     within(mine.convert(Mode::Cr)).await.unwrap();
     assert_eq!(mine.mode(), Mode::Cr);
     other.convert(Mode::Nl).await.unwrap();

@@ -5,7 +5,7 @@ use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 
 use super::stage::{client, fence, lockspace_of, server};
-use crate::within;
+use crate::{while_waiting, within};
 
 /// Returns the options of a filesystem with journals.
 fn journaled() -> ClusterOptions {
@@ -40,10 +40,8 @@ async fn a_dead_nodes_locks_are_given_away_when_a_survivor_has_replayed_its_jour
         fence(&server, dead).await;
         within(b.replay_wanted()).await.unwrap()
     };
-    tokio::select! {
-        _ = &mut waits => panic!("nobody has replayed the journal"),
-        order = order => assert_eq!(order, ReplayOrder { dead, name }),
-    }
+    let order = while_waiting(&mut waits, order).await;
+    assert_eq!(order, ReplayOrder { dead, name });
     assert_eq!(c.replayed(dead).await, Err(NOT_NAMED));
     let tried = c.try_lock("inode", Mode::Cr).await;
     assert_eq!(tried.err(), Some(LockError::TryFailed));

@@ -5,7 +5,7 @@ use dlm_client::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
 
 use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
-use crate::{connect, within};
+use crate::{connect, while_waiting, within};
 
 #[tokio::test]
 async fn connect_error_names_the_unreachable_server_in_one_line() {
@@ -95,10 +95,7 @@ async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
     let held = node.lock(State::Ex).await.unwrap();
     let waits = node.lock(State::Ex);
     tokio::pin!(waits);
-    tokio::select! {
-        _ = &mut waits => panic!("granted although held"),
-        () = node.shows("f:W") => {}
-    }
+    while_waiting(&mut waits, node.shows("f:W")).await;
     node.hooks.take();
     server.stop().await;
     assert!(matches!(

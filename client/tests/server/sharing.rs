@@ -12,7 +12,7 @@ use glockwork_proto::wire::{self, GraphRequest};
 use tonic::transport::Endpoint;
 
 use super::stage::{Node, PLAIN, request, two_nodes};
-use crate::{eventually, within};
+use crate::{eventually, while_waiting, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_lose_no_update_of_a_shared_counter() {
@@ -62,10 +62,7 @@ async fn the_df_and_sh_states_exclude_each_other() {
     assert_eq!(tried.unwrap_err(), GlockError::TryFailed);
     let wants = b.lock(State::Df);
     tokio::pin!(wants);
-    tokio::select! {
-        _ = &mut wants => panic!("granted although held in SH"),
-        () = a.shows("f:Dq") => {}
-    }
+    while_waiting(&mut wants, a.shows("f:Dq")).await;
     drop(shared);
     let direct = within(wants).await.unwrap();
     assert!(a.hooks.take().contains(&"invalidate DF".to_owned()));
@@ -120,14 +117,7 @@ async fn an_interrupt_ends_waits_and_cancels_their_requests() {
 async fn a_dropped_wait_leaves_the_queue() {
     let (_server, a, b) = two_nodes().await;
     let held = a.lock(State::Ex).await.unwrap();
-    {
-        let wants = b.lock(State::Ex);
-        tokio::pin!(wants);
-        tokio::select! {
-            _ = &mut wants => panic!("granted although held"),
-            () = b.shows("f:W") => {}
-        }
-    }
+    while_waiting(b.lock(State::Ex), b.shows("f:W")).await;
     // A first request that waits for long is replaced by a conversion from NL. If that happened here, the glock is
     // still listed, as unlocked.
     let is_idle = |line: &str| line.starts_with("G:  s:UN") && line.contains(" t:UN");
@@ -153,18 +143,12 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
     held.pins().store(3, Ordering::Relaxed);
     let wants = b.glocks.lock_async(task(&b, "writer", Role::Fault));
     tokio::pin!(wants);
-    tokio::select! {
-        _ = &mut wants => panic!("granted although held"),
-        () = a.shows("f:Dq") => {}
-    }
+    while_waiting(&mut wants, a.shows("f:Dq")).await;
     let uri = format!("http://{}", server.addr());
     let mut inspect =
         InspectClient::new(Endpoint::from_shared(uri).unwrap().connect().await.unwrap());
-    let look = inspect.graph(GraphRequest::default());
-    let graph = tokio::select! {
-        _ = &mut wants => panic!("granted although held"),
-        graph = look => graph.unwrap().into_inner(),
-    };
+    let graph = while_waiting(&mut wants, inspect.graph(GraphRequest::default())).await;
+    let graph = graph.unwrap().into_inner();
     let [edge] = &graph.edges[..] else {
         panic!("{graph:?}")
     };

@@ -53,10 +53,6 @@ impl Objects for Blocks {
 
     fn invalidate(&self, _: GlockName, _: State) {}
 
-    fn instantiate(&self, _: GlockName) -> Result<(), String> {
-        Ok(())
-    }
-
     fn wanted(&self, _: GlockName, _: State) {
         let _ = tokio::task::block_in_place(|| self.0.lock().unwrap().recv());
     }

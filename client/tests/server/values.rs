@@ -246,13 +246,12 @@ async fn deadlock_victim_gets_the_same_error_for_a_request_and_a_conversion() {
     let b = b.lockspace("broken").await.unwrap();
     for convert in [false, true] {
         let mut x = a.lock("x", Mode::Ex).await.unwrap();
-        let y = b.lock("y", Mode::Ex).await.unwrap();
+        let mut y = b.lock("y", Mode::Ex).await.unwrap();
         let mut mine = b.lock("x", Mode::Nl).await.unwrap();
         let older = tokio::spawn({
             let a = a.clone();
             async move { a.lock("y", Mode::Ex).await.map(drop) }
         });
-        let mut y = y;
         assert_eq!(within(y.blocked()).await, Some(Mode::Ex));
         let error = if convert {
             within(mine.convert(Mode::Ex)).await.unwrap_err()
