@@ -9,7 +9,7 @@ use glockwork_bench::{BenchArguments, BenchError, Document, Row, Scenario, measu
 
 use crate::error::CommandError;
 use crate::signals::until_interrupted;
-use crate::table::Table;
+use crate::table::{Table, or_dash};
 use crate::{joined, output};
 
 pub(crate) async fn run(
@@ -108,7 +108,6 @@ impl Tables<'_> {
             "<SERVERS'",
             "<MOST/LEAST",
         ]);
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         for row in &self.0.scenarios {
             let [least, median, most] = row.per_second.map(|rate| format!("{rate:.0}"));
             let cpu = row.cpu_client + row.cpu_servers.unwrap_or_default();
@@ -118,12 +117,12 @@ impl Tables<'_> {
                 least,
                 median,
                 most,
-                or_none(row.of_echo.map(|share| format!("{share:.2}"))),
-                or_none(row.p50_us.map(|us| us.to_string())),
-                or_none(row.p99_us.map(|us| us.to_string())),
+                or_dash(row.of_echo.map(|share| format!("{share:.2}"))),
+                or_dash(row.p50_us),
+                or_dash(row.p99_us),
                 format!("{cpu:.3}"),
-                or_none(row.cpu_servers.map(|seconds| format!("{seconds:.3}"))),
-                or_none(row.unfairness.map(|ratio| format!("{ratio:.2}"))),
+                or_dash(row.cpu_servers.map(|seconds| format!("{seconds:.3}"))),
+                or_dash(row.unfairness.map(|ratio| format!("{ratio:.2}"))),
             ]);
         }
         table

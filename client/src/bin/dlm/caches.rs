@@ -3,21 +3,13 @@
 
 use std::fmt::Write;
 
-use clap::Args;
 use dlm_admin::inspect::{self, Cache, Caches};
 use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::output;
-use crate::table::Table;
-
-#[derive(Debug, Args)]
-pub(crate) struct CachesArguments {
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
-}
+use crate::output::{self, JsonFlag};
+use crate::table::{Table, or_dash};
 
 pub(crate) const HELP: &str = "\
 Columns:
@@ -47,10 +39,7 @@ struct Document<'a> {
     silent: &'a [inspect::SilentSession],
 }
 
-pub(crate) async fn run(
-    servers: &Servers,
-    arguments: &CachesArguments,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), CommandError> {
     let all = inspect::caches(servers).await?;
     let listed = |cache| Listed {
         cache,
@@ -103,10 +92,7 @@ fn text(all: &Caches) -> String {
 
 /// Formats a fraction as a percentage. Rounds down, so that only exactly 1 shows as 100 %.
 pub(crate) fn percent(part: Option<f64>) -> String {
-    part.map_or_else(
-        || "-".to_owned(),
-        |part| format!("{:.1} %", (part * 1000.0).floor() / 10.0),
-    )
+    or_dash(part.map(|part| format!("{:.1} %", (part * 1000.0).floor() / 10.0)))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_workload::WorkloadArguments;
 
 use crate::agent::{self, AgentArguments};
-use crate::caches::{self, CachesArguments};
+use crate::caches;
 use crate::cluster::{self, ClusterArguments};
 use crate::dump::{self, DumpArguments};
 use crate::evict::EvictArguments;
@@ -21,13 +21,11 @@ use crate::health::HealthArguments;
 use crate::history::{self, HistoryArguments};
 use crate::lock::{self, LockArguments};
 use crate::locks::{self, LocksArguments};
-use crate::lockspaces::LockspacesArguments;
 use crate::manual;
 use crate::node::NodeArguments;
+use crate::output::JsonFlag;
 use crate::purge::PurgeArguments;
 use crate::server::ServerArguments;
-use crate::sessions::SessionsArguments;
-use crate::status::StatusArguments;
 use crate::top::{self, TopArguments};
 use crate::watch::{self, WatchArguments};
 
@@ -94,19 +92,19 @@ pub(crate) enum Command {
     History(HistoryArguments),
     /// Show the state of the cluster: servers, sessions, slots, locks and waits.
     #[command(after_long_help = "Example:\n  dlm status --endpoints dlm1:7170,dlm2:7170")]
-    Status(StatusArguments),
+    Status(JsonFlag),
     /// List the sessions with their remaining lease time and lock counts.
     #[command(after_long_help = "Example:\n  dlm sessions --json")]
-    Sessions(SessionsArguments),
+    Sessions(JsonFlag),
     /// List all granted and waiting locks.
     #[command(after_long_help = locks::HELP)]
     Locks(LocksArguments),
     /// List the lockspaces with their settings, sessions and lock counts.
     #[command(after_long_help = "Example:\n  dlm lockspaces --json")]
-    Lockspaces(LockspacesArguments),
+    Lockspaces(JsonFlag),
     /// List the glock cache of each node, with its hit rate.
     #[command(after_long_help = caches::HELP)]
-    Caches(CachesArguments),
+    Caches(JsonFlag),
     /// Dump the lock state in the debugfs formats of fs/dlm and gfs2, or as JSON.
     #[command(after_long_help = dump::HELP)]
     Dump(DumpArguments),

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use thiserror::Error;
-
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("give a number with a unit: 500ms, 5s, 2m or 1h")]
-pub(crate) struct NoDuration;
+const NO_DURATION: &str = "give a number with a unit: 500ms, 5s, 2m or 1h";
 
 /// Parses `500ms`, `5s`, `2m` or `1h`. The number may have a fraction.
-pub(crate) fn parse(text: &str) -> Result<Duration, NoDuration> {
-    glockwork_views::duration::parse(text).ok_or(NoDuration)
+pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
+    glockwork_views::duration::parse(text).ok_or(NO_DURATION)
+}
+
+/// Parses the delay of an injected fault. The message assumes that `us_max` is a minute.
+pub(crate) fn parse_delay(text: &str, us_max: u64) -> Result<Duration, &'static str> {
+    let delay = parse(text)?;
+    let fits = delay <= Duration::from_micros(us_max);
+    fits.then_some(delay).ok_or("give at most 1m")
 }
 
 /// Converts to microseconds, saturating.
@@ -45,7 +48,7 @@ mod tests {
             "99999999999999999999h",
             ".",
         ] {
-            assert_eq!(parse(text), Err(NoDuration), "{text}");
+            assert_eq!(parse(text), Err(NO_DURATION), "{text}");
         }
     }
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::duration;
 use crate::error::CommandError;
-use crate::output;
+use crate::output::{self, JsonFlag};
 
 #[derive(Debug, Args)]
 pub(crate) struct FaultArguments {
@@ -60,7 +60,7 @@ enum Action {
     Stall(LinkArguments),
     /// List the active faults of the server that answers.
     #[command(after_long_help = "Example:\n  dlm fault list --json")]
-    List(ListArguments),
+    List(JsonFlag),
     /// Remove all faults, or those between two members.
     #[command(after_long_help = "Example:\n  dlm fault heal 2,3")]
     Heal(HealArguments),
@@ -100,13 +100,6 @@ struct OptionArguments {
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
     lasts: Option<Duration>,
 
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
-}
-
-#[derive(Debug, Args)]
-struct ListArguments {
     /// Print one JSON document.
     #[arg(long)]
     json: bool,
@@ -153,12 +146,8 @@ fn link(text: &str) -> Result<Link, String> {
     Ok(link)
 }
 
-fn delay(text: &str) -> Result<Duration, String> {
-    let delay = duration::parse(text).map_err(|error| error.to_string())?;
-    if delay > Duration::from_micros(FAULT_DELAY_US_MAX) {
-        return Err("give at most 1m".into());
-    }
-    Ok(delay)
+fn delay(text: &str) -> Result<Duration, &'static str> {
+    duration::parse_delay(text, FAULT_DELAY_US_MAX)
 }
 
 /// The output of `--json`.
@@ -196,7 +185,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
             let us = arguments.delay.as_micros() as u64;
             inject(&arguments.link, Fault::Delay { us }, &arguments.options).await
         }
-        Action::List(ListArguments { json }) => {
+        Action::List(JsonFlag { json }) => {
             let faults = fault_injection::list(servers).await?;
             let document = BTreeMap::from([("faults", &faults)]);
             output::report(*json, &document, || text(&faults))

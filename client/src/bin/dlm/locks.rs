@@ -100,7 +100,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
         text.push_str(arguments.nothing());
     }
     output.text(&text)?;
-    output.finish()?;
+    output.flush()?;
     warning::incomplete(locks.coverage());
     Ok(())
 }

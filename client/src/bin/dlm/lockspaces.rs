@@ -3,27 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use clap::Args;
 use dlm_admin::inspect::{self, LockspaceSession, LockspaceStatus};
 use dlm_locks::Servers;
 
 use crate::error::CommandError;
-use crate::{output, warning};
-
-#[derive(Debug, Args)]
-pub(crate) struct LockspacesArguments {
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
-}
+use crate::output::{self, JsonFlag};
+use crate::warning;
 
 /// The maximum number of sessions that are named on a line.
 const SESSIONS_SHOWN_MAX: usize = 4;
 
-pub(crate) async fn run(
-    servers: &Servers,
-    arguments: &LockspacesArguments,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), CommandError> {
     let (lockspaces, coverage) = inspect::lockspaces_seen(servers).await?;
     let document = BTreeMap::from([("lockspaces", &lockspaces)]);
     output::report(arguments.json, &document, || text(&lockspaces))?;

@@ -4,17 +4,26 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use dlm_core::visible;
 use serde::Serialize;
 
 use crate::error::CommandError;
+
+// The arguments of a subcommand whose only option is `--json`. clap would show a doc comment here in the help.
+#[derive(Debug, Args)]
+pub(crate) struct JsonFlag {
+    /// Print one JSON document.
+    #[arg(long)]
+    pub(crate) json: bool,
+}
 
 /// Writes to the file, or to standard output if `to` is `None`. A broken pipe is returned like any other error; `main`
 /// does not print it.
 pub(crate) fn write(to: Option<&Path>, text: &str) -> Result<(), CommandError> {
     let mut output = Output::open(to)?;
     output.text(text)?;
-    output.finish()
+    output.flush()
 }
 
 /// Prints `document` with `--json`, and `text` otherwise.
@@ -53,6 +62,10 @@ pub(crate) fn json(document: &impl Serialize) -> String {
     text.expect("numbers and strings are always JSON") + "\n"
 }
 
+pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// A result that is written incrementally, because a listing may not fit in memory.
 pub(crate) struct Output {
     to: BufWriter<Box<dyn Write>>,
@@ -84,11 +97,6 @@ impl Output {
     pub(crate) fn flush(&mut self) -> Result<(), CommandError> {
         let flushed = self.to.flush();
         flushed.map_err(|error| self.failed(error))
-    }
-
-    /// Writes the text that is still buffered.
-    pub(crate) fn finish(mut self) -> Result<(), CommandError> {
-        self.flush()
     }
 
     fn failed(&self, source: io::Error) -> CommandError {

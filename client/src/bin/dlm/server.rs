@@ -8,8 +8,8 @@ use dlm_admin::inspect::{self, ClusterServer, ClusterStatus};
 use dlm_locks::Servers;
 
 use crate::error::CommandError;
-use crate::output;
-use crate::table::Table;
+use crate::output::{self, JsonFlag};
+use crate::table::{Table, or_dash};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServerArguments {
@@ -32,7 +32,7 @@ enum ServerCommand {
     Remove(RemoveArguments),
     /// List the servers.
     #[command(after_long_help = "Example:\n  dlm server list --json")]
-    List(ListArguments),
+    List(JsonFlag),
 }
 
 #[derive(Debug, Args)]
@@ -50,13 +50,6 @@ struct RemoveArguments {
     /// The server's number, as `dlm server list` shows it.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     server: u64,
-}
-
-#[derive(Debug, Args)]
-struct ListArguments {
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
 }
 
 /// Validates a peer address during parsing, so that a mistake is a usage error.
@@ -95,7 +88,7 @@ pub(crate) async fn run(
             );
             output::write(None, &said)
         }
-        ServerCommand::List(ListArguments { json }) => {
+        ServerCommand::List(JsonFlag { json }) => {
             let cluster = inspect::cluster(servers).await?;
             let document = BTreeMap::from([("servers", &cluster.servers)]);
             output::report(*json, &document, || list(&cluster))
@@ -117,7 +110,7 @@ fn list(cluster: &ClusterStatus) -> String {
             each.role.into(),
             state(each, cluster.leader).into(),
             each.peer_endpoint.clone(),
-            each.endpoint.clone().unwrap_or_else(|| "-".into()),
+            or_dash(each.endpoint.as_ref()),
         ]);
     }
     table.to_string()

@@ -3,21 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use clap::Args;
 use dlm_admin::inspect::{self, ClusterSession, SessionStatus};
 use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::table::{Table, seconds};
-use crate::{output, warning};
-
-#[derive(Debug, Args)]
-pub(crate) struct SessionsArguments {
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
-}
+use crate::output::{self, JsonFlag};
+use crate::table::{Table, or_dash, seconds};
+use crate::warning;
 
 /// A session's cluster state and counters.
 #[derive(Debug, Serialize)]
@@ -30,10 +23,7 @@ struct Session {
     streams: u32,
 }
 
-pub(crate) async fn run(
-    servers: &Servers,
-    arguments: &SessionsArguments,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), CommandError> {
     let cluster = inspect::cluster(servers).await?;
     let status = inspect::status(servers).await?;
     let sessions = join(cluster.sessions, &status.sessions);
@@ -79,7 +69,7 @@ fn text(sessions: &[Session]) -> String {
             cluster.session.to_string(),
             cluster.name.clone(),
             cluster.state.into(),
-            cluster.lease_left_us.map_or_else(|| "-".into(), seconds),
+            or_dash(cluster.lease_left_us.map(seconds)),
             each.streams.to_string(),
             each.locks.to_string(),
             each.waiting.to_string(),

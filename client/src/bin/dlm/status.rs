@@ -3,12 +3,11 @@
 //! programs.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
 use std::io::{IsTerminal, stdout};
 use std::mem::take;
 use std::time::Duration;
 
-use clap::Args;
 use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
@@ -19,16 +18,10 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::error::CommandError;
+use crate::output::{self, JsonFlag};
 use crate::server::state;
-use crate::table::{Table, seconds};
-use crate::{output, warning};
-
-#[derive(Debug, Args)]
-pub(crate) struct StatusArguments {
-    /// Print one JSON document.
-    #[arg(long)]
-    json: bool,
-}
+use crate::table::{Table, or_dash, seconds};
+use crate::warning;
 
 /// The output of `--json`.
 #[derive(Serialize)]
@@ -67,10 +60,7 @@ pub(crate) async fn programs(servers: &Servers, sessions: Vec<u64>) -> Vec<Progr
     asked.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-pub(crate) async fn run(
-    servers: &Servers,
-    arguments: &StatusArguments,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), CommandError> {
     // Check this machine's mounts first: while a mount is paused because its lease was not renewed, the servers usually
     // do not answer.
     let here = here::troubles(servers);
@@ -115,7 +105,7 @@ async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<Foun
 
 async fn show_cluster(
     servers: &Servers,
-    arguments: &StatusArguments,
+    arguments: &JsonFlag,
     here: &[Trouble],
 ) -> Result<(), CommandError> {
     let status = inspect::status(servers).await?;
@@ -201,7 +191,7 @@ fn write_text(
     }
     if let Some(cluster) = cluster {
         write!(text, "\n{}\n{}", servers(cluster), loads(cluster))?;
-        write_blocked(text, cluster)?;
+        *text += &section("blocked", &cluster.blocked);
     }
     if !status.sessions.is_empty() {
         write!(text, "\n{}", sessions(status))?;
@@ -246,6 +236,7 @@ fn servers(cluster: &ClusterStatus) -> Table {
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
+        let address = each.endpoint.as_ref().unwrap_or(&each.peer_endpoint);
         // Prefer the leader's figure, and fall back on the server's own report.
         let lease = each
             .lease_left_us
@@ -254,11 +245,11 @@ fn servers(cluster: &ClusterStatus) -> Table {
             each.server.to_string(),
             each.role.into(),
             state(each, cluster.leader).into(),
-            address(each),
-            or_none(report.map(|it| seconds(it.uptime_us))),
-            or_none(lease.map(seconds)),
-            or_none(each.lag),
-            or_none(report.map(|it| &it.version)),
+            address.clone(),
+            or_dash(report.map(|it| seconds(it.uptime_us))),
+            or_dash(lease.map(seconds)),
+            or_dash(each.lag),
+            or_dash(report.map(|it| &it.version)),
         ]);
     }
     table
@@ -278,35 +269,13 @@ fn loads(cluster: &ClusterStatus) -> Table {
         table.row([
             each.server.to_string(),
             each.slots.to_string(),
-            or_none(report.map(|it| it.recovering + it.arriving + it.leaving + it.broken)),
-            or_none(report.map(|it| it.streams)),
-            or_none(report.map(|it| it.locks)),
-            or_none(report.map(|it| it.waiting)),
+            or_dash(report.map(|it| it.recovering + it.arriving + it.leaving + it.broken)),
+            or_dash(report.map(|it| it.streams)),
+            or_dash(report.map(|it| it.locks)),
+            or_dash(report.map(|it| it.waiting)),
         ]);
     }
     table
-}
-
-fn address(server: &ClusterServer) -> String {
-    server
-        .endpoint
-        .clone()
-        .unwrap_or_else(|| server.peer_endpoint.clone())
-}
-
-fn or_none(value: Option<impl Display>) -> String {
-    value.map_or_else(|| "-".into(), |value| value.to_string())
-}
-
-fn write_blocked(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result {
-    if cluster.blocked.is_empty() {
-        return Ok(());
-    }
-    writeln!(text, "\nblocked:")?;
-    for blocked in &cluster.blocked {
-        writeln!(text, "  {blocked}")?;
-    }
-    Ok(())
 }
 
 fn sessions(status: &ServerStatus) -> Table {
@@ -332,23 +301,17 @@ fn sessions(status: &ServerStatus) -> Table {
 }
 
 fn troubles(mounts: &[FoundMount]) -> String {
-    if mounts.is_empty() {
-        return String::new();
-    }
     let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">TROUBLE"]);
     for mount in mounts {
         let failure = mount.failure.as_ref().map(|why| format!("failed: {why}"));
         let trouble = failure.or_else(|| mount.stall.clone()).unwrap_or_default();
         table.row([mount.name.clone(), mount.directory.clone(), trouble]);
     }
-    format!("\n{table}")
+    table.section()
 }
 
 /// Tabulates the lockspaces by what protects their data from a dead lock holder, and what that does not cover.
 fn guards(protection: &[Protection]) -> String {
-    if protection.is_empty() {
-        return String::new();
-    }
     let mut guarded: BTreeMap<Guard, Vec<&str>> = BTreeMap::new();
     for one in protection {
         guarded.entry(one.by).or_default().push(&one.lockspace);
@@ -362,13 +325,14 @@ fn guards(protection: &[Protection]) -> String {
             table.row([take(&mut by), take(&mut gap), line]);
         }
     }
-    format!("\n{table}")
+    table.section()
 }
 
-fn section(title: &str, lines: &[String]) -> String {
+fn section(title: &str, lines: &[impl ToString]) -> String {
     if lines.is_empty() {
         return String::new();
     }
+    let lines = Vec::from_iter(lines.iter().map(ToString::to_string));
     format!("\n{title}:\n  {}\n", lines.join("\n  "))
 }
 
@@ -410,9 +374,6 @@ fn fold(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
 }
 
 fn machines(status: &ServerStatus, programs: &[Program]) -> String {
-    if programs.is_empty() {
-        return String::new();
-    }
     let mut table = Table::new(&[">MACHINE", "<TASK", ">PROGRAM"]);
     for program in programs {
         let mut sessions = status.sessions.iter();
@@ -420,7 +381,7 @@ fn machines(status: &ServerStatus, programs: &[Program]) -> String {
         let machine = machine.map(|one| one.name.clone()).unwrap_or_default();
         table.row([machine, program.owner.to_string(), program.name.clone()]);
     }
-    format!("\n{table}")
+    table.section()
 }
 
 #[cfg(test)]

@@ -25,6 +25,14 @@ impl Table {
         let cells = cells.map(|cell| dlm_core::visible(&cell).into_owned());
         self.rows.push(cells.into());
     }
+
+    /// Formats the table with a blank line above it. Returns an empty string if there are no rows.
+    pub(crate) fn section(&self) -> String {
+        match self.rows.is_empty() {
+            true => String::new(),
+            false => format!("\n{self}"),
+        }
+    }
 }
 
 impl fmt::Display for Table {
@@ -38,23 +46,21 @@ impl fmt::Display for Table {
         let widths: Vec<usize> = (0..self.heads.len()).map(wide).collect();
         for line in lines() {
             let mut text = String::new();
-            for ((cell, head), wide) in line.iter().zip(self.heads).zip(&widths) {
-                let pad = " ".repeat(wide - cell.chars().count());
-                if !text.is_empty() || head.as_ptr() != self.heads[0].as_ptr() {
-                    text.push_str("  ");
-                }
-                if head.starts_with('<') {
-                    text.push_str(&pad);
-                    text.push_str(cell);
-                } else {
-                    text.push_str(cell);
-                    text.push_str(&pad);
-                }
+            for ((cell, head), &wide) in line.iter().zip(self.heads).zip(&widths) {
+                text += &match head.starts_with('<') {
+                    true => format!("{cell:>wide$}  "),
+                    false => format!("{cell:<wide$}  "),
+                };
             }
             writeln!(f, "{}", text.trim_end())?;
         }
         Ok(())
     }
+}
+
+/// Formats a cell whose value may be missing.
+pub(crate) fn or_dash(value: Option<impl fmt::Display>) -> String {
+    value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
 /// Formats a duration briefly: `310 ms`, `4.3 s`, `12 min`, `5 h`, `3 d`.

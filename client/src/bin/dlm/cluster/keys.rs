@@ -1,7 +1,7 @@
 //! The keys of `dlm cluster`: each host's own certificate authority, the certificates that it signs, and the tokens
 //! that invite other hosts.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,6 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 
 use super::roster::{Digest, Host};
+use crate::output::hexadecimal;
 
 /// The name in every host's certificate, to which the lock servers' access rules give all rights.
 pub(super) const HOST_ROLE: &str = "glockwork:host";
@@ -36,13 +37,6 @@ pub(super) fn now() -> u64 {
 
 pub(super) fn digest(bytes: &[u8]) -> Digest {
     hexadecimal(ring::digest::digest(&SHA256, bytes).as_ref())
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 fn random() -> Result<[u8; SECRET_BYTES]> {

@@ -24,7 +24,7 @@ use serde_json::json;
 use self::progress::advice;
 use self::store::Store;
 use crate::error::CommandError;
-use crate::table::Table;
+use crate::table::{Table, or_dash};
 use crate::{duration, output, warning};
 
 pub(crate) const HELP: &str = "\
@@ -156,8 +156,7 @@ async fn list(store: &Store, is_json: bool) -> Result<String> {
         let (name, address, server) = (host.name, host.address, host.server);
         documents
             .push(json!({ "name": name, "address": address, "server": server, "state": state }));
-        let server = server.map_or_else(|| "-".into(), |number| number.to_string());
-        table.row([name, address, server, state.unwrap_or("-").into()]);
+        table.row([name, address, or_dash(server), or_dash(state)]);
     }
     Ok(match is_json {
         true => output::json(&json!({ "hosts": documents })),

@@ -164,7 +164,7 @@ async fn dlm(
         text.clear();
     }
     output.text(&text)?;
-    output.finish()?;
+    output.flush()?;
     warning::incomplete(locks.coverage());
     Ok(())
 }
@@ -188,7 +188,7 @@ async fn gfs2(
         tree::write_glocks(&page, &mut text);
         output.text(&text)?;
     }
-    output.finish()
+    output.flush()
 }
 
 /// Streams `{"lockspaces": [...], "resources": [...], "nodes": [...]}` with one element per line: the lockspaces as in
@@ -234,5 +234,5 @@ async fn json(
     elements.end(&mut text);
     text.push_str("]}\n");
     output.text(&text)?;
-    output.finish()
+    output.flush()
 }

@@ -17,7 +17,7 @@ use self::supervise::{CommandOutcome, Supervised, VALUE, VALUE_VALID};
 use crate::error::CommandError;
 use crate::watchdog::link::Ending;
 use crate::watchdog::terminal;
-use crate::{joined, warning};
+use crate::{joined, output, warning};
 
 mod acquire;
 mod arguments;
@@ -141,14 +141,10 @@ fn environment(
     ];
     if let Some(value) = guard.value() {
         let valid = if value.is_valid() { "1" } else { "0" };
-        environment.push((VALUE, hex(value.whatever_it_is()).into()));
+        environment.push((VALUE, output::hexadecimal(value.whatever_it_is()).into()));
         environment.push((VALUE_VALID, valid.into()));
     }
     environment
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

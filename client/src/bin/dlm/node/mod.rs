@@ -106,12 +106,8 @@ enum Store {
     Works,
 }
 
-fn delay(text: &str) -> Result<Duration, String> {
-    let delay = duration::parse(text).map_err(|error| error.to_string())?;
-    if delay > Duration::from_micros(STORE_DELAY_US_MAX) {
-        return Err("give at most 1m".into());
-    }
-    Ok(delay)
+fn delay(text: &str) -> Result<Duration, &'static str> {
+    duration::parse_delay(text, STORE_DELAY_US_MAX)
 }
 
 #[derive(Debug, Serialize)]
@@ -379,9 +375,6 @@ fn table(nodes: &[Listed]) -> String {
 }
 
 fn mount_table(mounts: &[FoundMount], nodes: &[Listed]) -> String {
-    if mounts.is_empty() {
-        return String::new();
-    }
     let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">FAILURE"]);
     for mount in mounts {
         let node = nodes
@@ -393,7 +386,7 @@ fn mount_table(mounts: &[FoundMount], nodes: &[Listed]) -> String {
         let failure = failure.unwrap_or_else(|| status.map_or("-", |_| "none").into());
         table.row([mount.name.clone(), mount.directory.clone(), failure]);
     }
-    format!("\n{table}")
+    table.section()
 }
 
 fn share(part: u64, whole: u64) -> String {

@@ -7,7 +7,7 @@ use dlm_admin::nodes::{Quota, QuotaOwner};
 use serde::Serialize;
 
 use crate::output;
-use crate::table::Table;
+use crate::table::{Table, or_dash};
 
 /// Whose quota it is.
 #[derive(Clone, Copy, Debug, Args)]
@@ -63,9 +63,7 @@ pub(super) fn listed(quotas: &[Quota], json: bool) -> String {
     }
     let mut table = Table::new(&[">QUOTA OF", "<USED KiB", "<WARNING KiB", "<LIMIT KiB"]);
     for quota in quotas {
-        let limit = |bytes: Option<u64>| {
-            bytes.map_or_else(|| "-".into(), |bytes| bytes.div_ceil(1024).to_string())
-        };
+        let limit = |bytes: Option<u64>| or_dash(bytes.map(|bytes| bytes.div_ceil(1024)));
         table.row([
             format!("{} {}", quota.of, quota.id),
             (quota.bytes / 1024).to_string(),

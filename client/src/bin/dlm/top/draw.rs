@@ -150,7 +150,7 @@ fn draw_hot(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
         head("RESOURCE", Sort::Name),
     ]);
     let found = model.hot(now_us);
-    let title = match (model.view.filter(), found.len()) {
+    let title = match (model.view.filter.as_str(), found.len()) {
         ("", count) => format!("Hottest resources ({count})"),
         (filter, count) => format!("Hottest resources like {filter} ({count})"),
     };
@@ -257,7 +257,7 @@ fn dash() -> Cell<'static> {
 fn help_line(model: &Model) -> Line<'static> {
     let view = &model.view;
     if view.is_typing() {
-        let typed = format!("/{}_", view.filter());
+        let typed = format!("/{}_", view.filter);
         let what =
             "   part of a name, or a pattern with * and ?; Enter to keep it, Esc to leave it";
         return Line::from(vec![Span::raw(typed), Span::styled(what, FAINT)]);

@@ -79,17 +79,13 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn filter(&self) -> &str {
-        &self.filter
-    }
-
     pub(super) const fn is_typing(&self) -> bool {
         self.before.is_some()
     }
 }
 
 /// The collected data and the user's view of it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Model {
     begun_us: u64,
     resources: Resources,
@@ -130,19 +126,7 @@ impl Model {
         Self {
             begun_us: now_us,
             resources: Resources::new(now_us),
-            nodes: Nodes::default(),
-            events: Window::default(),
-            missed: 0,
-            streamed: Vec::new(),
-            graph: GraphSnapshot::default(),
-            left_out: LeftOut::Nothing,
-            has_polled: false,
-            status: ServerStatus::default(),
-            cluster: None,
-            heard: None,
-            watch_error: None,
-            poll_error: None,
-            view: View::default(),
+            ..Self::default()
         }
     }
 
@@ -325,7 +309,7 @@ impl Model {
 
     /// Applies the filter: as a pattern if it has `*` or `?`, otherwise as a substring.
     fn is_wanted(&self, object: &Object) -> bool {
-        let filter = self.view.filter();
+        let filter = &self.view.filter;
         if filter.is_empty() {
             return true;
         }

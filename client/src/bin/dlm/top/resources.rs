@@ -25,13 +25,13 @@ pub(super) struct Rates {
     pub(super) demotions: f64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Resources {
     since_us: u64,
     all: BTreeMap<Object, ResourceActivity>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ResourceActivity {
     grants: Window,
     waits: Window,
@@ -92,12 +92,9 @@ impl Resources {
             self.forget_half();
         }
         self.all.entry(object).or_insert_with(|| ResourceActivity {
-            grants: Window::default(),
-            waits: Window::default(),
-            callbacks: Window::default(),
-            demotions: Window::default(),
             last_us: now_us,
             spent: Spent::new(now_us),
+            ..ResourceActivity::default()
         })
     }
 

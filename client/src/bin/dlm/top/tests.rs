@@ -164,7 +164,7 @@ fn a_filter_is_typed_kept_and_dropped() {
     assert_eq!(names(&model, now).len(), 3);
     assert!(shown(&model, now).contains("Hottest resources like 2/? (3)"));
     model.press(now, Key::Escape);
-    assert!(!model.view.ended && model.view.filter().is_empty());
+    assert!(!model.view.ended && model.view.filter.is_empty());
     model.press(now, Key::Escape);
     assert!(model.view.ended);
 }
