@@ -16,36 +16,30 @@ pub(crate) struct Pinned {
 
 impl Pinned {
     /// Pins all threads of this process and of `others` to the same processor.
-    pub(crate) fn together(others: Vec<u32>) -> io::Result<Self> {
-        let before = sched_getaffinity(None)?;
-        let (one, _) = parted(&before);
-        Self::begin(others, before, |pinned| Self::put(&pinned.processes, &one))
+    pub(crate) fn together(others: &[u32]) -> io::Result<Self> {
+        let pinned = Self::new(others)?;
+        let (last, _) = parted(&pinned.before);
+        Self::put(&pinned.processes, &last)?;
+        Ok(pinned)
     }
 
     /// Pins this process to one processor and `others` to the rest, if there are several.
-    pub(crate) fn apart(others: Vec<u32>) -> io::Result<Self> {
-        let before = sched_getaffinity(None)?;
-        let (one, rest) = parted(&before);
-        Self::begin(others, before, |pinned| {
-            let (ours, others) = pinned.processes.split_last().expect("our pid");
-            if rest.count() > 0 {
-                Self::put(&[*ours], &one)?;
-                Self::put(others, &rest)?;
-            }
-            Ok(())
-        })
+    pub(crate) fn apart(others: &[u32]) -> io::Result<Self> {
+        let pinned = Self::new(others)?;
+        let (last, rest) = parted(&pinned.before);
+        if rest.count() > 0 {
+            Self::put(&[std::process::id()], &last)?;
+            Self::put(others, &rest)?;
+        }
+        Ok(pinned)
     }
 
     /// Creates the guard before pinning, so that a failure also restores the affinity.
-    fn begin(
-        mut processes: Vec<u32>,
-        before: CpuSet,
-        put: impl FnOnce(&Self) -> io::Result<()>,
-    ) -> io::Result<Self> {
-        processes.push(std::process::id());
-        let pinned = Self { processes, before };
-        put(&pinned)?;
-        Ok(pinned)
+    fn new(others: &[u32]) -> io::Result<Self> {
+        Ok(Self {
+            processes: [others, &[std::process::id()]].concat(),
+            before: sched_getaffinity(None)?,
+        })
     }
 
     /// Sets the affinity of all existing threads. New threads inherit it.

@@ -204,8 +204,8 @@ impl Bench {
             return Ok(None);
         };
         let pinned = match scenario {
-            Scenario::Seq => Pinned::together(servers.to_vec()),
-            Scenario::Pipelined => Pinned::apart(servers.to_vec()),
+            Scenario::Seq => Pinned::together(servers),
+            Scenario::Pipelined => Pinned::apart(servers),
             _ => return Ok(None),
         };
         pinned.map(Some).map_err(BenchError::Io)

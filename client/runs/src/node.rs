@@ -139,7 +139,8 @@ impl LifeRun {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use glockwork_proto::node::{Progress, WorkloadResult};
+    use crate::sample::report_ops;
+    use glockwork_proto::node::WorkloadResult;
 
     fn told(ops: u64, stall_us: u64) -> WorkloadResult {
         WorkloadResult {
@@ -157,11 +158,7 @@ mod tests {
     #[test]
     fn a_nodes_results_are_summed_over_its_lives() {
         let mut first = Life::new(0);
-        first.progress(&Progress {
-            first: 0,
-            ops: vec![4, 0, 0, 1],
-            elapsed_us: 400_000,
-        });
+        report_ops(&mut first, 0, vec![4, 0, 0, 1]);
         first.lost(450_000, "its process ended");
         let mut second = Life::new(2_000_000);
         second.ended(told(15, 150_000));

@@ -79,11 +79,7 @@ pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     tally.lock_cycles_max = if policy >= Policy::TryCycle { 3 } else { 0 };
     tally.fallbacks = if policy == Policy::Nofault { 9 } else { 0 };
     tally.lock_messages = tally.ops * 13;
-    life.progress(&Progress {
-        first: 0,
-        ops,
-        elapsed_us: tally.elapsed_us,
-    });
+    report_ops(&mut life, 0, ops);
     life.ended(WorkloadResult {
         tally,
         stall_us: 130_000,
@@ -98,26 +94,27 @@ pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     life
 }
 
+/// Reports the operation counts of a life's intervals from `first` on.
+pub(crate) fn report_ops(life: &mut Life, first: u64, ops: Vec<u32>) {
+    life.progress(&Progress {
+        first,
+        ops,
+        elapsed_us: 0,
+    });
+}
+
 /// Builds a run in which node2 is cut off for 8 s, loses its session, exits and comes back.
 pub(crate) fn cut() -> Run {
     let mut seen = seen(Policy::Ordered, 3, 30);
     seen.config.scenario = Some("node-cut".into());
     let mut first = life(Policy::Ordered, 1, 0, 54);
-    first.progress(&Progress {
-        first: 54,
-        ops: vec![0; 42],
-        elapsed_us: 0,
-    });
+    report_ops(&mut first, 54, vec![0; 42]);
     first.lost(9_700_000, "its session was over");
     seen.nodes[1].lives = vec![first, life(Policy::Ordered, 1, 148, 300)];
     for node in [0, 2] {
         let mut life = life(Policy::Ordered, node as u64, 0, 300);
         let result = life.result().cloned();
-        life.progress(&Progress {
-            first: 62,
-            ops: vec![0; 38],
-            elapsed_us: 0,
-        });
+        report_ops(&mut life, 62, vec![0; 38]);
         let mut result = result.unwrap();
         (result.stall_us, result.stall_at_us) = (3_870_000, 6_140_000);
         life.ended(result);

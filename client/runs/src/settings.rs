@@ -205,58 +205,19 @@ mod tests {
 
     #[test]
     fn out_of_range_settings_are_reported() {
-        let wrong = [
-            (
-                Settings {
-                    seconds: Some(0),
-                    ..Settings::default()
-                },
-                "seconds is 0",
-            ),
-            (
-                Settings {
-                    tasks: Some(33),
-                    ..Settings::default()
-                },
-                "1..=32",
-            ),
-            (
-                Settings {
-                    files: Some(1),
-                    ..Settings::default()
-                },
-                "files is 1",
-            ),
-            (
-                Settings {
-                    io_bytes: Some(4097),
-                    ..Settings::default()
-                },
-                "multiple of 4096",
-            ),
-            (
-                Settings {
-                    io_bytes: Some(0),
-                    ..Settings::default()
-                },
-                "io is 0",
-            ),
-            (
-                Settings {
-                    seed: Some(1 << 63),
-                    ..Settings::default()
-                },
-                "seed is 9223372036854775808",
-            ),
-            (
-                Settings {
-                    reads_percent: Some(101),
-                    ..Settings::default()
-                },
-                "0..=100",
-            ),
+        type Change = fn(&mut Settings);
+        let cases: [(Change, &str); 7] = [
+            (|to| to.seconds = Some(0), "seconds is 0"),
+            (|to| to.tasks = Some(33), "1..=32"),
+            (|to| to.files = Some(1), "files is 1"),
+            (|to| to.io_bytes = Some(4097), "multiple of 4096"),
+            (|to| to.io_bytes = Some(0), "io is 0"),
+            (|to| to.seed = Some(1 << 63), "seed is 9223372036854775808"),
+            (|to| to.reads_percent = Some(101), "0..=100"),
         ];
-        for (settings, text) in wrong {
+        for (change, text) in cases {
+            let mut settings = Settings::default();
+            change(&mut settings);
             let error = settings.check().unwrap_err().to_string();
             assert!(error.contains(text), "{error}");
         }

@@ -82,16 +82,12 @@ pub(crate) fn quiet(line: &[Option<u32>], interval_us: u64, end_us: u64) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use glockwork_proto::node::Progress;
+    use crate::sample::report_ops;
     use proptest::prelude::*;
 
     fn life(from_us: u64, ops: &[u32]) -> Life {
         let mut life = Life::new(from_us);
-        life.progress(&Progress {
-            first: 0,
-            ops: ops.to_vec(),
-            elapsed_us: 0,
-        });
+        report_ops(&mut life, 0, ops.to_vec());
         life
     }
 
@@ -117,17 +113,9 @@ mod tests {
     fn repeated_progress_report_overwrites_known_intervals() {
         let mut life = life(0, &[5, 1]);
         assert_eq!(life.next_interval(), 1);
-        life.progress(&Progress {
-            first: 1,
-            ops: vec![7, 2],
-            elapsed_us: 0,
-        });
+        report_ops(&mut life, 1, vec![7, 2]);
         assert_eq!((life.ops.clone(), life.ops()), (vec![5, 7, 2], 14));
-        life.progress(&Progress {
-            first: u64::MAX,
-            ops: vec![1],
-            elapsed_us: 0,
-        });
+        report_ops(&mut life, u64::MAX, vec![1]);
         assert_eq!(
             life.ops.len(),
             3,

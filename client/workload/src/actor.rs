@@ -7,20 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_admin::inspect;
-use dlm_admin::nodes::{NodeHandle, find};
+use dlm_admin::nodes::NodeHandle;
 use glockwork_runs::{Action, Event, Member as Who, Scenario, Target, Verb};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::WorkloadError;
 use crate::injector::Injector;
-use crate::shared::Shared;
+use crate::shared::{ANSWER_MAX, Shared};
 
 /// How long a member may take to recover in a rolling restart.
 const RECOVERY_MAX: Duration = Duration::from_secs(90);
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// The timeout of a status request.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Actor {
     shared: Arc<Shared>,
@@ -169,12 +167,7 @@ impl Actor {
 
     async fn session(&self, who: &Who) -> Option<u64> {
         let Who::Node(name) = who else { return None };
-        let asking = find(&self.shared.servers, &self.shared.lockspace);
-        let found = timeout(ANSWER_MAX, asking).await.ok()?.ok()?;
-        found
-            .into_iter()
-            .find(|node| node.name == *name)
-            .map(|node| node.session)
+        Some(self.shared.live_node(name).await?.session)
     }
 
     /// Waits until a restarted member has rejoined. A node needs a new session. A server needs to be the master of some

@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use dlm_admin::nodes::only_volume;
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
-use glockwork_runs::{ExecRun, Run, Scenario, Settings, directory, report};
+use glockwork_runs::{ExecRun, Run, Scenario, directory, report};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::arguments::{Action, WorkloadArguments};
-use crate::coordinator::{Outcome, Plan};
+use crate::coordinator::Plan;
 use crate::display::Display;
 use crate::error::WorkloadError;
 use crate::exec;
@@ -136,22 +136,16 @@ async fn run_policies(
     let mut signals = Signals::catch()?;
     let mut runs = Vec::new();
     for policy in arguments.policies() {
-        plan.settings = Settings {
-            policy,
-            ..plan.settings
-        };
-        let outcome = tokio::select! {
-            outcome = plan.run(signals.next(&plan.display)) => outcome?,
+        plan.settings.policy = policy;
+        let (run, interrupted) = tokio::select! {
+            ended = plan.run(signals.next(&plan.display)) => ended?,
             code = second_interrupt() => return code,
         };
-        match outcome {
-            Outcome::Ended(run) => runs.push(*run),
-            Outcome::Interrupted(run) => {
-                runs.push(*run);
-                print(&runs, arguments.compares(), arguments.json)?;
-                plan.display.print("interrupted; nothing was kept");
-                return Ok(ExitCode::from(EXIT_INTERRUPTED));
-            }
+        runs.push(run);
+        if interrupted {
+            print(&runs, arguments.compares(), arguments.json)?;
+            plan.display.print("interrupted; nothing was kept");
+            return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
     }
     let compares = arguments.compares();

@@ -43,18 +43,13 @@ pub(crate) struct Plan {
     pub(crate) display: Display,
 }
 
-pub(crate) enum Outcome {
-    Ended(Box<Run>),
-    /// A signal ended the run; the result is partial.
-    Interrupted(Box<Run>),
-}
-
 impl Plan {
-    /// Runs the workload until it ends or `interrupt` completes.
+    /// Runs the workload until it ends or `interrupt` completes. Also returns whether it was interrupted, in which case
+    /// the result is partial.
     pub(crate) async fn run(
         &self,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<Outcome, WorkloadError> {
+    ) -> Result<(Run, bool), WorkloadError> {
         let (shared, injector) = self.prepare().await?;
         let shared = Arc::new(shared);
         self.start(&shared).await?;
@@ -69,12 +64,7 @@ impl Plan {
         if !interrupted {
             verify(&shared).await;
         }
-        let run = Box::new(Run::of(shared.observations()));
-        Ok(if interrupted {
-            Outcome::Interrupted(run)
-        } else {
-            Outcome::Ended(run)
-        })
+        Ok((Run::of(shared.observations()), interrupted))
     }
 
     /// Finds the nodes and checks the scenario against the cluster.
@@ -193,7 +183,7 @@ impl Plan {
             }
         }
         let Some(error) = failed else { return Ok(()) };
-        deadlock::stop(shared, true).await;
+        deadlock::stop(shared).await;
         Err(error.into())
     }
 
@@ -224,7 +214,7 @@ impl Plan {
             Err(error) = acts => Err(error),
         };
         if !matches!(ended, Ok(false)) {
-            deadlock::stop(shared, true).await;
+            deadlock::stop(shared).await;
             // A node that takes longer contributes no result.
             let _ = timeout(END_MAX, all_end(&mut followers)).await;
         }

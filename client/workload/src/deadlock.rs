@@ -9,15 +9,13 @@ use dlm_admin::nodes::Policy;
 use glockwork_runs::{Deadlock, Event, EventKind};
 use tokio::time::{sleep, timeout};
 
-use crate::shared::Shared;
+use crate::shared::{ANSWER_MAX, Shared};
 
 /// The interval between checks of the lock graph.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// Only the direct I/O policy `Block` is expected to deadlock. Under any other, the graph is checked only after this
 /// long without a completed operation.
 const SUSPICIOUS: Duration = Duration::from_secs(2);
-/// How long the servers may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Waits for a deadlock, then orders all nodes to interrupt their tasks.
 pub(crate) async fn watch(shared: Arc<Shared>) {
@@ -40,17 +38,17 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         shared.state().deadlock = Some(Deadlock { at_us, edges });
         let said = format!("a cycle of {waits} waits, which is broken up");
         shared.record(Event::of_all(at_us, EventKind::Deadlock, said));
-        stop(&shared, true).await;
+        stop(&shared).await;
         return;
     }
 }
 
-/// Orders all nodes to stop. With `interrupt`, tasks also give up waiting for locks. An unreachable node is skipped: it
-/// has died, or will stop by itself when the run's time is up.
-pub(crate) async fn stop(shared: &Shared, interrupt: bool) {
+/// Orders all nodes to stop, and their tasks to give up waiting for locks. An unreachable node is skipped: it has
+/// died, or will stop by itself when the run's time is up.
+pub(crate) async fn stop(shared: &Shared) {
     let handles = shared.state().handles.clone();
     for (handle, _) in handles {
-        if let Err(error) = handle.stop(shared.run, interrupt).await {
+        if let Err(error) = handle.stop(shared.run, true).await {
             tracing::debug!(target: "dlm_client::workload::deadlock", %error, "cannot stop a node's workload");
         }
     }

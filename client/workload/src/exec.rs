@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_admin::nodes::{FoundNode, NodeHandle, find};
+use dlm_admin::nodes::NodeHandle;
 use glockwork_runs::limits::{ATTEMPTS_MAX, OUTPUT_BYTES_MAX};
 use glockwork_runs::{Attempt, EventKind, ExecRun, Expect};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines, Take};
@@ -22,7 +22,7 @@ use crate::actor::Actor;
 use crate::coordinator::Plan;
 use crate::error::WorkloadError;
 use crate::injector::{CONTROL_MAX, Control};
-use crate::shared::Shared;
+use crate::shared::{ANSWER_MAX, Shared};
 
 /// How long programs may go on after the run's end. Covers a lease, a fence and a process start.
 const GRACE: Duration = Duration::from_secs(30);
@@ -31,8 +31,6 @@ const GRACE: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_secs(3);
 /// The polling interval for a node whose program has failed.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// The timeout of a request to a server or a node.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Runs `command` until it has ended everywhere or `interrupt` completes. Also returns whether it was interrupted.
 pub(crate) async fn run(
@@ -159,7 +157,7 @@ impl Runner {
         let settled = Instant::now() + SETTLE;
         let (handle, session) = self.shared.state().handles[self.index].clone();
         loop {
-            if let Some(nodes) = self.nodes().await {
+            if let Some(nodes) = self.shared.live_nodes().await {
                 if nodes.iter().all(|node| node.session != session) {
                     return false;
                 }
@@ -184,8 +182,7 @@ impl Runner {
         }
         let mut told = false;
         loop {
-            let nodes = self.nodes().await.unwrap_or_default();
-            if let Some(node) = nodes.iter().find(|node| node.name == self.name())
+            if let Some(node) = self.shared.live_node(self.name()).await
                 && let Ok(handle) =
                     NodeHandle::new(&node.name, &node.address, self.shared.servers.tls())
             {
@@ -202,12 +199,6 @@ impl Runner {
             }
             sleep(LOOK_EVERY).await;
         }
-    }
-
-    /// Lists the live nodes. Returns `None` if the servers do not answer.
-    async fn nodes(&self) -> Option<Vec<FoundNode>> {
-        let asking = find(&self.shared.servers, &self.shared.lockspace);
-        timeout(ANSWER_MAX, asking).await.ok()?.ok()
     }
 
     fn record(&self, kind: EventKind, text: impl Into<String>) {

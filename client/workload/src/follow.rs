@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_admin::nodes::{FoundNode, NodeCallError, NodeHandle, Report, find};
+use dlm_admin::nodes::{FoundNode, NodeCallError, NodeHandle, Report};
 use glockwork_runs::{Event, EventKind, Life};
 use tokio::time::{sleep, timeout};
 
@@ -19,8 +19,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The minimum running time of a node that returns late.
 const LAST_PART_US: u64 = 500_000;
-/// The timeout for listing the nodes.
-const FIND_MAX: Duration = Duration::from_secs(5);
 
 /// Follows a started node until it finishes or fails to return in time.
 pub(crate) async fn follow(shared: Arc<Shared>, index: usize) {
@@ -100,10 +98,7 @@ impl Follower {
         let mut told = false;
         let name = &self.shared.config.nodes[self.index];
         loop {
-            let asking = find(&self.shared.servers, &self.shared.lockspace);
-            let found = timeout(FIND_MAX, asking).await.ok().and_then(Result::ok);
-            let all = found.unwrap_or_default();
-            let found = all.into_iter().find(|node| node.name == *name);
+            let found = self.shared.live_node(name).await;
             let (handle, session) = self.handle();
             match found {
                 Some(node) if node.session == session && handle.status().await.is_ok() => {

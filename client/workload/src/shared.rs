@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dlm_admin::nodes::{Errors, Ledger, NodeHandle};
+use dlm_admin::nodes::{Errors, FoundNode, Ledger, NodeHandle, find};
 use dlm_locks::Servers;
 use glockwork_runs::{Config, Deadlock, Event, EventKind, NodeSeen, Observations};
+use tokio::time::timeout;
 
 use crate::display::Display;
+
+/// The timeout of a request to a server or a node.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// A run in progress.
 #[derive(Debug)]
@@ -97,6 +101,18 @@ impl Shared {
     /// Locks the state. Ignores poisoning, because the state is consistent at every moment.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lists the live nodes. Returns `None` if the servers do not answer.
+    pub(crate) async fn live_nodes(&self) -> Option<Vec<FoundNode>> {
+        let finding = find(&self.servers, &self.lockspace);
+        timeout(ANSWER_MAX, finding).await.ok()?.ok()
+    }
+
+    /// Finds a live node by its name.
+    pub(crate) async fn live_node(&self, name: &str) -> Option<FoundNode> {
+        let nodes = self.live_nodes().await?;
+        nodes.into_iter().find(|node| node.name == name)
     }
 
     /// Records and prints an event.

@@ -39,6 +39,9 @@ const LOCK_SHARED: &[u8] = b"lock shared\0";
 const UNLOCK_SHARED: &[u8] = b"unlock shared\0";
 /// The length of `ReadyForQuery`, which ends the replies to each batch.
 const READY_BYTES: usize = 6;
+/// The type bytes of two replies.
+const READY_FOR_QUERY: u8 = b'Z';
+const COMMAND_COMPLETE: u8 = b'C';
 
 /// Finds the newest installed server.
 pub(super) fn program() -> Option<PathBuf> {
@@ -156,7 +159,7 @@ impl Client {
         let user = b"user\0bench\0database\0postgres\0\0";
         client.ask(None, &[&PROTOCOL.to_be_bytes(), user]);
         client.write().await?;
-        client.answer(b'Z').await?;
+        client.answer(READY_FOR_QUERY).await?;
         let statements: [(&[u8], &[u8]); 4] = [
             (LOCK, b"SELECT pg_advisory_lock($1)\0"),
             (UNLOCK, b"SELECT pg_advisory_unlock($1)\0"),
@@ -168,7 +171,7 @@ impl Client {
             client.ask(Some(b'P'), &[name, query, &one, &bigint]);
         }
         client.send().await?;
-        client.answer(b'Z').await?;
+        client.answer(READY_FOR_QUERY).await?;
         Ok(client)
     }
 
@@ -227,11 +230,6 @@ impl Client {
             }
         }
     }
-
-    /// Waits for the next `CommandComplete`.
-    async fn done(&mut self) -> io::Result<()> {
-        self.answer(b'C').await
-    }
 }
 
 impl InOrder for Client {
@@ -257,12 +255,12 @@ impl InOrder for Client {
     }
 
     async fn locked(&mut self, name: u32, mode: Mode) -> io::Result<(u32, Mode)> {
-        self.done().await?;
+        self.answer(COMMAND_COMPLETE).await?;
         Ok((name, mode))
     }
 
     async fn unlocked(&mut self) -> io::Result<()> {
-        self.done().await
+        self.answer(COMMAND_COMPLETE).await
     }
 
     fn has_more(&self) -> bool {

@@ -32,6 +32,11 @@ fn text((name, text): (&str, String)) -> Named {
     (name.to_owned(), text.into_bytes())
 }
 
+fn with_pictures(texts: Vec<(&str, String)>, pictures: &[Picture]) -> Vec<Named> {
+    let pictures = pictures.iter().flat_map(Picture::files);
+    texts.into_iter().map(text).chain(pictures).collect()
+}
+
 pub(super) fn of_run(run: &Run, scenario: Option<&Scenario>) -> Vec<Named> {
     let mut texts = vec![
         (RUN, json(run)),
@@ -41,12 +46,7 @@ pub(super) fn of_run(run: &Run, scenario: Option<&Scenario>) -> Vec<Named> {
     let written = scenario.map(|scenario| scenario.text.clone());
     let written = written.filter(|text| !text.is_empty());
     texts.extend(written.map(|text| (SCENARIO, text)));
-    let pictures = plot::run(run);
-    texts
-        .into_iter()
-        .map(text)
-        .chain(pictures.iter().flat_map(Picture::files))
-        .collect()
+    with_pictures(texts, &plot::run(run))
 }
 
 pub(super) fn of_exec(run: &ExecRun, scenario: Option<&Scenario>) -> Vec<Named> {
@@ -63,16 +63,11 @@ pub(super) fn of_comparison(runs: &[Run], parts: &[String]) -> Vec<Named> {
         format: FORMAT,
         runs: parts.to_vec(),
     };
-    let texts = [
+    let texts = vec![
         (COMPARISON, json(&document)),
         (REPORT, report::comparison(runs)),
     ];
-    let pictures = plot::comparison(runs);
-    texts
-        .into_iter()
-        .map(text)
-        .chain(pictures.iter().flat_map(Picture::files))
-        .collect()
+    with_pictures(texts, &plot::comparison(runs))
 }
 
 /// Returns a scenario that repeats this run. Details that a scenario cannot express are written as comments.

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use glockwork_proto::node::{Errors, Policy, Progress, Tally, WorkloadResult};
+use glockwork_proto::node::{Errors, Policy, Tally, WorkloadResult};
 use proptest::prelude::*;
 
 use super::*;
 use crate::event::{Event, EventKind};
 use crate::observations::{Life, NodeSeen};
-use crate::sample::{self, SECOND};
+use crate::sample::{self, SECOND, report_ops};
 
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
@@ -180,11 +180,7 @@ fn life() -> impl Strategy<Value = Life> {
                 .into_iter()
                 .for_each(|us| tally.latency_us.record(us));
             (0..errors).for_each(|_| tally.io_errors.note(|| "\"é\n".into()));
-            life.progress(&Progress {
-                first: 0,
-                ops,
-                elapsed_us: 0,
-            });
+            report_ops(&mut life, 0, ops);
             match end {
                 0 => {}
                 1 => life.lost(from_us + 1, "lost"),

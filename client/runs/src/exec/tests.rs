@@ -2,9 +2,8 @@
 //! The runs are made up. An *attempt* is one start of the program on one node.
 
 use super::*;
+use crate::sample::SECOND;
 use crate::{EventKind, Settings, directory, report};
-
-const SECOND: u64 = 1_000_000;
 
 /// The start and end in seconds, the exit status, and whether the session was lost.
 type Row = (u64, u64, Option<u8>, bool);

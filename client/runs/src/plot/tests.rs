@@ -30,8 +30,15 @@ fn count(svg: &str, element: &str, color: &str) -> usize {
         .count()
 }
 
-fn has(texts: &[String], wanted: &str) -> bool {
-    texts.iter().any(|text| text == wanted)
+#[track_caller]
+fn assert_has_texts(picture: &Picture, wanted: &[&str]) {
+    let texts = texts(picture.svg());
+    for wanted in wanted {
+        assert!(
+            texts.iter().any(|text| text == wanted),
+            "{wanted} is not in {texts:?}"
+        );
+    }
 }
 
 #[test]
@@ -39,19 +46,19 @@ fn operations_over_time_have_rows_gaps_and_events() {
     let pictures = run(&sample::cut());
     put("cut", &pictures);
     let [ops, ..] = pictures;
-    let texts = texts(ops.svg());
-    for wanted in [
-        "node1",
-        "node2",
-        "node3",
-        "cut node2",
-        "heal node2",
-        "node2 lost its session",
-        "seconds from the start",
-        "30",
-    ] {
-        assert!(has(&texts, wanted), "{wanted} is not in {texts:?}");
-    }
+    assert_has_texts(
+        &ops,
+        &[
+            "node1",
+            "node2",
+            "node3",
+            "cut node2",
+            "heal node2",
+            "node2 lost its session",
+            "seconds from the start",
+            "30",
+        ],
+    );
     assert_eq!(
         count(ops.svg(), "polyline", "#D55E00"),
         4,
@@ -76,18 +83,18 @@ fn operations_over_time_have_rows_gaps_and_events() {
 #[test]
 fn the_latency_plot_has_a_curve_for_each_node_and_one_for_all_nodes() {
     let [_, latency, _] = run(&sample::cut());
-    let texts = texts(latency.svg());
-    for wanted in [
-        "node1",
-        "node2",
-        "all nodes",
-        "50 %",
-        "99.9 %",
-        "1 ms",
-        "100 ms",
-    ] {
-        assert!(has(&texts, wanted), "{wanted} is not in {texts:?}");
-    }
+    assert_has_texts(
+        &latency,
+        &[
+            "node1",
+            "node2",
+            "all nodes",
+            "50 %",
+            "99.9 %",
+            "1 ms",
+            "100 ms",
+        ],
+    );
     assert_eq!(
         count(latency.svg(), "polyline", "#0072B2"),
         2,
@@ -102,14 +109,12 @@ fn a_comparison_has_a_row_for_each_policy() {
     let names: Vec<&str> = pictures.iter().map(|picture| picture.name).collect();
     assert_eq!(names, Picture::NAMES);
     for picture in &pictures {
-        let texts = texts(picture.svg());
-        for policy in Policy::ALL {
-            assert!(has(&texts, policy.name()), "{} in {}", policy, picture.name);
-        }
+        assert_has_texts(picture, &Policy::ALL.map(|policy| policy.name()));
     }
-    let ops = texts(pictures[0].svg());
-    assert!(has(&ops, "kill server 1"), "{ops:?}");
-    assert!(has(&ops, "ended by a deadlock at 1.3 s"), "{ops:?}");
+    assert_has_texts(
+        &pictures[0],
+        &["kill server 1", "ended by a deadlock at 1.3 s"],
+    );
 }
 
 #[test]
@@ -192,14 +197,13 @@ fn a_line_chart_has_a_legend_and_round_tick_labels() {
     };
     let picture = curves.picture();
     put("size", std::slice::from_ref(&picture));
-    let texts = texts(picture.svg());
-    for wanted in ["3 servers", "64 servers", "nodes", "1", "10", "1000", "1M"] {
-        assert!(has(&texts, wanted), "{wanted} is not in {texts:?}");
-    }
+    assert_has_texts(
+        &picture,
+        &["3 servers", "64 servers", "nodes", "1", "10", "1000", "1M"],
+    );
     let empty = Curves {
         lines: Vec::new(),
         ..curves
     };
-    let texts = self::texts(empty.picture().svg());
-    assert!(has(&texts, "nothing was measured"));
+    assert_has_texts(&empty.picture(), &["nothing was measured"]);
 }

@@ -13,6 +13,7 @@ use time::OffsetDateTime;
 use crate::config::Config;
 use crate::exec::ExecRun;
 use crate::humanize::{at, counted, ms, short, workload};
+use crate::node::NodeRun;
 use crate::run::Run;
 use crate::summary::Summary;
 
@@ -59,30 +60,12 @@ pub fn run(run: &Run) -> String {
         text += &format!(", scenario {scenario}");
     }
     text += &format!("\n{}\n\n", details(config, run.elapsed_us));
-    let (mut done, mut cost) = (Table::new(&DONE), Table::new(&COST));
+    let mut tables = Tables::new();
     for node in &run.nodes {
-        let name = cut(&node.name);
-        let share = format!("{:.0}", node.share * 100.);
-        let errors = node.summary.data_errors.count;
-        done.row(done_cells(
-            &name,
-            &node.summary,
-            share,
-            node.stall_us,
-            errors,
-        ));
-        cost.row(cost_cells(&name, &node.summary, node.witness.grants));
+        tables.add_node(node);
     }
-    let (share, stall_us, turns) = all(run);
-    done.row(done_cells(
-        "all",
-        &run.total,
-        share,
-        stall_us,
-        run.data_errors(),
-    ));
-    cost.row(cost_cells("all", &run.total, turns));
-    text += &format!("{}\n{}", done.render(true), cost.render(true));
+    tables.add_total("all", run);
+    text += &tables.render(true);
     text.push_str(&events::happened(run));
     text.push_str(&events::deadlock(run));
     text.push('\n');
@@ -106,20 +89,13 @@ pub fn comparison(runs: &[Run]) -> String {
         counted(runs.len() as u64, "run")
     );
     text += &format!("{}\n\n", details(config, longest_us.unwrap_or_default()));
-    let (mut done, mut cost) = (Table::new(&DONE), Table::new(&COST));
+    let mut tables = Tables::new();
     let names = names(runs);
     for (run, name) in runs.iter().zip(&names) {
-        let (share, stall_us, turns) = all(run);
-        done.row(done_cells(
-            name,
-            &run.total,
-            share,
-            stall_us,
-            run.data_errors(),
-        ));
-        cost.row(cost_cells(name, &run.total, turns));
+        tables.add_total(name, run);
     }
-    text += &format!("{}\n{}\n", done.render(false), cost.render(false));
+    text += &tables.render(false);
+    text.push('\n');
     for (run, name) in runs.iter().zip(&names) {
         for sentence in sentences::compared(run) {
             text.push_str(&wrapped(&format!("{name}: {sentence}")));
@@ -171,18 +147,47 @@ fn began(unix_s: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// Returns the range of the nodes' shares, their longest stall, and their total witness turns.
-fn all(run: &Run) -> (String, u64, u64) {
-    let shares = || run.nodes.iter().map(|node| node.share * 100.);
-    let least = shares().reduce(f64::min).unwrap_or_default();
-    let most = shares().reduce(f64::max).unwrap_or_default();
-    let stall_us = run.nodes.iter().map(|node| node.stall_us).max();
-    let turns = run.nodes.iter().map(|node| node.witness.grants).sum();
-    (
-        format!("{least:.0}-{most:.0}"),
-        stall_us.unwrap_or_default(),
-        turns,
-    )
+/// The table of results and the table of locking costs, which have the same rows.
+struct Tables {
+    results: Table,
+    costs: Table,
+}
+
+impl Tables {
+    fn new() -> Self {
+        Self {
+            results: Table::new(&DONE),
+            costs: Table::new(&COST),
+        }
+    }
+
+    fn add_node(&mut self, node: &NodeRun) {
+        let (name, summary) = (cut(&node.name), &node.summary);
+        let share = format!("{:.0}", node.share * 100.);
+        let errors = summary.data_errors.count;
+        let results = done_cells(&name, summary, share, node.stall_us, errors);
+        self.results.row(results);
+        self.costs
+            .row(cost_cells(&name, summary, node.witness.grants));
+    }
+
+    /// Adds a row for a whole run, with the range of its nodes' shares and their longest stall.
+    fn add_total(&mut self, name: &str, run: &Run) {
+        let shares = || run.nodes.iter().map(|node| node.share * 100.);
+        let least = shares().reduce(f64::min).unwrap_or_default();
+        let most = shares().reduce(f64::max).unwrap_or_default();
+        let share = format!("{least:.0}-{most:.0}");
+        let stalls = run.nodes.iter().map(|node| node.stall_us);
+        let stall_us = stalls.max().unwrap_or_default();
+        let turns = run.nodes.iter().map(|node| node.witness.grants).sum();
+        let results = done_cells(name, &run.total, share, stall_us, run.data_errors());
+        self.results.row(results);
+        self.costs.row(cost_cells(name, &run.total, turns));
+    }
+
+    fn render(&self, with_sum: bool) -> String {
+        self.results.render(with_sum) + "\n" + &self.costs.render(with_sum)
+    }
 }
 
 fn done_cells(

@@ -6,11 +6,11 @@ use super::*;
 use crate::event::{Event, EventKind};
 use crate::sample::{self, SECOND};
 
-fn widest(text: &str) -> usize {
-    text.lines()
-        .map(|line| line.chars().count())
-        .max()
-        .unwrap_or(0)
+#[track_caller]
+fn assert_fits_width(text: &str) {
+    for line in text.lines() {
+        assert!(line.chars().count() <= COLUMNS_MAX, "{line}\nin\n{text}");
+    }
 }
 
 #[test]
@@ -26,11 +26,7 @@ fn a_report_has_tables_events_and_a_summary() {
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
     }
-    assert!(
-        widest(&text) <= COLUMNS_MAX,
-        "{} columns\n{text}",
-        widest(&text)
-    );
+    assert_fits_width(&text);
 }
 
 #[test]
@@ -49,11 +45,7 @@ fn a_comparison_has_one_row_per_run_in_each_table() {
         text.contains("block: deadlocked after 404 operations, in a cycle of 2 waits."),
         "{text}"
     );
-    assert!(
-        widest(&text) <= COLUMNS_MAX,
-        "{} columns\n{text}",
-        widest(&text)
-    );
+    assert_fits_width(&text);
     assert_eq!(
         names(&[runs[3].clone(), runs[3].clone()]),
         ["ordered 1", "ordered 2"]
@@ -102,11 +94,7 @@ fn huge_numbers_and_long_names_fit_the_reports_width() {
         .collect();
     let large = Run::of(seen);
     for text in [run(&large), comparison(&[large])] {
-        assert!(
-            widest(&text) <= COLUMNS_MAX,
-            "{} columns\n{text}",
-            widest(&text)
-        );
+        assert_fits_width(&text);
     }
 }
 

@@ -52,7 +52,7 @@ impl Scenario {
         };
         let scenario = scenario(&file, &mut mistakes);
         if let Some(seconds) = scenario.settings.seconds {
-            mistakes.add_all(scenario.beyond(seconds));
+            mistakes.found.extend(scenario.beyond(seconds));
         }
         mistakes.into_result(scenario)
     }

@@ -72,7 +72,7 @@ pub(super) struct Mistakes<'t> {
     /// The file's name for messages.
     pub(super) shown: &'t str,
     pub(super) text: &'t str,
-    found: Vec<Mistake>,
+    pub(super) found: Vec<Mistake>,
 }
 
 impl<'t> Mistakes<'t> {
@@ -96,10 +96,6 @@ impl<'t> Mistakes<'t> {
 
     pub(super) fn add_at(&mut self, line: usize, text: String) {
         self.found.push(Mistake::at(line, text));
-    }
-
-    pub(super) fn add_all(&mut self, mistakes: Vec<Mistake>) {
-        self.found.extend(mistakes);
     }
 
     pub(super) fn into_error(self) -> ScenarioError {

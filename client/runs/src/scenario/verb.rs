@@ -75,18 +75,8 @@ impl Verb {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Cut(_) => "cut",
-            Self::Slow { .. } => "slow",
-            Self::Heal => "heal",
-            Self::Kill => "kill",
-            Self::Restart => "restart",
             Self::RestartRolling => "restart-rolling",
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::StallStore => "stall-store",
-            Self::SlowStore { .. } => "slow-store",
-            Self::FailStore => "fail-store",
-            Self::ReleaseStore => "release-store",
+            _ => self.event().name(),
         }
     }
 

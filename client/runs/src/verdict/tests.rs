@@ -1,16 +1,15 @@
 //! Tests of the verdict on made-up workload runs. A *finding* is a broken rule; an error is *excused*, and no finding,
 //! if an injected fault explains it. A *life* is one uninterrupted period of a node's work.
 
-use glockwork_proto::node::{Progress, Tally, Witnessed, WorkloadResult};
+use glockwork_proto::node::{Tally, WorkloadResult};
 
 use super::*;
 use crate::config::Config;
 use crate::event::Event;
 use crate::observations::{Deadlock, Life, NodeSeen, Observations};
+use crate::sample::{SECOND, report_ops};
 use crate::settings::Settings;
 use EventKind::{Cut, Heal, Kill, LostSession, Pause, Restart, Resume, Slow, StallStore};
-
-const SECOND: u64 = 1_000_000;
 
 fn errors(count: u64) -> Errors {
     let mut errors = Errors::default();
@@ -42,11 +41,7 @@ fn seen() -> Observations {
 fn working(from_s: u64, to_s: u64) -> Life {
     let mut life = Life::new(from_s * SECOND);
     let intervals = (to_s - from_s) as usize * 10;
-    life.progress(&Progress {
-        first: 0,
-        ops: vec![1; intervals],
-        elapsed_us: 0,
-    });
+    report_ops(&mut life, 0, vec![1; intervals]);
     life.ended(WorkloadResult {
         tally: Tally {
             ops: intervals as u64,
@@ -123,14 +118,7 @@ fn each_rule_detects_its_violation() {
             &[FindingKind::DataErrors],
         ),
         (
-            |seen| {
-                of_node1(seen, |result| {
-                    result.witness = Witnessed {
-                        violations: errors(1),
-                        ..Witnessed::default()
-                    };
-                });
-            },
+            |seen| of_node1(seen, |result| result.witness.violations = errors(1)),
             &[FindingKind::Exclusion],
         ),
         (

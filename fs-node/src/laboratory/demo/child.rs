@@ -14,6 +14,7 @@ use std::time::Duration;
 #[cfg(feature = "demo")]
 use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::protocol::{Event, Order};
 use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
@@ -161,7 +162,7 @@ pub(crate) fn serve_locks(listen: SocketAddr) -> anyhow::Result<()> {
 fn run_alone(listen: SocketAddr, ready: impl FnOnce(SocketAddr)) -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
 
-    use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
+    use rustix::process::{getpid, getppid};
 
     let mut command = super::server_program::command(&std::env::current_exe()?, listen);
     let parent = getpid();
@@ -191,9 +192,7 @@ fn die_with_any_thread() {
 /// Asks the kernel to kill this process when its parent dies. If the parent is already dead, standard input is closed,
 /// which also ends the child.
 fn die_with_parent() {
-    // SAFETY: this option takes one number and touches no memory.
-    let result = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
-    if result != 0 {
+    if set_parent_process_death_signal(Some(Signal::KILL)).is_err() {
         tracing::warn!("cannot make this process exit with its parent");
     }
 }

@@ -211,15 +211,12 @@ mod tests {
             document.failed()
         };
         assert!(!fails(record(Policy::Ordered)));
-        assert!(!fails(Record {
-            deadlocked: true,
-            ..record(Policy::Block)
-        }));
-        for policy in [Policy::Nofault, Policy::TryCycle, Policy::Ordered] {
-            assert!(fails(Record {
+        for policy in Policy::ALL {
+            let deadlocked = Record {
                 deadlocked: true,
                 ..record(policy)
-            }));
+            };
+            assert_eq!(fails(deadlocked), policy != Policy::Block, "{policy}");
         }
         assert!(fails(Record {
             data_errors: 1,

@@ -8,8 +8,7 @@
 
 use rand::Rng;
 
-use super::layout::PAGE_BYTES;
-use super::layout::Span;
+use super::layout::{PAGE_BYTES, Span};
 use super::stamp::{Stamp, WORDS, Writer};
 use super::transfer::Ended;
 use super::worker::{Worker, load_page};
@@ -23,7 +22,7 @@ impl Worker {
             let found = self.mapping(file).try_load_u64(word_at(page, index))?;
             let number = page as u16;
             let before = Stamp::sequence_at(found, self.me, number, index);
-            self.goes_on_after(before.unwrap_or(0));
+            self.sequence = self.sequence.max(before.unwrap_or(0));
         }
         let sequence = self.fresh();
         layout

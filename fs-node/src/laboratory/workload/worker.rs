@@ -46,7 +46,8 @@ pub(super) struct Worker {
     pub(super) plain: AlignedBuf,
     /// Plain memory for checks, of the same size.
     pub(super) proof: AlignedBuf,
-    sequence: u64,
+    /// The last sequence number that this task has used or found in its regions.
+    pub(super) sequence: u64,
 }
 
 impl Worker {
@@ -148,6 +149,7 @@ impl Worker {
         }
     }
 
+    /// Returns the results, and drops the task's handles on the node and its mappings.
     pub(super) fn finish(self) -> (Tally, ExpectedContents) {
         (self.tally, self.ledger)
     }
@@ -156,13 +158,6 @@ impl Worker {
     pub(super) const fn fresh(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
-    }
-
-    /// Makes future sequence numbers exceed `sequence`.
-    pub(super) const fn goes_on_after(&mut self, sequence: u64) {
-        if self.sequence < sequence {
-            self.sequence = sequence;
-        }
     }
 
     /// Decides at random whether the next operation reads.

@@ -6,7 +6,6 @@
 //! benchmark, so clients need not renew them. Clients connect to the leader, which saves a hop.
 
 mod client;
-mod heap;
 mod jute;
 
 use std::fs;
@@ -15,15 +14,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 pub(super) use self::client::Client;
 use self::client::SESSION_MS;
-pub(super) use self::heap::live_heap;
 use super::daemons::Daemons;
 use super::in_order::InOrder;
 use crate::host::{free_addresses, on_path};
@@ -32,6 +31,12 @@ const PROGRAM: &str = "/usr/share/java/zookeeper.jar";
 const MAIN: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 /// The interval of [`remind`], and so the longest that a request can be stuck.
 const REMINDED_EVERY: Duration = Duration::from_millis(200);
+
+/// Makes the JVM collect garbage and print a histogram of its objects on SIGQUIT.
+const HISTOGRAM_FLAG: &str = "-XX:+PrintClassHistogram";
+
+/// How long the histogram may take.
+const COUNTED_MAX: Duration = Duration::from_secs(30);
 
 /// Finds the server's jar, if Java is installed too.
 pub(super) fn program() -> Option<PathBuf> {
@@ -70,7 +75,7 @@ pub(super) async fn start(
         fs::write(&settings, text)?;
         let mut server = Command::new("java");
         // Performance data would leave a file outside the temporary directory.
-        let java = server.args(["-XX:-UsePerfData", heap::HISTOGRAM_FLAG]);
+        let java = server.args(["-XX:-UsePerfData", HISTOGRAM_FLAG]);
         let java = java.arg("-cp").arg(program);
         java.arg(MAIN).arg(settings);
         daemons.start(&mut server)?;
@@ -109,4 +114,45 @@ async fn leader(addresses: &[SocketAddr]) -> io::Result<(usize, String)> {
         }
     }
     Err(io::Error::other("its servers do not agree on a leader"))
+}
+
+/// Requests a histogram, and reads the bytes of all live objects from the log. Resident memory would mislead, because
+/// most of it is garbage.
+pub(super) async fn live_heap(process: u32, log: &Path) -> io::Result<u64> {
+    let before = fs::read(log)?.len();
+    let id = i32::try_from(process).ok().and_then(Pid::from_raw);
+    kill_process(id.ok_or(io::ErrorKind::NotFound)?, Signal::QUIT)?;
+    let until = Instant::now() + COUNTED_MAX;
+    while Instant::now() < until {
+        let said = fs::read(log)?;
+        if let Some(bytes) = total(&String::from_utf8_lossy(&said[before..])) {
+            return Ok(bytes);
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    Err(io::Error::other("ZooKeeper does not report its heap size"))
+}
+
+/// Parses the bytes from the histogram's last line: `Total`, objects, bytes.
+fn total(said: &str) -> Option<u64> {
+    let (whole, _) = said.rsplit_once('\n')?;
+    let line = whole.lines().find(|line| line.starts_with("Total"))?;
+    line.split_whitespace().nth(2)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_total_is_read_once_its_line_is_whole() {
+        let table = " num     #instances         #bytes  class name (module)\n   1:         23822        2261232  [B\n";
+        assert_eq!(total(table), None);
+        assert_eq!(
+            total(&format!("{table}Total        181352       105")),
+            None
+        );
+        let whole = format!("{table}Total        181352       10584152\n\n");
+        assert_eq!(total(&whole), Some(10_584_152));
+    }
 }

@@ -11,7 +11,7 @@ use fs_node::{IoError, Open, Task, UserBuf};
 use rand::Rng;
 
 use super::account::Account;
-use super::piece::{Chain, Piece};
+use super::piece::{Chain, Piece, WORDS_MAX};
 use super::volume::{directory, if_there, list, name_of, numbered, read, whole};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
@@ -19,8 +19,6 @@ use crate::laboratory::workload::worker::Worker;
 
 /// The maximum number of its own files that a task keeps open.
 const OPEN_MAX: usize = 16;
-/// The maximum length of a file, in words of 8 bytes: 16 KiB.
-const WORDS_MAX: usize = super::piece::WORDS_MAX;
 /// One in this many reads opens a random task's file instead. Of the rest, one in this many first drops the node's
 /// cache of the file, so that it reads from the volume.
 const RARELY: u32 = 8;
