@@ -7,8 +7,7 @@ use stateright::{Checker, Model, Property};
 
 use crate::endless::{self, Endless, TooMany};
 use crate::properties::{self, THROUGH};
-use crate::sabotage::Sabotage;
-use crate::setup::{Lock, Work};
+use crate::setup::{Lock, Sabotage, Work};
 use crate::site::Site;
 use crate::turn::{Cluster, Turn};
 use crate::world::{Happening, World};
@@ -19,7 +18,6 @@ pub const STATES_MAX: usize = 20_000_000;
 /// The result of checking a world.
 #[derive(Clone, Debug)]
 pub struct Findings {
-    /// How many states there are.
     pub states: usize,
     /// The violated properties, sorted by name, each with its shortest counterexample. The path is empty if a state
     /// that should be reachable is not.

@@ -15,8 +15,7 @@ use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why}
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, Input, Release};
 
-use crate::sabotage::Sabotage;
-use crate::setup::{Lock, Work, key_of};
+use crate::setup::{Lock, Sabotage, Work, key_of};
 use crate::task::{Hold, Io, Step, alone, exclusive};
 use crate::turn::Turn;
 
@@ -25,7 +24,6 @@ pub(crate) struct Direct<'a> {
     pub(crate) direction: Direction,
     /// The file that is read or written.
     pub(crate) target: Lock,
-    /// The buffer's pages.
     pub(crate) buffer: &'a [(Lock, Access)],
 }
 
@@ -141,7 +139,7 @@ impl<'a> Turn<'a> {
 
     /// Returns whether the page is resident. The target's own page never counts, because the I/O transfers it.
     fn is_resident(&self, task: usize, lock: Lock, access: Access) -> bool {
-        let site = &self.state.sites[self.setup.place(self.setup.tasks[task].node, lock)];
+        let site = &self.state.sites[self.place(task, lock)];
         lock != self.direct(task).target
             && site.resident
             && site.glock.state().covers(access.state())
@@ -273,7 +271,7 @@ impl<'a> Turn<'a> {
         let holds = self.state.tasks[task].holds.iter().enumerate();
         let held = holds.filter(|(_, hold)| matches!(hold, Hold::Held(_)));
         let places: Vec<usize> = held
-            .map(|(lock, _)| self.setup.place(self.setup.tasks[task].node, lock as Lock))
+            .map(|(lock, _)| self.place(task, lock as Lock))
             .collect();
         if places.len() > 1 {
             let ends = places
@@ -281,9 +279,7 @@ impl<'a> Turn<'a> {
                 .map(|&place| self.state.sites[place].useful_until());
             let until = ends.min().expect("the task holds at least two locks");
             for place in places {
-                self.at(place, |site, answers| {
-                    site.step(Input::Keep { until }, answers);
-                });
+                self.step_glock(place, Input::Keep { until });
             }
         }
         self.unpin(task);
@@ -350,11 +346,10 @@ impl Turn<'_> {
         match io.left.take() {
             None => self.task(task).io = None,
             Some(Why::SameMapping) => {
-                let own =
-                    |(page, _): &(usize, &(Lock, Access))| work.buffer[*page].0 == work.target;
-                let pages = work.buffer.iter().enumerate().filter(own);
                 // The pages that are mapped from the target itself use the bounce buffer in the next pass.
-                io.bounced |= pages.fold(0, |bits, (page, _)| bits | 1 << page);
+                for (page, &(lock, _)) in work.buffer.iter().enumerate() {
+                    io.bounced |= u8::from(lock == work.target) << page;
+                }
                 self.task(task).then(&[Step::Pass]);
             }
             Some(Why::OutOfRounds) => {

@@ -41,8 +41,6 @@ mod io;
 mod master;
 pub mod mount;
 pub mod properties;
-mod round;
-pub mod sabotage;
 pub mod setup;
 mod shared;
 mod site;

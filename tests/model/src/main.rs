@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use fs_core::direct_io::Policy;
 use glockwork_model::catalogue::{self, CATALOGUE};
 use glockwork_model::check::check;
-use glockwork_model::sabotage::Sabotage;
-use glockwork_model::setup::Setup;
+use glockwork_model::setup::{Sabotage, Setup};
 use glockwork_model::trace;
 use glockwork_model::world::World;
 use stateright::Model;
@@ -33,7 +32,6 @@ Exit status: 0 if all properties hold, 1 if one is violated or there are too man
 Worlds (default: cross):
 ";
 
-/// The command-line options.
 struct Options {
     world: &'static catalogue::Entry,
     policy: Policy,
@@ -89,11 +87,14 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
             "--no-hold-time" => options.change.push(|setup| setup.hold_time = false),
             "--interrupts" => options.change.push(|setup| setup.interrupts = true),
             "--sabotage" => {
-                let name = value()?;
-                let found = name
-                    .parse()
-                    .map_err(|()| format!("unknown sabotage {name}"))?;
-                options.sabotage = Some(found);
+                options.sabotage = Some(match value()?.as_str() {
+                    "pins-kept" => Sabotage::PinsKept,
+                    "pins-unheld" => Sabotage::PinsUnheld,
+                    "converts" => Sabotage::Converts,
+                    "transaction-waits" => Sabotage::TransactionWaits,
+                    "pages-kept" => Sabotage::PagesKept,
+                    name => return Err(format!("unknown sabotage {name}")),
+                });
             }
             "--serve" => options.serve = Some(value()?),
             name => {

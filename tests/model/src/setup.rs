@@ -7,8 +7,6 @@ use fs_core::direct_io::{Access, Direction, Policy};
 use fs_core::order::Key;
 use glock_core::{GlockName, GlockType};
 
-use crate::sabotage::Sabotage;
-
 pub const NODES_MAX: usize = 3;
 pub const LOCKS_MAX: usize = 6;
 
@@ -28,23 +26,11 @@ pub enum Work {
         buffer: Vec<(Lock, Access)>,
     },
     /// A load from a mapping, or a store to it.
-    Touch {
-        /// The file that is mapped.
-        lock: Lock,
-        access: Access,
-    },
+    Touch { lock: Lock, access: Access },
     /// An operation on several inodes, such as a rename, and a transaction under all their locks.
-    Rename {
-        /// The inodes.
-        locks: Vec<Lock>,
-        /// How the locks are taken.
-        order: Order,
-    },
+    Rename { locks: Vec<Lock>, order: Order },
     /// A buffered write.
-    Write {
-        /// The file.
-        lock: Lock,
-    },
+    Write { lock: Lock },
 }
 
 /// How an operation takes several locks.
@@ -67,10 +53,24 @@ pub struct Plan {
     pub work: Work,
 }
 
+/// A deliberate bug. Tests inject each one to show that the model checker finds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Sabotage {
+    /// Pages stay pinned while their locks are dropped and taken again.
+    PinsKept,
+    /// A direct I/O pins a cached page of its buffer without holding the lock of that page's file.
+    PinsUnheld,
+    /// A task requests a lock in a stronger mode while it still holds it in a weaker one.
+    Converts,
+    /// A task waits for the resource group's lock inside the transaction.
+    TransactionWaits,
+    /// A node releases a lock but keeps its page cached.
+    PagesKept,
+}
+
 /// A world to explore.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The direct-I/O policy.
     pub policy: Policy,
     /// How many times an I/O may retry without progress, under a policy that needs such a bound.
     pub rounds_max: Option<u32>,
@@ -78,7 +78,6 @@ pub struct Setup {
     pub hold_time: bool,
     /// Whether a page may take longer to read than the minimum hold time.
     pub slow: bool,
-    /// How many nodes there are.
     pub nodes: u8,
     pub files: u8,
     /// How many resource groups there are.
@@ -96,7 +95,6 @@ pub struct Setup {
     /// The node whose wait for its first lock on a resource may time out at any moment, after which it joins the
     /// conversion queue ([`Newcomer`](glock_core::Newcomer)).
     pub impatient: Option<u8>,
-    /// A deliberately injected bug.
     pub sabotage: Option<Sabotage>,
 }
 

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// A copy-on-write value with a cached hash.
+#[derive(Clone)]
 pub(crate) struct Shared<T>(Arc<Hashed<T>>);
 
 #[derive(Clone)]
@@ -18,7 +19,6 @@ struct Hashed<T> {
 }
 
 impl<T: Clone + Hash> Shared<T> {
-    /// Shares `value`.
     pub(crate) fn new(value: T) -> Self {
         let mut shared = Self(Arc::new(Hashed { hash: None, value }));
         shared.seal();
@@ -39,12 +39,6 @@ impl<T: Clone + Hash> Shared<T> {
             // `edit` made the `Arc` unique, so this does not copy.
             Arc::make_mut(&mut self.0).hash = Some(hash);
         }
-    }
-}
-
-impl<T> Clone for Shared<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
     }
 }
 

@@ -27,9 +27,8 @@ pub(crate) enum Step {
         state: State,
         flags: HolderFlags,
     },
-    /// Requests a lock without waiting.
+    /// Requests a lock in EX without waiting.
     Ask {
-        /// Always requested in EX.
         lock: Lock,
     },
     /// Waits until all requested locks are held.
@@ -40,7 +39,6 @@ pub(crate) enum Step {
     },
     /// Loads from or stores to a mapping, faulting as often as necessary.
     Access {
-        /// The file.
         lock: Lock,
         access: Access,
         /// Whether this is a retry after a fault was served.
@@ -48,19 +46,16 @@ pub(crate) enum Step {
     },
     /// Brings the file's page in; its lock is held.
     Page {
-        /// The file.
         lock: Lock,
         access: Access,
     },
     /// Allocates a block for the file's page and caches the page. The locks of the file and of the resource group are
     /// held, and a transaction is open.
     Fill {
-        /// The file.
         lock: Lock,
     },
     /// Writes the file's page back and drops it; its lock is held.
     Clear {
-        /// The file.
         lock: Lock,
     },
     /// Opens a transaction, after waiting for any log flush in progress.
@@ -83,7 +78,7 @@ pub(crate) enum Step {
     Route,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Task {
     /// A stack: the next step is at the end.
     pub(crate) steps: Vec<Step>,
@@ -106,19 +101,10 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn new(work: &Work) -> Self {
-        let mut task = Self {
-            steps: Vec::new(),
-            holds: [Hold::Free; LOCKS_MAX],
-            pins: Vec::new(),
-            in_transaction: false,
-            refused: false,
-            early: 0,
-            io: None,
-            wrong: None,
-        };
+        let mut task = Self::default();
         match work {
             Work::Direct { .. } => {
-                task.io = Some(Box::new(Io::new()));
+                task.io = Some(Box::default());
                 task.then(&[Step::Pass]);
             }
             &Work::Touch { lock, access } => task.then(&[Step::Access {
@@ -151,8 +137,7 @@ impl Task {
             Order::Sorted => {
                 let mut sorted = locks.to_vec();
                 sorted.sort_unstable();
-                let lock = |lock| exclusive(lock);
-                let steps: Vec<Step> = sorted.into_iter().map(lock).collect();
+                let steps: Vec<Step> = sorted.into_iter().map(exclusive).collect();
                 self.then(&steps);
             }
             Order::AtOnce { early } => {
@@ -261,7 +246,7 @@ pub(crate) const fn allocate(lock: Lock, group: Lock, transaction_first: bool) -
 }
 
 /// The progress of a direct I/O.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Io {
     /// The lock set of the current pass.
     pub(crate) record: Option<LockSet>,
@@ -278,17 +263,6 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    pub(crate) const fn new() -> Self {
-        Self {
-            record: None,
-            at: 0,
-            done: 0,
-            bounced: 0,
-            left: None,
-            cycles: 0,
-        }
-    }
-
     /// Returns whether a page uses the bounce buffer.
     pub(crate) const fn is_bounced(&self, page: u8) -> bool {
         self.bounced >> page & 1 == 1

@@ -1,7 +1,7 @@
 //! Formats a counterexample of the model checker for direct I/O: one line for each step, and then who waits for which
 //! lock. A `World` is the scenario that was checked, a `Cluster` one of its states, and a `Happening` one step.
 
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
 use fs_core::direct_io::{Access, Action, Event};
 use glock_core::{HolderFlags, Message, State};
@@ -14,64 +14,42 @@ use crate::setup::{Lock, Plan, lock_of};
 use crate::task::{Hold, Step, Task};
 use crate::world::{Cluster, Happening, World};
 
-/// A path through the model, to be printed.
-pub struct Trace<'a> {
-    world: &'a World,
-    happenings: &'a [Happening],
-    /// The index at which the infinite cycle begins.
-    round: Option<usize>,
-}
-
-/// Returns a printable trace of the path to a state.
+/// Formats the path to a state.
 #[must_use]
-pub const fn trace<'a>(world: &'a World, happenings: &'a [Happening]) -> Trace<'a> {
-    Trace {
-        world,
-        happenings,
-        round: None,
-    }
+pub fn trace(world: &World, path: &[Happening]) -> String {
+    format_path(world, path, None)
 }
 
 /// Formats an execution that never ends.
 #[must_use]
 pub fn endless(world: &World, found: &Endless<Happening>) -> String {
-    let all = [&found.before[..], &found.cycle].concat();
-    let trace = Trace {
-        world,
-        happenings: &all,
-        round: Some(found.before.len()),
-    };
-    trace.to_string()
+    let path = [&found.before[..], &found.cycle].concat();
+    format_path(world, &path, Some(found.before.len()))
 }
 
-impl fmt::Display for Trace<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let world = self.world;
-        for (number, plan) in world.setup.tasks.iter().enumerate() {
-            writeln!(f, "{}: {}", who(plan, number), plan.work)?;
-        }
-        writeln!(f)?;
-        let mut state = world.init_states().swap_remove(0);
-        for (number, &happening) in self.happenings.iter().enumerate() {
-            if self.round == Some(number) {
-                writeln!(f, "\nthese steps then repeat forever:\n")?;
-            }
-            let Some(next) = world.next_state(&state, happening) else {
-                continue;
-            };
-            writeln!(
-                f,
-                "{:4}  {}",
-                number + 1,
-                world.say(&state, happening, &next)
-            )?;
-            state = next;
-        }
-        if self.round.is_none() {
-            writeln!(f, "\nin the end:\n{}", world.sum_up(&state))?;
-        }
-        Ok(())
+/// Formats a path. If `cycle_start` is given, the steps from that index on repeat forever.
+fn format_path(world: &World, path: &[Happening], cycle_start: Option<usize>) -> String {
+    let mut text = String::new();
+    for (number, plan) in world.setup.tasks.iter().enumerate() {
+        let _ = writeln!(text, "{}: {}", who(plan, number), plan.work);
     }
+    text.push('\n');
+    let mut state = world.init_states().swap_remove(0);
+    for (number, &happening) in path.iter().enumerate() {
+        if cycle_start == Some(number) {
+            text.push_str("\nthese steps then repeat forever:\n\n");
+        }
+        let Some(next) = world.next_state(&state, happening) else {
+            continue;
+        };
+        let step = world.say(&state, happening, &next);
+        let _ = writeln!(text, "{:4}  {step}", number + 1);
+        state = next;
+    }
+    if cycle_start.is_none() {
+        let _ = writeln!(text, "\nin the end:\n{}", world.sum_up(&state));
+    }
+    text
 }
 
 fn who(plan: &Plan, number: usize) -> String {

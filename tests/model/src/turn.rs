@@ -10,8 +10,7 @@ use fs_core::direct_io::{Access, Action, Event, Policy, Trial};
 use glock_core::{Failure, HolderFlags, HolderId, Input, Release, State};
 
 use crate::master::Master;
-use crate::sabotage::Sabotage;
-use crate::setup::{Lock, Setup, Work, lock_of};
+use crate::setup::{Lock, Sabotage, Setup, Work, lock_of};
 use crate::shared::Shared;
 use crate::site::{HolderResult, Site};
 use crate::task::{Hold, Io, Step, Task, allocate, alone};
@@ -55,7 +54,7 @@ impl<'a> Turn<'a> {
         self.state.tasks[task].edit()
     }
 
-    fn place(&self, task: usize, lock: Lock) -> usize {
+    pub(crate) fn place(&self, task: usize, lock: Lock) -> usize {
         self.setup.place(self.setup.tasks[task].node, lock)
     }
 
@@ -178,9 +177,7 @@ impl<'a> Turn<'a> {
             flags,
             owner: Owner(task as u64 + 1),
         };
-        self.at(self.place(task, lock), |site, answers| {
-            site.step(input, answers);
-        });
+        self.step_glock(self.place(task, lock), input);
     }
 
     /// Requests a lock that the task already holds. Uses owner 0, because the glock would refuse a recursive request.
@@ -192,26 +189,20 @@ impl<'a> Turn<'a> {
             flags: HolderFlags::empty(),
             owner: Owner(0),
         };
-        self.at(self.place(task, lock), |site, answers| {
-            site.step(input, answers);
-        });
+        self.step_glock(self.place(task, lock), input);
     }
 
     fn unlock(&mut self, task: usize, lock: Lock, release: Release) {
         self.task(task).holds[usize::from(lock)] = Hold::Free;
         let holder = HolderId(task as u64);
-        self.at(self.place(task, lock), |site, answers| {
-            site.step(Input::Dequeue { holder, release }, answers);
-        });
+        self.step_glock(self.place(task, lock), Input::Dequeue { holder, release });
     }
 
     /// Cancels the task's wait for a lock, which abandons its I/O.
     pub(crate) fn interrupt(&mut self, task: usize) {
         if let Some(lock) = self.state.tasks[task].asked() {
             let holder = HolderId(task as u64);
-            self.at(self.place(task, lock), |site, answers| {
-                site.step(Input::CancelWait { holder }, answers);
-            });
+            self.step_glock(self.place(task, lock), Input::CancelWait { holder });
         }
     }
 
@@ -225,6 +216,10 @@ impl<'a> Turn<'a> {
         debug_assert_eq!(collect, Some(Step::Collect));
         it.early -= u8::from(early);
         it.ask_for_all(locks);
+    }
+
+    pub(crate) fn step_glock(&mut self, place: usize, input: Input) {
+        self.at(place, |site, answers| site.step(input, answers));
     }
 
     /// Applies `act` to a site, and resumes the tasks that get an answer.

@@ -54,10 +54,7 @@ impl Lock {
 
     /// Keeps the glock in `state` for the kernel's cache, beyond the caller's holder. `State::Un` ends that.
     pub(super) fn lend(&mut self, masters: &Masters, node: usize, state: State) {
-        self.step(masters, node, |site, answers| {
-            site.glock.lend(state);
-            site.step(Input::Timer, answers);
-        });
+        self.call(masters, node, Call::Lend(state));
     }
 
     /// Starts a hold time, during which the node keeps the glock. The caller must have a holder.

@@ -736,22 +736,13 @@ impl World for Pair {
         let mut actions = Vec::from_iter(threads.map(Action::Thread));
         for (node, directory) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let lock = &self.locks[directory];
-            let possible = [
-                (lock.has_news(node), Action::Hear(node, directory)),
-                (
-                    lock.is_invalidating(node),
-                    Action::Invalidate(node, directory),
-                ),
-                (
-                    lock.waits_for_time(node),
-                    Action::EndHoldTime(node, directory),
-                ),
-                (
-                    self.nodes[node].sweeps[directory].is_some(),
-                    Action::Sweep(node, directory),
-                ),
-            ];
-            actions.extend(possible.into_iter().filter(|it| it.0).map(|it| it.1));
+            let (receives, invalidates) = (lock.has_news(node), lock.is_invalidating(node));
+            let lingers = lock.waits_for_time(node);
+            let sweeps = self.nodes[node].sweeps[directory].is_some();
+            actions.extend(receives.then_some(Action::Hear(node, directory)));
+            actions.extend(invalidates.then_some(Action::Invalidate(node, directory)));
+            actions.extend(lingers.then_some(Action::EndHoldTime(node, directory)));
+            actions.extend(sweeps.then_some(Action::Sweep(node, directory)));
         }
         let ticks =
             |&node: &usize| self.has_ids[node] && self.sabotage != Some(Sabotage::NoLifetime);

@@ -59,10 +59,7 @@ pub(crate) fn long_with_two() -> Vec<Work> {
 pub(crate) fn short_with_two() -> Vec<Work> {
     let mut works = single(2);
     for lock in 0..2 {
-        let access = Access::Read;
-        works.push(Work::Touch { lock, access });
-        let access = Access::Write;
-        works.push(Work::Touch { lock, access });
+        works.extend([Access::Read, Access::Write].map(|access| Work::Touch { lock, access }));
         works.push(Work::Write { lock });
     }
     for order in [Order::Sorted, Order::AtOnce { early: 0 }] {

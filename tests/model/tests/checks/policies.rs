@@ -21,7 +21,7 @@ fn block_deadlocks() {
             let way = findings.broken(ENDS).expect("the world deadlocks");
             assert_eq!(findings.broken.len(), 1, "{name}: {:?}", findings.broken);
             assert_eq!(findings.endless, None);
-            let trace = trace::trace(&world, way).to_string();
+            let trace = trace::trace(&world, way);
             let (_, end) = trace
                 .split_once("in the end:")
                 .expect("the trace has a final state");

@@ -3,8 +3,7 @@
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::properties::{ENDS, PAGES, PINS};
-use glockwork_model::sabotage::Sabotage;
-use glockwork_model::setup::{Setup, Work};
+use glockwork_model::setup::{Sabotage, Setup, Work};
 use glockwork_model::world::World;
 
 use crate::{assert_clean, findings, named};
@@ -18,7 +17,7 @@ fn assert_found(mut setup: Setup, sabotage: Sabotage, broken: &[&str]) {
     for name in broken {
         assert!(
             findings.broken(name).is_some(),
-            "{sabotage}: {:?}",
+            "{sabotage:?}: {:?}",
             findings.broken
         );
     }

@@ -13,7 +13,7 @@ use glock_core::{Glock, HolderId, Input, State, Tick};
 use glockwork_model::mount::{CELLS, Call, File, Linux, Mount, Op, Sabotage};
 use glockwork_sim::Random;
 use glockwork_sim::cluster::{Borrower, Borrowers, run_borrowers};
-use glockwork_sim::report::{Report, SEED, attempt, seeds};
+use glockwork_sim::report::{SEED, assert_passes, seeds};
 use glockwork_testing::effort::is_long;
 
 const PROGRAMS_MAX: usize = 3;
@@ -243,10 +243,7 @@ fn mounts_stay_coherent_under_faults() {
     let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
     for seed in seeds(if is_long() { 300 } else { 3 }).chain(losing) {
         let mounts = Mounts::new(None);
-        if let Err((violation, world)) = attempt(seed, TEST, || run_borrowers(seed, mounts.clone()))
-        {
-            panic!("{}", Report::new(seed, TEST, violation, &world.history));
-        }
+        assert_passes(seed, TEST, || run_borrowers(seed, mounts.clone()));
         recalls += mounts.volume.borrow().recalls;
         lost_loans += mounts.volume.borrow().lost_loans;
     }
