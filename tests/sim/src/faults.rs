@@ -67,11 +67,6 @@ impl Kind {
         Self::DiskSlow,
         Self::Drift,
     ];
-
-    /// Returns whether this kind applies to clients, which store nothing on disk.
-    const fn of_clients(self) -> bool {
-        !matches!(self, Self::DiskFails)
-    }
 }
 
 /// The start or end of a fault.
@@ -164,8 +159,6 @@ pub struct Faults {
 /// The faults of one run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// The kinds that were chosen.
-    pub kinds: Vec<Kind>,
     /// Each fault with its time from the start, in microseconds.
     pub faults: Vec<(u64, Fault)>,
 }
@@ -183,13 +176,10 @@ impl Plan {
         if kinds.is_empty() {
             kinds.extend(random.pick(&Kind::MIXED));
         }
-        let mut plan = Self {
-            kinds,
-            faults: Vec::new(),
-        };
+        let mut plan = Self { faults: Vec::new() };
         let mut after = random.below(faults.pause_us);
         while after < faults.phase_us {
-            if let Some(kind) = random.pick(&plan.kinds) {
+            if let Some(kind) = random.pick(&kinds) {
                 plan.add(kind, after, faults, &mut random);
             }
             after += random.between(1, 2 * faults.pause_us);
@@ -207,8 +197,8 @@ impl Plan {
             .chain(&faults.clients)
             .copied()
             .collect();
-        // Prefer servers, whose faults reveal more.
-        let servers = faults.clients.is_empty() || random.per_mille(650) || !kind.of_clients();
+        // Prefer servers, whose faults reveal more. Clients store nothing on disk.
+        let servers = faults.clients.is_empty() || random.per_mille(650) || kind == Kind::DiskFails;
         let among = if servers {
             &faults.servers
         } else {
@@ -222,31 +212,31 @@ impl Plan {
             return;
         };
         let both = |other| [(one, other), (other, one)];
-        let shut = |links, gate| (Fault::Shut { kind, links, gate }, true);
+        let shut = |links, gate| Fault::Shut { kind, links, gate };
         let cut = |links: Vec<_>| shut(links, Gate::Cut);
-        let (begin, ends) = match kind {
-            Kind::Crash => (Fault::Crash(one), true),
-            Kind::PowerOff => (Fault::PowerOff(one), true),
-            Kind::Stop => (Fault::Stop(one), true),
+        let begin = match kind {
+            Kind::Crash => Fault::Crash(one),
+            Kind::PowerOff => Fault::PowerOff(one),
+            Kind::Stop => Fault::Stop(one),
             Kind::CutOneWay if random.per_mille(500) => cut(vec![(one, other)]),
             Kind::CutOneWay => cut(vec![(other, one)]),
             Kind::CutBoth => cut(both(other).to_vec()),
             Kind::Isolate => cut(others(one).flat_map(both).collect()),
             Kind::Stall if random.per_mille(500) => shut(both(other).to_vec(), Gate::Stalled),
             Kind::Stall => shut(vec![(one, other)], Gate::Stalled),
-            Kind::Loss => (Fault::Loss(random.between(1, 300)), true),
-            Kind::Double => (Fault::Double(random.between(1, 300)), true),
-            Kind::Slow => (Fault::Delay(Delay::BUSY), true),
-            Kind::SlowLink => (Fault::LinkDelay(one, other, Some(Delay::BUSY)), true),
-            Kind::Break => (Fault::Break(one, other), false),
-            Kind::DiskFails => (Fault::DiskFails(one), true),
-            Kind::DiskSlow => (Fault::DiskSlow(random.between(2, 30)), true),
-            Kind::Drift => (Fault::Drift(one), false),
+            Kind::Loss => Fault::Loss(random.between(1, 300)),
+            Kind::Double => Fault::Double(random.between(1, 300)),
+            Kind::Slow => Fault::Delay(Delay::BUSY),
+            Kind::SlowLink => Fault::LinkDelay(one, other, Some(Delay::BUSY)),
+            Kind::Break => Fault::Break(one, other),
+            Kind::DiskFails => Fault::DiskFails(one),
+            Kind::DiskSlow => Fault::DiskSlow(random.between(2, 30)),
+            Kind::Drift => Fault::Drift(one),
             Kind::DiskBreaks | Kind::DiskHangs | Kind::Move => {
                 unreachable!("this kind is not in Kind::MIXED")
             }
         };
-        if ends {
+        if !matches!(kind, Kind::Break | Kind::Drift) {
             // Vary the scale, so that short faults are as common as long ones.
             let most = faults.lasts_us_max >> random.below(6);
             let end = after + random.between(1, most.max(1));

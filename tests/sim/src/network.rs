@@ -53,7 +53,6 @@ pub enum Gate {
     Stalled,
 }
 
-/// The state of one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     pub gate: Gate,
@@ -76,7 +75,6 @@ pub enum Fate {
 pub struct Traffic {
     /// Datagrams and stream messages that were sent.
     pub sent: u64,
-    /// Datagrams lost.
     pub lost: u64,
     /// Datagrams that were duplicated.
     pub doubled: u64,
@@ -106,20 +104,13 @@ pub struct Network {
 impl Network {
     /// Creates a network without faults.
     #[must_use]
-    pub const fn new(random: Random) -> Self {
+    pub fn new(random: Random) -> Self {
         Self {
             links: BTreeMap::new(),
             delay: Delay::SITE,
             loss_per_mille: 0,
             double_per_mille: 0,
-            traffic: Traffic {
-                sent: 0,
-                lost: 0,
-                doubled: 0,
-                held: 0,
-                reordered: 0,
-                broken: 0,
-            },
+            traffic: Traffic::default(),
             random,
             latest: BTreeMap::new(),
         }

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 
 use dlm_core::Tick;
 
-use crate::checkers::Fact;
 pub use crate::checkers::ProcessId;
+use crate::checkers::{ClientId, Fact};
 
 /// Identifies a stream by the process that opened it, that process's [life](Birth::life), and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -127,6 +127,21 @@ pub struct Birth {
     pub seed: u64,
     /// How many times the process's address has changed.
     pub moves: u32,
+}
+
+impl Birth {
+    /// Returns the history's ID for this life's session with the given number.
+    pub(crate) const fn client_id(self, session: u64) -> ClientId {
+        ClientId(((self.id.0 as u64) << 32) + ((self.life as u64) << 16) + session)
+    }
+
+    pub(crate) const fn stream_key(self, number: u64) -> StreamKey {
+        StreamKey {
+            opener: self.id,
+            life: self.life,
+            number,
+        }
+    }
 }
 
 /// A running process, which sees only its own clock. A crash drops it. While it is suspended, its inputs queue up, and

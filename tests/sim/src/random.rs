@@ -16,8 +16,6 @@ pub enum Purpose {
     Disks,
     /// The seeds that processes are started with.
     Processes,
-    /// The clients' operations.
-    Workload,
 }
 
 /// A deterministic random number generator (splitmix64).
@@ -78,14 +76,6 @@ impl Default for Digest {
 }
 
 impl Digest {
-    /// Hashes a value's `Debug` text.
-    #[must_use]
-    pub fn of(what: &impl fmt::Debug) -> u64 {
-        let mut digest = Self::default();
-        digest.add(format_args!("{what:?}"));
-        digest.0
-    }
-
     #[must_use]
     pub fn of_bytes(bytes: &[u8]) -> u64 {
         let mut digest = Self::default();

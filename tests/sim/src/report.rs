@@ -1,8 +1,9 @@
 //! The report for a failed simulator run: the seed, the property, the last events (*facts*), and how to repeat it.
 
-use std::fmt;
+use std::fmt::Write;
 
 use crate::checkers::{History, Violation};
+use crate::{Process, World};
 
 /// The environment variable that selects the seeds.
 pub const SEED: &str = "GLOCKWORK_SEED";
@@ -13,46 +14,17 @@ pub const LOUD: &str = "GLOCKWORK_LOUD";
 /// The maximum number of facts in a report.
 const FACTS_MAX: usize = 30;
 
-/// A run that failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
-    pub seed: u64,
-    /// The test's name, as a filter for `cargo test -p glockwork-sim`.
-    pub test: &'static str,
-    pub violation: Violation,
-    /// The last facts relevant to the violation.
-    pub facts: Vec<String>,
-}
-
-impl Report {
-    #[must_use]
-    pub fn new(seed: u64, test: &'static str, violation: Violation, history: &History) -> Self {
-        let last = history.last_about(violation.at, violation.resource.as_deref(), FACTS_MAX);
-        let facts = last.into_iter();
-        let facts =
-            facts.map(|entry| format!("{:>12} {:>3} {:?}", entry.at.0, entry.by.0, entry.fact));
-        let facts = facts.collect();
-        Self {
-            seed,
-            test,
-            violation,
-            facts,
-        }
+/// Formats the report for a failed run. `test` is the test's name, as a filter for `cargo test -p glockwork-sim`.
+#[must_use]
+pub fn report(seed: u64, test: &str, violation: &Violation, history: &History) -> String {
+    let mut text = format!("seed {seed}: {violation}\n");
+    text.push_str("the last that happened (microseconds, process, fact):\n");
+    for entry in history.last_about(violation.at, violation.resource.as_deref(), FACTS_MAX) {
+        let (at, by) = (entry.at.0, entry.by.0);
+        let _ = writeln!(text, "  {at:>12} {by:>3} {:?}", entry.fact);
     }
+    text + &again(seed, test)
 }
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "seed {}: {}", self.seed, self.violation)?;
-        writeln!(f, "the last that happened (microseconds, process, fact):")?;
-        for fact in &self.facts {
-            writeln!(f, "  {fact}")?;
-        }
-        f.write_str(&again(self.seed, self.test))
-    }
-}
-
-impl std::error::Error for Report {}
 
 /// Returns the seeds in `GLOCKWORK_SEED` (`7` or `100..200`), or the first `count` if it is unset.
 ///
@@ -80,8 +52,7 @@ pub fn loud() -> bool {
 }
 
 /// Formats the command that repeats a seed.
-#[must_use]
-pub fn again(seed: u64, test: &str) -> String {
+fn again(seed: u64, test: &str) -> String {
     format!(
         "run it again: {SEED}={seed} {LOUD}=1 cargo test -p glockwork-sim {test} -- --nocapture"
     )
@@ -93,6 +64,17 @@ pub fn attempt<T>(seed: u64, test: &str, run: impl FnOnce() -> T) -> T {
     result.unwrap_or_else(|panic| {
         eprintln!("seed {seed} panics; {}", again(seed, test));
         std::panic::resume_unwind(panic)
+    })
+}
+
+/// Works like [`attempt`], and panics with a report if the run violates a property.
+pub fn assert_passes<T, P: Process>(
+    seed: u64,
+    test: &str,
+    run: impl FnOnce() -> Result<T, (Violation, Box<World<P>>)>,
+) -> T {
+    attempt(seed, test, run).unwrap_or_else(|(violation, world)| {
+        panic!("{}", report(seed, test, &violation, &world.history))
     })
 }
 
@@ -115,13 +97,8 @@ mod tests {
         let mut history = History::default();
         history.push(Tick(7), ProcessId(2), Fact::Healed);
         history.push(Tick(10), ProcessId(2), Fact::TablesRead);
-        let violation = Violation {
-            property: "tokens",
-            at: Tick(9),
-            resource: None,
-            text: "too small".to_owned(),
-        };
-        let text = Report::new(41, "some_test", violation, &history).to_string();
+        let violation = Violation::new("tokens", Tick(9), None, "too small".to_owned());
+        let text = report(41, "some_test", &violation, &history);
         for part in [
             "seed 41: tokens: too small",
             "Healed",

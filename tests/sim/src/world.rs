@@ -25,7 +25,6 @@ const EVENTS_MAX: u64 = 50_000_000;
 /// delays, and modelling it would only slow every run.
 const BEHIND_US_MAX: u64 = 1_000;
 
-/// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Running,
@@ -110,7 +109,6 @@ pub struct World<P: Process> {
     /// The event queue. Events with the same time are ordered by `sequence`, which counts all scheduled events.
     due: BTreeMap<(Tick, u64), Due<P>>,
     sequence: u64,
-    /// The links.
     pub network: Network,
     pub(crate) streams: Streams<P::Message>,
     /// Datagrams that wait for a link to open.
@@ -182,18 +180,12 @@ impl<P: Process> World<P> {
         self.now
     }
 
-    #[must_use]
-    pub const fn seed(&self) -> u64 {
-        self.seed
-    }
-
     /// Returns a digest of every process's inputs and outputs.
     #[must_use]
     pub const fn trace(&self) -> u64 {
         self.trace.0
     }
 
-    /// Returns the IDs of all processes.
     pub fn ids(&self) -> impl Iterator<Item = ProcessId> + use<P> {
         (0..self.places.len() as u32).map(ProcessId)
     }

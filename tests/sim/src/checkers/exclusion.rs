@@ -54,7 +54,7 @@ impl Book {
                     Want::Convert { .. } if flags.contains(RequestFlags::CONVDEADLK) => {
                         Some(Mode::Nl)
                     }
-                    Want::Convert { mode } => Some(least(*mode, *flags)),
+                    Want::Convert { mode } => Some(alternatives(*flags).fold(*mode, both)),
                     Want::Unlock => None,
                 };
                 known.under_way.insert(*ticket, left);
@@ -71,14 +71,11 @@ impl Book {
     }
 }
 
-/// Returns the mode that a granted conversion provides at least, given its alternative modes.
-fn least(mode: Mode, flags: RequestFlags) -> Mode {
-    let others = [
-        (RequestFlags::ALTPR, Mode::Pr),
-        (RequestFlags::ALTCW, Mode::Cw),
-    ];
-    let others = others.into_iter().filter(|(flag, _)| flags.contains(*flag));
-    others.fold(mode, |least, (_, other)| both(least, other))
+/// Lists the modes that `flags` accept instead of the requested one.
+pub(super) fn alternatives(flags: RequestFlags) -> impl Iterator<Item = Mode> {
+    let pr = flags.contains(RequestFlags::ALTPR).then_some(Mode::Pr);
+    let cw = flags.contains(RequestFlags::ALTCW).then_some(Mode::Cw);
+    pr.into_iter().chain(cw)
 }
 
 /// Returns the strongest mode that is no stronger than either.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dlm_core::{Epoch, LockId, LockspaceId, LogIndex, Mode, RequestFlags, ResourceName, ServerId};
-use dlm_core::{SessionId, Status, Tick, Token};
+use dlm_core::{SessionId, SlotId, Status, Tick, Token};
 
 /// Identifies a host on the network, with a clock and a disk. Its process may die and restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +25,12 @@ pub struct Ticket(pub u64);
 pub struct Resource {
     pub lockspace: LockspaceId,
     pub name: ResourceName,
+}
+
+impl Resource {
+    pub(super) fn slot(&self) -> u32 {
+        SlotId::of(self.lockspace, &self.name).number()
+    }
 }
 
 impl fmt::Display for Resource {
@@ -104,23 +110,17 @@ pub enum Fact {
         mode: Mode,
     },
     /// A client was notified that its lock has a weaker mode than before.
-    Weakened {
-        lock: Lock,
-        /// The new mode.
-        mode: Mode,
-    },
+    Weakened { lock: Lock, mode: Mode },
     /// A client called the cluster, or a task began to wait for a glock.
     Called {
         client: ClientId,
         ticket: Ticket,
-        /// A description of the call.
         what: String,
     },
     /// A call was answered.
     Answered {
         client: ClientId,
         ticket: Ticket,
-        /// A description of the answer.
         how: String,
     },
     /// A task holds a glock.

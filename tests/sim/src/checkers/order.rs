@@ -21,8 +21,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dlm_core::{Epoch, Mode, RequestFlags, SlotId, Status, Token};
+use dlm_core::{Epoch, Mode, RequestFlags, Status, Token};
 
+use super::exclusion::alternatives;
 use super::{Fact, History, Lock, Resource, Ticket, Violation, Want};
 
 const PROPERTY: &str = "order";
@@ -74,14 +75,8 @@ impl Request {
     fn is_granted_anew(&self, token: Token, smaller: Token, mode: Mode, anew: &Anew) -> bool {
         let (lost, now) = (epoch_of(smaller), epoch_of(token));
         let was_lost = anew.iter().any(|&epoch| lost < epoch && epoch <= now);
-        let alternatives = [
-            (RequestFlags::ALTPR, Mode::Pr),
-            (RequestFlags::ALTCW, Mode::Cw),
-        ];
-        let alternatives = alternatives.into_iter();
-        let mut alternatives = alternatives.filter(|(flag, _)| self.flags.contains(*flag));
         let together = self.wanted.compatible(mode)
-            || alternatives.any(|(_, alternative)| alternative.compatible(mode));
+            || alternatives(self.flags).any(|other| other.compatible(mode));
         was_lost && together
     }
 }
@@ -90,7 +85,7 @@ impl Request {
 pub fn check(history: &History) -> Result<(), Violation> {
     let recovered = recovered(history);
     for (resource, requests) in requests(history) {
-        let slot = SlotId::of(resource.lockspace, &resource.name).number();
+        let slot = resource.slot();
         let anew = recovered.get(&slot).unwrap_or(const { &Anew::new() });
         for (lock, one) in &requests {
             let Some(Granted {
@@ -180,7 +175,6 @@ fn requests(history: &History) -> BTreeMap<&Resource, BTreeMap<Lock, Request>> {
 
 #[cfg(test)]
 mod tests {
-    use dlm_core::Mode;
 
     use super::super::tests::Story;
     use super::*;
@@ -217,10 +211,6 @@ mod tests {
     #[test]
     fn a_grant_repeated_after_recovery_may_have_a_larger_token() {
         let token = |epoch: u64, count: u64| (epoch << 40) + count;
-        let slot = |story: &Story| {
-            let of = story.resource();
-            SlotId::of(of.lockspace, &of.name).number()
-        };
         let pr = (Mode::Pr, RequestFlags::empty());
         for (anew, (mode, flags), again, good) in [
             (Some(3), pr, token(3, 1), true),
@@ -248,7 +238,7 @@ mod tests {
             let unlock = story.ask(2, Want::Unlock);
             story.end_without(2, unlock);
             if let Some(epoch) = anew {
-                let slot = slot(&story);
+                let slot = story.resource().slot();
                 story.recovered(slot ^ 1, 3);
                 story.recovered(slot, epoch);
             }

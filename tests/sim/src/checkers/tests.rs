@@ -3,8 +3,7 @@
 
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, RequestFlags, ResourceName, Status, Tick, Token};
 
-use super::ProcessId;
-use super::{ClientId, End, Fact, History, Lock, Resource, Stored, Ticket, Want};
+use super::{ClientId, End, Fact, History, Lock, ProcessId, Resource, Stored, Ticket, Want};
 
 /// A history whose clock advances one microsecond with each fact.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dlm_core::{Mode, RequestFlags, SlotId, Status};
+use dlm_core::{Mode, RequestFlags, Status};
 
 use super::exclusion::Book;
 use super::{ClientId, End, Fact, History, Lock, Resource, Stored, Ticket, Violation, Want};
@@ -62,15 +62,15 @@ impl Value {
         self.stores.iter().rev().find(done)
     }
 
-    /// Returns whether a read requested at `asked` may return `read`. `anew` lists the recoveries of its slot.
-    fn allows(&self, read: &Stored, asked: usize, anew: &[(usize, usize)]) -> bool {
+    /// Returns whether a read requested at `asked` may return `read`. `anew` has the end of each recovery of the
+    /// resource's slot.
+    fn allows(&self, read: &Stored, asked: usize, anew: &[usize]) -> bool {
         let last = self.settled(asked);
         let settled = last.map(|store| store.asked);
         // Whether an event at `place` can still affect the read, because no completed store came after it.
         let after = |place: usize| settled.is_none_or(|settled| settled <= place);
         match read {
             Stored::NotValid => {
-                let anew = anew.iter().map(|(_, until)| until);
                 let unsure = last.is_some_and(|store| store.unsure);
                 let mut reasons = self.reasons.iter().map(|(reason, _)| reason).chain(anew);
                 unsure || reasons.any(|&reason| after(reason))
@@ -92,8 +92,8 @@ struct Reader<'a> {
     /// Locks that certainly exist.
     there: BTreeMap<&'a Resource, BTreeSet<Lock>>,
     lives: Lives,
-    /// When each slot was recovered, and until when that explains an invalid value.
-    anew: BTreeMap<u32, Vec<(usize, usize)>>,
+    /// For each recovery of a slot, the time until which it explains an invalid value.
+    anew: BTreeMap<u32, Vec<usize>>,
     /// Pending operations, with their start times.
     asked: BTreeMap<(Lock, Ticket), (usize, &'a Want)>,
     /// The marks from each lock's last request or conversion.
@@ -184,27 +184,19 @@ impl<'a> Reader<'a> {
     /// Processes a fact before it is applied to `book`. Returns the violation if it is an impossible read.
     fn before(&mut self, place: usize, fact: &'a Fact) -> Option<(&'a Resource, String)> {
         match fact {
-            Fact::Asked { lock, ticket, .. } => {
-                self.asks(place, *lock, *ticket, fact);
-                None
-            }
-            Fact::Ended { lock, ticket, end } => self.ends(place, *lock, *ticket, end),
+            Fact::Asked { lock, ticket, .. } => self.asks(place, *lock, *ticket, fact),
+            Fact::Ended { lock, ticket, end } => return self.ends(place, *lock, *ticket, end),
             Fact::Recovered { slot, .. } => {
                 let until = self.lives.unknown_until(*slot, place);
-                self.anew.entry(*slot).or_default().push((place, until));
-                None
+                self.anew.entry(*slot).or_default().push(until);
             }
-            Fact::Claimed { client, slot } => {
-                self.claims(*client, *slot);
-                None
-            }
-            _ => {
-                if let Some(gone) = fact.gone() {
-                    self.goes(place, gone);
-                }
-                None
-            }
+            Fact::Claimed { client, slot } => self.claims(*client, *slot),
+            _ => {}
         }
+        if let Some(gone) = fact.gone() {
+            self.goes(place, gone);
+        }
+        None
     }
 
     /// Records the start of an operation, and the store or invalidation that it may cause.
@@ -290,7 +282,7 @@ impl<'a> Reader<'a> {
             value.reasons.retain(|(_, by)| *by != Some((lock, ticket)));
         }
         let read = end.value.as_ref()?;
-        let slot = SlotId::of(resource.lockspace, &resource.name).number();
+        let slot = resource.slot();
         let anew = self.anew.get(&slot).map_or(&[][..], Vec::as_slice);
         let allowed = value.allows(read, asked, anew);
         let last = value.settled(asked).map(|store| &store.value);
@@ -301,7 +293,7 @@ impl<'a> Reader<'a> {
     /// Marks a session's pending stores in a slot as unsure, because they become part of the recovery.
     fn claims(&mut self, client: ClientId, slot: u32) {
         for (resource, value) in &mut self.values {
-            if SlotId::of(resource.lockspace, &resource.name).number() != slot {
+            if resource.slot() != slot {
                 continue;
             }
             let stores = value.stores.iter_mut();
@@ -570,14 +562,10 @@ mod tests {
     /// master.
     #[test]
     fn a_store_pending_at_the_claim_may_leave_the_value_invalid() {
-        let slot_of = |story: &Story| {
-            let of = story.resource();
-            SlotId::of(of.lockspace, &of.name).number()
-        };
         for (claims, before, good) in [(3, true, true), (3, false, false), (9, true, false)] {
             let mut story = stored();
             story.granted(3, Mode::Ex, 3);
-            let (client, slot) = (ClientId(claims), slot_of(&story));
+            let (client, slot) = (ClientId(claims), story.resource().slot());
             story.recovered(slot, 2);
             let claimed = Fact::Claimed { client, slot };
             if !before {
@@ -597,8 +585,7 @@ mod tests {
     fn a_recovery_of_its_slot_explains_an_invalid_value() {
         for (other, good) in [(0, true), (1, false)] {
             let mut story = stored();
-            let of = story.resource();
-            let slot = SlotId::of(of.lockspace, &of.name).number();
+            let slot = story.resource().slot();
             story.recovered(slot ^ other, 2);
             story.reads(2, Mode::Pr, Stored::NotValid);
             assert_eq!(check(&story.history).is_ok(), good);

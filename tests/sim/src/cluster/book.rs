@@ -96,17 +96,12 @@ impl Book {
 
     /// Records a call to the cluster, described by `what`.
     pub(super) fn called(&mut self, what: String, facts: &mut Vec<Fact>) -> SessionTicket {
-        let ticket = self.ticket();
+        let ticket = self.waits(what, facts);
         self.calls.insert(ticket);
-        facts.push(Fact::Called {
-            client: self.client,
-            ticket,
-            what,
-        });
         SessionTicket(ticket.0)
     }
 
-    /// Records that a task waits for a glock.
+    /// Records the start of a wait: a task's for a glock, or the session's for the answer to a call.
     pub(super) fn waits(&mut self, what: String, facts: &mut Vec<Fact>) -> Ticket {
         let (client, ticket) = (self.client, self.ticket());
         facts.push(Fact::Called {
@@ -117,7 +112,7 @@ impl Book {
         ticket
     }
 
-    /// Records the end of a task's wait.
+    /// Records the end of a wait.
     pub(super) fn waited(&self, ticket: Ticket, how: String, facts: &mut Vec<Fact>) {
         let client = self.client;
         facts.push(Fact::Answered {
@@ -170,11 +165,7 @@ impl Book {
         // Joining is always a session's first call.
         let ticket = Ticket(1);
         self.calls.remove(&ticket);
-        facts.push(Fact::Answered {
-            client: self.client,
-            ticket,
-            how: "joined".to_owned(),
-        });
+        self.waited(ticket, "joined".to_owned(), facts);
     }
 
     pub(super) fn waits_for_calls(&self) -> bool {
@@ -193,7 +184,6 @@ impl Book {
         }
     }
 
-    /// Allocates a lock ID.
     pub(super) const fn new_lock(&mut self) -> LockId {
         self.next_lock += 1;
         LockId(self.next_lock - 1)
@@ -273,11 +263,7 @@ impl Book {
                     self.spaces.pop();
                     self.tally.saw(CoveragePoint::LockspaceLeft);
                 }
-                facts.push(Fact::Answered {
-                    client: self.client,
-                    ticket,
-                    how: format!("{answer:?}"),
-                });
+                self.waited(ticket, format!("{answer:?}"), facts);
             }
         }
     }

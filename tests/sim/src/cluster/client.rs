@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use dlm_core::call::{CallAnswer, CallId};
+use dlm_core::call::CallAnswer;
 use dlm_core::cluster::{Name, ReplayOrder, Versions};
 use dlm_core::link::{Event, FromServer, OperationKind, ToServer};
 use dlm_core::{Epoch, OpId, SessionId, SlotId, Tick};
@@ -103,8 +103,7 @@ impl Client {
     /// Returns the history's ID for the current or last session.
     #[must_use]
     pub const fn id(&self) -> ClientId {
-        let Birth { id, life, .. } = self.birth;
-        ClientId(((id.0 as u64) << 32) + ((life as u64) << 16) + self.sessions)
+        self.birth.client_id(self.sessions)
     }
 
     /// Returns the cluster's ID for the session, if it is live.
@@ -431,7 +430,11 @@ impl Client {
                 call,
                 endpoint,
                 request,
-            } => self.call(call, place_at(&endpoint), *request, out),
+            } => {
+                let (to, of, asked) = (place_at(&endpoint), self.id().0, *request);
+                let message = Message::Call { of, call, asked };
+                out.push(Output::Datagram { to, message });
+            }
             SessionOutput::Open {
                 stream,
                 endpoint,
@@ -517,21 +520,9 @@ impl Client {
         self.begins = now.plus(self.random.below(GAP_US_MAX));
     }
 
-    fn call(&self, call: CallId, to: ProcessId, asked: dlm_core::call::Call, out: &mut Out) {
-        let of = self.id().0;
-        let message = Message::Call { of, call, asked };
-        out.push(Output::Datagram { to, message });
-    }
-
     fn open(&mut self, id: StreamId, to: ProcessId, hello: dlm_core::link::Hello, out: &mut Out) {
         let number = (self.sessions << 32) + id.0;
-        let (opener, life) = (self.birth.id, self.birth.life);
-        let key = StreamKey {
-            opener,
-            life,
-            number,
-        };
-        self.streams.insert(id, key);
+        self.streams.insert(id, self.birth.stream_key(number));
         let message = Message::Hello(hello);
         out.push(Output::Open {
             to,

@@ -9,7 +9,7 @@ use glock_core::session::{
 };
 
 use super::super::process::Birth;
-use super::super::{Input, Output, ProcessId, StreamKey};
+use super::super::{Input, Output, ProcessId};
 use super::setup::{Effect, Ending, In, Out};
 use super::{CoveragePoint, Message, Setup, TIMING, Tally, endpoint, place_at};
 
@@ -100,12 +100,6 @@ impl Hoarder {
     }
 
     fn act(&mut self, said: Said, next: &mut Vec<Told>) -> Option<Effect> {
-        let (opener, life) = (self.birth.id, self.birth.life);
-        let key = |StreamId(number)| StreamKey {
-            opener,
-            life,
-            number,
-        };
         match said {
             Said::Call {
                 call,
@@ -128,13 +122,12 @@ impl Hoarder {
                 });
             }
             Said::Send { stream, message } => {
-                let (stream, message) = (key(stream), Message::Up(message));
+                let (stream, message) = (self.birth.stream_key(stream.0), Message::Up(message));
                 return Some(Output::Message { stream, message });
             }
             Said::Close { stream } => {
-                return Some(Output::Close {
-                    stream: key(stream),
-                });
+                let stream = self.birth.stream_key(stream.0);
+                return Some(Output::Close { stream });
             }
             Said::Joined { .. } => next.push(Told::OpenLockspace {
                 ticket: Ticket(0),

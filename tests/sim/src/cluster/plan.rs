@@ -91,14 +91,7 @@ pub(super) fn draw(seed: u64, course: Course, faults: &Faults) -> Plan {
     planned.retain(|(at, _)| *at < faults.phase_us);
     planned.sort_by_key(|(at, _)| *at);
     planned.push((faults.phase_us, Fault::Heal));
-    let kinds = planned.iter().filter_map(|(_, fault)| fault.kind());
-    let mut kinds: Vec<Kind> = kinds.collect();
-    kinds.sort_unstable();
-    kinds.dedup();
-    Plan {
-        kinds,
-        faults: planned,
-    }
+    Plan { faults: planned }
 }
 
 /// Masters are lost one at a time: servers die, are suspended or are cut off. Most slots are recovered several times

@@ -131,7 +131,6 @@ pub struct Outcome {
     pub trace: u64,
     /// The faults that were injected.
     pub coverage: Coverage,
-    /// The network's traffic statistics.
     pub traffic: Traffic,
     /// The situations that the run reached.
     pub covered: Covered,

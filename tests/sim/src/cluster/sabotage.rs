@@ -56,25 +56,6 @@ pub enum Sabotage {
     ResumesDead,
 }
 
-impl Sabotage {
-    pub const ALL: [Self; 14] = [
-        Self::LongLease,
-        Self::NoRound,
-        Self::SameProcess,
-        Self::NoFloor,
-        Self::ClaimsNothing,
-        Self::OldFrame,
-        Self::OldMode,
-        Self::NoPlace,
-        Self::TokensAgain,
-        Self::LongStep,
-        Self::LongLook,
-        Self::WritesInPause,
-        Self::ReadsInPause,
-        Self::ResumesDead,
-    ];
-}
-
 /// The time that `LongLease` adds to a lease: the margin plus a slow message's delay.
 const TOO_LONG_US: u64 = 600_000;
 
@@ -104,7 +85,7 @@ impl AtServer {
 
     /// Returns the nonce that identifies the server's process.
     pub(super) fn nonce(&self, birth: Birth) -> u128 {
-        if self.what == Some(Sabotage::SameProcess) {
+        if self.is(Sabotage::SameProcess) {
             u128::from(birth.id.0) + 1
         } else {
             birth.seed.into()
@@ -113,7 +94,7 @@ impl AtServer {
 
     /// Returns whether this server is the leader and has the `NoRound` bug.
     fn leads(&self, node: &ServerMachine) -> bool {
-        self.what == Some(Sabotage::NoRound) && node.replica().role().0 == Role::Leader
+        self.is(Sabotage::NoRound) && node.replica().role().0 == Role::Leader
     }
 
     /// Forges a renewal of the leader's own lease, to be delivered with a tick.
@@ -151,7 +132,7 @@ impl AtServer {
     /// Forges the reply to a keepalive, without a majority round.
     pub(super) fn answers(&self, node: &ServerMachine, asked: &Call) -> Option<CallAnswer> {
         let is_renewal = matches!(asked, Call::KeepAlive { .. });
-        let acknowledges = is_renewal && self.what == Some(Sabotage::NoRound);
+        let acknowledges = is_renewal && self.is(Sabotage::NoRound);
         acknowledges.then(|| CallAnswer::Alive {
             map_index: node.state().applied(),
             replays: Vec::new(),
@@ -160,7 +141,7 @@ impl AtServer {
 
     /// Records a new stream.
     pub(super) fn opened(&mut self, hello: &Hello, stream: StreamId) {
-        if self.what == Some(Sabotage::OldFrame) {
+        if self.is(Sabotage::OldFrame) {
             self.frames.opened(hello.session, stream);
         }
     }
@@ -172,7 +153,7 @@ impl AtServer {
         stream: StreamId,
         message: ToServer,
     ) -> Vec<(StreamId, ToServer)> {
-        if self.what == Some(Sabotage::OldFrame) {
+        if self.is(Sabotage::OldFrame) {
             self.frames.hears(session, stream, message)
         } else {
             vec![(stream, message)]

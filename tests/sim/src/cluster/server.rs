@@ -146,7 +146,7 @@ impl Server {
             listing: None,
             lists_at: now,
         };
-        server.act(now, said, out);
+        server.act(said, out);
         out.push(Output::WakeAt(now.plus(TIMING.tick_us)));
         server
     }
@@ -202,7 +202,7 @@ impl Server {
     fn resume(&mut self, now: Tick, out: &mut Out) {
         let mut said = Vec::new();
         self.node.resume(now, &mut said);
-        self.act(now, said, out);
+        self.act(said, out);
     }
 
     /// Runs one piece of a listing of all locks, and adds its cost to `work`. The lock tables count the accesses too,
@@ -228,7 +228,7 @@ impl Server {
     fn tell(&mut self, now: Tick, input: ServerInput, out: &mut Out) {
         let mut said = Vec::new();
         self.node.step(now, input, &mut said);
-        self.act(now, said, out);
+        self.act(said, out);
     }
 
     /// Translates an input from the world into inputs for the machine.
@@ -345,15 +345,15 @@ impl Server {
     }
 
     /// Carries out the machine's outputs.
-    fn act(&mut self, now: Tick, said: Vec<NodeOutput>, out: &mut Out) {
+    fn act(&mut self, said: Vec<NodeOutput>, out: &mut Out) {
         // Record an entry's facts before sending the messages that it causes.
         self.look(out);
         for output in said {
-            self.act_one(now, output, out);
+            self.act_one(output, out);
         }
     }
 
-    fn act_one(&mut self, now: Tick, output: NodeOutput, out: &mut Out) {
+    fn act_one(&mut self, output: NodeOutput, out: &mut Out) {
         match output {
             NodeOutput::Persist(write) => out.push(Output::Write {
                 number: write.number,
@@ -387,7 +387,7 @@ impl Server {
             NodeOutput::Fence { session, .. } => panic!("unexpected fence for {session:?}"),
             // The simulation issues no operator orders.
             NodeOutput::Ordered { order, .. } => panic!("unexpected order {order:?}"),
-            NodeOutput::Log(notice) => self.notice(now, &notice, out),
+            NodeOutput::Log(notice) => self.notice(&notice, out),
         }
     }
 
@@ -418,7 +418,7 @@ impl Server {
     }
 
     /// Turns the machine's log messages into coverage counts and facts.
-    fn notice(&mut self, _now: Tick, notice: &Notice, out: &mut Out) {
+    fn notice(&mut self, notice: &Notice, out: &mut Out) {
         match notice {
             Notice::LeaseRanOut => self.tally.saw(CoveragePoint::ServerLeaseRanOut),
             Notice::Lost { .. } => self.tally.saw(CoveragePoint::ServerBeganAgain),
@@ -498,18 +498,12 @@ impl Server {
     /// Counts the planned move of a slot (a hash partition of the resources) to this server.
     fn moved(&self, slot: SlotId) {
         self.tally.saw(CoveragePoint::PlannedMove);
-        let master = self.master(slot);
+        let serves =
+            |master: &&SlotMaster| master.slot() == slot && master.phase() == PhaseName::Serving;
+        let master = self.node.masters().find(serves);
         if master.is_some_and(|master| master.table().waiting() > 0) {
             self.tally.saw(CoveragePoint::PlannedMoveWithWaiters);
         }
-    }
-
-    /// Returns this server's master for a slot, if it is serving.
-    #[must_use]
-    pub fn master(&self, slot: SlotId) -> Option<&SlotMaster> {
-        let serves =
-            |master: &&SlotMaster| master.slot() == slot && master.phase() == PhaseName::Serving;
-        self.node.masters().find(serves)
     }
 
     /// Records a digest of the state every `DIGEST_ENTRIES` entries, because hashing 256 slots costs more than an

@@ -85,8 +85,7 @@ impl Client {
     /// Returns the ID of the current or next session.
     #[must_use]
     pub const fn id(&self) -> ClientId {
-        let Birth { id, life, .. } = self.birth;
-        ClientId(((id.0 as u64) << 32) + ((life as u64) << 16) + self.sessions)
+        self.birth.client_id(self.sessions)
     }
 
     pub(super) fn step(&mut self, now: Tick, input: Input<Message, ()>, out: &mut Out) {
@@ -170,12 +169,7 @@ impl Client {
     fn open(&mut self, message: Message) -> Output<Message, Batch> {
         self.streams += 1;
         let (to, number) = (self.server, self.streams);
-        let (opener, life) = (self.birth.id, self.birth.life);
-        self.stream = Some(StreamKey {
-            opener,
-            life,
-            number,
-        });
+        self.stream = Some(self.birth.stream_key(number));
         Output::Open {
             to,
             number,

@@ -88,7 +88,6 @@ pub struct Outcome {
     pub trace: u64,
     /// The faults that were injected.
     pub coverage: Coverage,
-    /// The network's traffic statistics.
     pub traffic: Traffic,
     /// Calls that were answered.
     pub answered: u64,

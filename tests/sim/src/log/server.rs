@@ -123,12 +123,6 @@ impl Server {
         &self.state
     }
 
-    /// Returns whether the replica has the leader role, which may be stale.
-    #[must_use]
-    pub fn leads(&self) -> bool {
-        self.replica.role().0 == Role::Leader
-    }
-
     pub(super) fn step(&mut self, now: Tick, input: Input<Message, ()>, out: &mut Out) {
         match input {
             Input::Wake => {

@@ -15,7 +15,7 @@ use glockwork_testing::effort::{is_long, pick};
 use super::reaches_everything;
 use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, run};
 use crate::faults::Coverage;
-use crate::report::{Report, attempt, seeds};
+use crate::report::{assert_passes, attempt, report, seeds};
 
 /// The full names of the tests, for the command that a failure prints to repeat a seed.
 const CALM: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
@@ -32,10 +32,7 @@ const SEEDS_LONG: u64 = 10_000;
 /// The number of seeds between progress reports in a long run.
 const SAID_EVERY: u64 = 100;
 
-/// Runs the seeds on all processors, and reports each failure immediately.
-///
-/// # Panics
-/// If any failed.
+/// Runs the seeds on all processors, reports each failure at once, and panics at the end if any seed failed.
 fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> Vec<Outcome> {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let next = AtomicU64::new(seeds.start);
@@ -51,7 +48,7 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
             match std::panic::catch_unwind(one) {
                 Ok(Ok(outcome)) => outcomes.push(outcome),
                 Ok(Err((violation, world))) => {
-                    eprintln!("{}", Report::new(seed, test, violation, &world.history));
+                    eprintln!("{}", report(seed, test, &violation, &world.history));
                     failed.lock().expect("no worker has panicked").push(seed);
                 }
                 Err(_) => failed.lock().expect("no worker has panicked").push(seed),
@@ -113,9 +110,7 @@ fn regression_seeds_pass() {
             taste: Some(taste),
             ..Scenario::default()
         };
-        if let Err((violation, world)) = attempt(seed, ONCE, || run(seed, scenario)) {
-            panic!("{}", Report::new(seed, ONCE, violation, &world.history));
-        }
+        assert_passes(seed, ONCE, || run(seed, scenario));
     }
 }
 

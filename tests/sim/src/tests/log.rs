@@ -4,7 +4,7 @@ use glockwork_testing::effort::pick;
 
 use crate::faults::Coverage;
 use crate::log::{Outcome, run};
-use crate::report::{Report, attempt, seeds};
+use crate::report::{assert_passes, seeds};
 
 /// The number of seeds in a thorough run. A seed takes about 50 ms in a debug build.
 const SEEDS: u64 = 200;
@@ -13,9 +13,7 @@ const SEEDS: u64 = 200;
 const TEST: &str = "tests::log::replicas_agree_and_clients_are_answered";
 
 fn good(seed: u64) -> Outcome {
-    attempt(seed, TEST, || run(seed)).unwrap_or_else(|(violation, world)| {
-        panic!("{}", Report::new(seed, TEST, violation, &world.history))
-    })
+    assert_passes(seed, TEST, || run(seed))
 }
 
 #[test]
