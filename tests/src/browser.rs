@@ -135,9 +135,6 @@ impl Browser {
     }
 
     /// Navigates to a URL.
-    ///
-    /// # Panics
-    /// If the navigation fails.
     pub fn show(&mut self, url: &str) {
         let shown = self.call("Page.navigate", &json!({ "url": url }));
         assert!(shown["errorText"].is_null(), "{url}: {shown}");

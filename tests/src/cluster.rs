@@ -40,18 +40,12 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a lock server on a free port, and creates a volume with `files` files of `bytes` each ([`file()`]).
-    ///
-    /// # Panics
-    /// If either fails.
     #[must_use]
     pub fn new(files: u64, bytes: u64) -> Self {
         Self::on(|path| volume::make(path, files, bytes))
     }
 
     /// Starts a lock server on a free port, and has `make` create the volume.
-    ///
-    /// # Panics
-    /// If either fails.
     #[must_use]
     pub fn on(make: impl FnOnce(&Path)) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -113,7 +107,6 @@ impl Cluster {
         &self.endpoint
     }
 
-    /// Returns the volume's path.
     #[must_use]
     pub fn volume(&self) -> PathBuf {
         self.dir.path().join("volume")
@@ -139,10 +132,6 @@ impl Cluster {
         config
     }
 
-    /// Starts a node.
-    ///
-    /// # Panics
-    /// If it does not start.
     #[must_use]
     pub fn node(&self, name: &str, policy: Policy) -> Node {
         Node::start(self.config(name, policy)).expect("a node")
@@ -156,10 +145,6 @@ impl Cluster {
             .collect()
     }
 
-    /// Fetches the lock graph.
-    ///
-    /// # Panics
-    /// If the server does not answer.
     #[must_use]
     pub fn graph(&self) -> dlm_client::graph::GraphSnapshot {
         let graph = self.block_on(inspect::graph(&self.servers()));

@@ -56,10 +56,6 @@ fn locked(spans: &Spans) -> MutexGuard<'_, Vec<(String, Span)>> {
 }
 
 impl Collector {
-    /// Starts a collector.
-    ///
-    /// # Panics
-    /// If there is no free port.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let addr = listener.local_addr().expect("an address");

@@ -50,9 +50,6 @@ pub struct Ring {
 impl Ring {
     /// Starts a ring over `files` files, with one task per file, assigned to `nodes` round-robin. Each task does
     /// `rounds` I/Os and verifies the data. Reads and writes alternate if `direction` is `None`.
-    ///
-    /// # Panics
-    /// If a file cannot be mapped.
     #[must_use]
     pub fn start(nodes: &[Node], files: usize, rounds: u64, direction: Option<Direction>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));

@@ -66,9 +66,6 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
 }
 
 /// Creates an empty volume with `mkfs.gfs2`. Each node that mounts it needs a journal.
-///
-/// # Panics
-/// If `mkfs.gfs2` fails.
 pub fn make_empty(path: &Path, mib: u64, journals: u32) {
     let options = format!("-p lock_dlm -t test:test -J 8 -j {journals}");
     mkfs(path, mib, &options);

@@ -19,9 +19,6 @@ use glockwork_testing::repository;
 const INPUT_BYTES_MAX: u64 = 600;
 
 /// Reads a target's inputs from the repository, sorted by file name.
-///
-/// # Errors
-/// If the directory or a file cannot be read.
 pub fn corpus(target: &str) -> io::Result<Vec<Vec<u8>>> {
     let directory = repository("tests/fuzz/corpus").join(target);
     let mut paths = Vec::new();

@@ -73,7 +73,6 @@ impl<L: Locks> Desk<L> {
         }
     }
 
-    /// Returns the lock manager.
     pub const fn locks(&self) -> &L {
         &self.locks
     }

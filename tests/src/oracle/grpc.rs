@@ -27,10 +27,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the server.
-    ///
-    /// # Errors
-    /// If the runtime or the server cannot start.
     pub fn start() -> Result<Self, Box<dyn std::error::Error>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -43,9 +39,6 @@ impl Server {
     }
 
     /// Returns a desk in front of a new session in a new lockspace.
-    ///
-    /// # Panics
-    /// If the server does not answer.
     #[must_use]
     pub fn desk(&self) -> Desk<Grpc<'_>> {
         let number = self.desks.get() + 1;

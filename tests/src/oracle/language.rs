@@ -72,7 +72,6 @@ pub enum Operation {
 pub struct ParseError(String);
 
 impl Operation {
-    /// Parses one line.
     pub fn parse(line: &str) -> Result<Self, ParseError> {
         let mut words = Words(line.split_whitespace(), line);
         let operation = match words.next("an operation")? {

@@ -31,9 +31,6 @@ pub use recording::{ReadError, Scenario, read};
 pub use table::Table;
 
 /// Lists the kernel's recordings, except those of a node's death, which need several lock managers.
-///
-/// # Panics
-/// If their folder cannot be read.
 #[must_use]
 pub fn recordings() -> Vec<PathBuf> {
     let data = repository("tests/data/kernel-dlm");

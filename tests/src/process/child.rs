@@ -23,9 +23,6 @@ pub struct Process {
 
 impl Process {
     /// Starts the process, and appends its output to `log`.
-    ///
-    /// # Errors
-    /// If the log cannot be opened or the process cannot be started.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> io::Result<Self> {
         let said: File = OpenOptions::new().create(true).append(true).open(log)?;
         let child = command
@@ -64,9 +61,6 @@ impl Process {
     }
 
     /// Sends a signal, unless the process has been reaped.
-    ///
-    /// # Panics
-    /// If the system call fails.
     pub fn signal(&self, signal: Signal) {
         if let Some(pid) = self.pid() {
             // The process has not been reaped, so its ID cannot have been reused.
@@ -85,35 +79,22 @@ impl Process {
     }
 
     /// Kills the process group with SIGKILL, and waits for the process to exit.
-    ///
-    /// # Panics
-    /// If a system call fails.
     pub async fn kill(&mut self) {
         self.kill_group();
         self.wait().await;
     }
 
     /// Sends SIGTERM and waits for the process to exit.
-    ///
-    /// # Panics
-    /// If a system call fails.
     pub async fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait().await
     }
 
-    /// Waits for the process to exit.
-    ///
-    /// # Panics
-    /// If the system call fails.
     pub async fn wait(&mut self) -> ExitStatus {
         self.child.wait().await.expect("it is our child")
     }
 
     /// Returns the exit status, if the process has exited.
-    ///
-    /// # Panics
-    /// If the system call fails.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("it is our child")
     }

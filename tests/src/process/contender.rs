@@ -77,10 +77,6 @@ impl Said {
 }
 
 impl Contender {
-    /// Starts a contender.
-    ///
-    /// # Panics
-    /// If it cannot be started.
     #[must_use]
     pub fn start(servers: &Servers, witness: &Witness, name: &str, with: &Contending) -> Self {
         let pulse = servers.dir().join(format!("{name}.pulse"));
@@ -125,7 +121,6 @@ impl Contender {
         &self.pulse
     }
 
-    /// Returns the contender's process.
     pub const fn process(&mut self) -> &mut Process {
         &mut self.process
     }
@@ -137,9 +132,6 @@ impl Contender {
     }
 
     /// Kills the contender with SIGKILL, and records its death in the witness.
-    ///
-    /// # Panics
-    /// If a system call fails.
     pub async fn kill(&mut self) {
         self.process.kill().await;
         self.witness.died(&self.name).expect("the witness's file");
@@ -147,9 +139,6 @@ impl Contender {
 
     /// Suspends the contender with SIGSTOP, but never between checking a lock and writing under it: see
     /// [`Witness::still`].
-    ///
-    /// # Panics
-    /// If a system call fails.
     pub fn stop(&mut self) {
         let process = &self.process;
         let stops = || {
@@ -163,7 +152,6 @@ impl Contender {
         self.stopped = true;
     }
 
-    /// Resumes the suspended contender.
     pub fn resume(&mut self) {
         self.process.resume();
         self.stopped = false;

@@ -40,9 +40,6 @@ impl Masters {
 }
 
 /// Returns the server that masters a lock, if any.
-///
-/// # Panics
-/// If `name` is not a valid resource name.
 #[must_use]
 pub fn master_of(map: &SlotMap, lockspace: LockspaceId, name: &str) -> Option<usize> {
     let name = ResourceName::new(name.as_bytes()).expect("the name of a lock");
@@ -50,6 +47,13 @@ pub fn master_of(map: &SlotMap, lockspace: LockspaceId, name: &str) -> Option<us
     let place = map.slots.iter().find(|place| place.slot == slot)?;
     let server = place.master.as_ref()?.server;
     usize::try_from(server.0).ok()
+}
+
+/// Counts the slots that a server masters.
+#[must_use]
+pub fn slots_of(map: &SlotMap, server: usize) -> usize {
+    let masters = map.slots.iter().filter_map(|place| place.master.as_ref());
+    masters.filter(|it| it.server.0 == server as u64).count()
 }
 
 /// Counts the slots that are not served.

@@ -21,7 +21,7 @@ pub use child::Process;
 pub use contend::{ContendOptions, LOCKSPACE, contend, kept_name};
 pub use contender::{Contender, Contending, Said};
 pub use glockwork_testing::wait::PATIENCE;
-pub use masters::{Masters, master_of, not_served};
+pub use masters::{Masters, master_of, not_served, slots_of};
 pub use nodes::Nodes;
 pub use pulse::{Pulse, PulseFile, now_us};
 pub use servers::{Servers, ServersOptions};
@@ -34,9 +34,6 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 /// Runs a test's body with a timeout. The body is dropped in either case, which kills its processes.
-///
-/// # Panics
-/// If it takes longer.
 pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
     let done = timeout(limit, body).await;
     done.unwrap_or_else(|_| panic!("{what}: not done within {limit:?}"))

@@ -27,9 +27,6 @@ pub struct Nodes {
 
 impl Nodes {
     /// Starts `count` nodes, named `node1` and so on, on a new volume. Each gets the extra `arguments`.
-    ///
-    /// # Panics
-    /// If one does not start.
     pub async fn start(servers: &Servers, count: usize, arguments: &[&str]) -> Self {
         let volume = servers.dir().join("volume");
         let made = Command::new(program("fs-node"))
@@ -68,7 +65,6 @@ impl Nodes {
         Process::start(&name, &mut run, &log).expect("a node")
     }
 
-    /// Returns the path of the shared volume.
     #[must_use]
     pub fn volume(&self) -> &Path {
         &self.volume

@@ -25,18 +25,12 @@ pub struct PulseFile(File);
 
 impl PulseFile {
     /// Opens the file, or creates it.
-    ///
-    /// # Errors
-    /// If the file cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(Self(file))
     }
 
     /// Records that `lock` was granted just now.
-    ///
-    /// # Errors
-    /// If the write fails.
     pub fn granted(&mut self, lock: &str) -> io::Result<()> {
         self.0
             .write_all(format!("{} {lock}\n", now_us()).as_bytes())

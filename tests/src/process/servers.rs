@@ -22,7 +22,6 @@ use super::{PATIENCE, Process};
 /// The timeout for one request to a server.
 const ANSWER_WAIT: Duration = Duration::from_secs(15);
 
-/// Options for starting a cluster.
 #[derive(Clone, Debug)]
 pub struct ServersOptions {
     /// The number of servers. 1 starts a standalone server.
@@ -90,7 +89,6 @@ impl Servers {
         servers
     }
 
-    /// Returns the servers' numbers.
     pub fn numbers(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.addresses.len()
     }
@@ -114,10 +112,6 @@ impl Servers {
         self.dir.path()
     }
 
-    /// Returns a server's process.
-    ///
-    /// # Panics
-    /// If the server was never started.
     pub fn process(&mut self, number: usize) -> &mut Process {
         let process = self.processes[number - 1].as_mut();
         process.expect("the server was started")
@@ -133,7 +127,6 @@ impl Servers {
         self.process(number).stop();
     }
 
-    /// Resumes a suspended server.
     pub fn resume(&mut self, number: usize) {
         self.process(number).resume();
     }
@@ -149,9 +142,6 @@ impl Servers {
     }
 
     /// Gives a server a new address. Each server gets it in its settings at its next start.
-    ///
-    /// # Panics
-    /// If no port is free.
     pub fn readdress(&mut self, number: usize) {
         self.addresses[number - 1] = free_addresses(1)[0];
     }
@@ -223,9 +213,6 @@ impl Servers {
     }
 
     /// Runs `dlm` against `endpoint` and returns its output. On timeout, kills it and returns `None`.
-    ///
-    /// # Panics
-    /// If it cannot be started.
     pub async fn dlm(&self, endpoint: &str, arguments: &[&str]) -> Option<Output> {
         let output = self.dlm_command(endpoint).args(arguments).output();
         let output = timeout(ANSWER_WAIT, output).await.ok()?;

@@ -2,7 +2,7 @@
 //!
 //! Holders log their actions to a shared *witness* file, which is checked for conflicting holders at the end. Each
 //! client also holds *kept* locks throughout, to show whether a fault loses locks. Lock names hash to *slots*, and each
-//! slot has one server as its master.
+//! slot has one server as its master. Every wait panics after [`PATIENCE`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::contend::{LOCKSPACE, kept_name};
-use super::masters::{Masters, master_of, not_served};
+use super::masters::{Masters, master_of, not_served, slots_of};
 use super::{Contender, Contending, PATIENCE, Pulse, Servers, ServersOptions, Witness};
 use crate::cluster::connect;
 
@@ -25,7 +25,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// How many locks are tried at once.
 const TRIES_AT_ONCE: usize = 4096;
 
-/// The settings of a stage.
 #[derive(Clone, Debug)]
 pub struct StageOptions {
     pub servers: ServersOptions,
@@ -55,7 +54,6 @@ impl Default for StageOptions {
 #[derive(Debug)]
 pub struct Stage {
     pub servers: Servers,
-    /// The clients.
     pub contenders: Vec<Contender>,
     /// The log of the holders' actions.
     pub witness: Witness,
@@ -81,9 +79,6 @@ pub struct Verdict {
 
 impl Stage {
     /// Starts servers and clients, and waits until every contended lock has been granted.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn start(options: StageOptions) -> Self {
         let servers = Servers::start(options.servers).await;
         let witness = Witness::new(servers.dir().join("witness"));
@@ -139,9 +134,6 @@ impl Stage {
     }
 
     /// Opens a session for the test itself.
-    ///
-    /// # Panics
-    /// If the connection fails.
     pub async fn client(&self, name: &str) -> Client {
         connect(&self.servers.endpoints(), name).await
     }
@@ -191,9 +183,6 @@ impl Stage {
     }
 
     /// Waits for a leader and returns its number.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn leader(&mut self) -> usize {
         let before = Instant::now();
         loop {
@@ -225,42 +214,26 @@ impl Stage {
     }
 
     /// Waits until every slot is served.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn whole(&self) {
         self.until_map("that all slots are served", |map| not_served(map) == 0)
             .await;
     }
 
     /// Waits until every slot is served, and every server has an even share.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn even(&self) {
         let servers = self.servers.numbers().count();
         let least = dlm_core::slot::SLOTS as usize / servers;
         let is_even = |map: &SlotMap| {
-            let mut parts: BTreeMap<u64, usize> = BTreeMap::new();
-            let masters = map.slots.iter().filter_map(|place| place.master.as_ref());
-            for master in masters {
-                *parts.entry(master.server.0).or_default() += 1;
-            }
-            not_served(map) == 0 && parts.len() == servers && parts.values().all(|&n| n >= least)
+            let mut shares = (1..=servers).map(|server| slots_of(map, server));
+            not_served(map) == 0 && shares.all(|share| share >= least)
         };
         self.until_map("that every server has its part of the slots", is_even)
             .await;
     }
 
     /// Waits until every slot is served by a server other than `server`.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn gone(&self, server: usize) {
-        let is_gone = |map: &SlotMap| {
-            let masters = map.slots.iter().filter_map(|place| place.master.as_ref());
-            not_served(map) == 0 && masters.into_iter().all(|it| it.server.0 != server as u64)
-        };
+        let is_gone = |map: &SlotMap| not_served(map) == 0 && slots_of(map, server) == 0;
         self.until_map("that it masters nothing any more", is_gone)
             .await;
     }
@@ -283,9 +256,6 @@ impl Stage {
     }
 
     /// Waits until every contended lock was granted once more.
-    ///
-    /// # Panics
-    /// If that takes too long.
     pub async fn all_granted_anew(&self, when: &str) {
         let from = self.witness.text().len();
         let before = Instant::now();

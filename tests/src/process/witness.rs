@@ -124,9 +124,6 @@ impl Witness {
     ///
     /// # Errors
     /// The first violation. A malformed line counts as one.
-    ///
-    /// # Panics
-    /// If the file cannot be read.
     pub fn judge(&self) -> Result<usize, Violation> {
         let text = fs::read_to_string(&self.0).expect("the witness's file");
         judge(&text)

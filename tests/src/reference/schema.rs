@@ -89,9 +89,6 @@ pub(super) struct Value {
 }
 
 /// Reads an encoded set of descriptors.
-///
-/// # Errors
-/// [`ReferenceError::Descriptors`].
 pub(super) fn files(encoded: &[u8]) -> Result<Vec<File>, ReferenceError> {
     let set = FileDescriptorSet::decode(encoded);
     let set = set.map_err(|error| ReferenceError::Descriptors(error.to_string()))?;

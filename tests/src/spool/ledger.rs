@@ -109,9 +109,6 @@ pub struct Entry {
 
 impl Board {
     /// Opens the board, or creates an empty one.
-    ///
-    /// # Errors
-    /// If the file cannot be opened or resized.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);

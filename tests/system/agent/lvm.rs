@@ -85,10 +85,7 @@ impl Host {
     async fn start_lvmlockd(&mut self, stage: &Stage) {
         let mut command = self.command(stage, "lvmlockd --foreground --daemon-debug");
         self.lvmlockd = Some(stage.start(&format!("{}-lvmlockd", self.name), &mut command));
-        until("lvmlockd answers", async || {
-            self.tries(stage, "lvmlockctl --info").await.is_ok()
-        })
-        .await;
+        self.retry(stage, "lvmlockctl --info").await;
     }
 
     async fn tries(&self, stage: &Stage, line: &str) -> Result<(), String> {
@@ -98,6 +95,12 @@ impl Host {
             .success()
             .then_some(())
             .ok_or_else(|| text(&ended))
+    }
+
+    /// Repeats a command until it succeeds.
+    async fn retry(&self, stage: &Stage, line: &str) {
+        let what = format!("{line} succeeds on host {}", self.name);
+        until(&what, async || self.tries(stage, line).await.is_ok()).await;
     }
 
     async fn does(&self, stage: &Stage, line: &str) {
@@ -160,19 +163,10 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
         stage.servers.kill(round + 1).await;
         assert!(other.tries(&stage, ACTIVATE).await.is_err());
         // lvmlockd only tries its locks, and a try fails while its slot recovers.
-        until("a host writes metadata", async || {
-            other
-                .tries(&stage, "vgchange --addtag tag shared")
-                .await
-                .is_ok()
-        })
-        .await;
+        other.retry(&stage, "vgchange --addtag tag shared").await;
         other.is_kept_out(&stage).await;
         active.does(&stage, DEACTIVATE).await;
-        until("the other activates", async || {
-            other.tries(&stage, ACTIVATE).await.is_ok()
-        })
-        .await;
+        other.retry(&stage, ACTIVATE).await;
         assert!(active.tries(&stage, ACTIVATE).await.is_err());
         stage.servers.restart(round + 1);
         stage.servers.ready().await;
@@ -189,10 +183,7 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
     two.does(&stage, "vgchange --lockstop shared").await;
     // A restarted agent must not mistake its own session for another host's.
     one.agent.crash().await;
-    until("the group is removed", async || {
-        one.tries(&stage, "vgremove shared").await.is_ok()
-    })
-    .await;
+    one.retry(&stage, "vgremove shared").await;
 }
 
 #[tokio::test]
@@ -228,10 +219,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
         .await;
     stage.heal().await;
     stage.fence("two").await;
-    until("the survivor activates", async || {
-        one.tries(&stage, ACTIVATE).await.is_ok()
-    })
-    .await;
+    one.retry(&stage, ACTIVATE).await;
     // The fenced host joins again, and the agent of the active one dies for good.
     let _ = two.tries(&stage, DEACTIVATE).await;
     two.does(&stage, "lvmlockctl --drop shared").await;
@@ -248,10 +236,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     stage.until_dead("one").await;
     two.is_kept_out(&stage).await;
     stage.fence("one").await;
-    until("the survivor activates", async || {
-        two.tries(&stage, ACTIVATE).await.is_ok()
-    })
-    .await;
+    two.retry(&stage, ACTIVATE).await;
 }
 
 #[tokio::test]
@@ -280,8 +265,5 @@ async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers()
     assert!(status.success(), "{}", starting.said());
     let started = run(&mut two.command(&stage, "lvmlockctl --info")).await;
     assert!(started.contains("LS dlm lvm_shared"), "{started}");
-    until("the host activates", async || {
-        two.tries(&stage, ACTIVATE).await.is_ok()
-    })
-    .await;
+    two.retry(&stage, ACTIVATE).await;
 }

@@ -184,18 +184,14 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
             sleep(lasts).await;
             stage.contenders[CLIENT].resume();
         }
-        (Kill, _) => {
+        (Kill | End, _) => {
             let victims = servers(stage, server);
             for &victim in &victims {
-                stage.servers.kill(victim).await;
-            }
-            sleep(lasts).await;
-            victims.into_iter().for_each(|it| stage.servers.restart(it));
-        }
-        (End, _) => {
-            let victims = servers(stage, server);
-            for &victim in &victims {
-                stage.servers.process(victim).terminate().await;
+                if fault.act == Kill {
+                    stage.servers.kill(victim).await;
+                } else {
+                    stage.servers.process(victim).terminate().await;
+                }
             }
             sleep(lasts).await;
             victims.into_iter().for_each(|it| stage.servers.restart(it));

@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use dlm_core::link::SlotMap;
 use serde_json::json;
-use tests::process::{Masters, PATIENCE, Stage, StageOptions, Verdict, not_served, now_us, within};
+use tests::process::{
+    Masters, PATIENCE, Stage, StageOptions, Verdict, not_served, now_us, slots_of, within,
+};
 use tokio::time::sleep;
 
 use super::table::progress;
@@ -91,7 +92,7 @@ async fn watch(survivors: &mut [Masters], victim: usize, from_us: u64) -> Took {
             let Some(map) = survivor.map().await else {
                 continue;
             };
-            if masters_any(&map, victim) {
+            if slots_of(&map, victim) > 0 {
                 continue;
             }
             let after_us = now_us() - from_us;
@@ -105,11 +106,6 @@ async fn watch(survivors: &mut [Masters], victim: usize, from_us: u64) -> Took {
         }
         sleep(LOOK_AGAIN).await;
     }
-}
-
-fn masters_any(map: &SlotMap, server: usize) -> bool {
-    let masters = map.slots.iter().filter_map(|place| place.master.as_ref());
-    masters.into_iter().any(|it| it.server.0 == server as u64)
 }
 
 fn say(

@@ -13,7 +13,7 @@ use dlm_client::{Client, ConnectOptions, Guard, Mode};
 use dlm_core::cluster::CommandRefusal;
 use dlm_core::cluster::limits::SESSIONS_MAX;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tests::process::{Masters, PATIENCE, Servers, not_served, within};
+use tests::process::{Masters, PATIENCE, Servers, not_served, slots_of, within};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -192,20 +192,11 @@ impl Run {
                 if let Some(mut server) = Masters::at(&self.servers.endpoint(asked)).await
                     && let Some(map) = server.map().await
                     && not_served(&map) == 0
-                {
-                    let masters = map.slots.iter().filter_map(|place| place.master.as_ref());
-                    let share = |server: usize| {
-                        masters
-                            .clone()
-                            .filter(|one| one.server.0 == server as u64)
-                            .count()
-                    };
-                    if up
+                    && up
                         .iter()
-                        .all(|&one| share(one) >= map.slots.len() / up.len())
-                    {
-                        break;
-                    }
+                        .all(|&one| slots_of(&map, one) >= map.slots.len() / up.len())
+                {
+                    break;
                 }
                 sleep(LOOK_AGAIN).await;
             }
