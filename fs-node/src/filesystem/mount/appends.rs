@@ -20,8 +20,8 @@ use fs_core::gfs2::disk::Inum;
 use super::caller::Caller;
 use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};
 use super::inodes::{Inode, Reply, Write};
-use super::own_calls::{Errand, OwnCall, touch};
-use super::pages::InService;
+use super::own_calls::{OwnCall, Purpose, touch};
+use super::pages::JobGuard;
 
 /// An append whose next part the daemon has stopped waiting for.
 pub(super) struct Overdue {
@@ -45,7 +45,7 @@ impl Daemon {
         self: &Arc<Self>,
         (caller, ends): (Caller, (u64, u64)),
         inode: Arc<Inode>,
-        loan: Option<InService>,
+        loan: Option<JobGuard>,
         reply: Reply<u32>,
     ) -> Reply<u32> {
         let daemon = Arc::clone(self);
@@ -61,8 +61,8 @@ impl Daemon {
 
     fn await_next_part(self: &Arc<Self>, caller: Caller, ends: (u64, u64), inode: &Inode) {
         let (address, formal, since) = (inode.number, inode.state().formal, Instant::now());
-        let queue = move |root: BorrowedFd<'_>| touch(root, Inum { formal, address });
-        let (queued, _) = self.call_self(Errand::Queue, queue);
+        let lock = move |root: BorrowedFd<'_>| touch(root, Inum { formal, address });
+        let (queued, _) = self.call_self(Purpose::AwaitLock, lock);
         while inode.state().append == Some(caller.request) && !queued.has_arrived() {
             if since.elapsed() > ASLEEP_MAX {
                 inode.state().overdue = Some(Overdue { ends, queued });

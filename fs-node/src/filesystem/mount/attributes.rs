@@ -12,7 +12,7 @@ use fs_core::kernel_size::{Input, Need, Verdict};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
-use super::fuse::readers::resume;
+use super::fuse::readers::resume_reading;
 use super::growth::GROW;
 use super::inodes::{ENOENT, ESTALE, Errno, Reply};
 use super::sizes::result_of;
@@ -51,7 +51,7 @@ impl Call {
     /// Serves GETATTR. `reply` gets the attributes, and whether the kernel may cache them.
     pub(super) fn attributes(self, has_searched: bool, reply: Reply<(Dinode, bool)>) {
         let read = self.read_attributes(has_searched);
-        resume();
+        resume_reading();
         let (daemon, inode) = (self.daemon.clone(), self.inode.clone());
         match read {
             Ok(Progress::Ready(dinode, may_cache)) => reply(Ok((dinode, may_cache))),
@@ -77,21 +77,21 @@ impl Call {
     fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
         let (daemon, number) = (&self.daemon, self.inode.number);
         self.await_fetches();
-        self.begin_turn()?;
-        let look = self.look();
-        let is_directory = || self.inode.state().shown.iter().all(Dinode::is_directory);
+        self.hold_for_read()?;
+        let read = self.read_dinode();
+        let is_directory = || self.inode.state().sent.iter().all(Dinode::is_directory);
         let is_searchable = !is_directory() || daemon.names().is_searchable(number);
-        let (_holder, dinode) = match look {
+        let (_holder, dinode) = match read {
             Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => {
                 return Ok(Progress::NeedsNames);
             }
-            Ok(look) => look,
+            Ok(read) => read,
             // The kernel does not report the use of a working directory or an open pipe, so another node can free its
             // inode. The program then gets the last attributes, with no links.
             Err(errno @ (ENOENT | ESTALE)) => {
-                let shown = self.inode.state().shown.clone();
+                let sent = self.inode.state().sent.clone();
                 let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
-                let last = shown.filter(|last| !last.file_type().is_some_and(is_file));
+                let last = sent.filter(|last| !last.file_type().is_some_and(is_file));
                 let last = last.ok_or(errno)?;
                 return Ok(Progress::Ready(Dinode { links: 0, ..last }, false));
             }
@@ -100,9 +100,9 @@ impl Call {
         let (dinode, mut state, now) =
             (daemon.with_times(dinode), self.inode.state(), daemon.now());
         state.step_size(now, Input::Heard(self.caller.thread()));
-        state.see(now, &dinode);
+        state.note_on_disk(now, &dinode);
         let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
-            state.show(&dinode);
+            state.note_sent(&dinode);
             state.has_attributes = true;
             let has_fetches = daemon.inodes.places.lock().awaited(number, None).is_some();
             Progress::Ready(dinode, is_searchable && !has_fetches)
@@ -117,7 +117,7 @@ impl Call {
     /// outdated by now, so they are only for the program, and the kernel must not cache them.
     fn after_correction(&self, verdict: Verdict, dinode: Dinode) -> Result<(Dinode, bool), Errno> {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
-        state.show(&dinode);
+        state.note_sent(&dinode);
         if verdict == Verdict::Unreachable && state.handles == 0 {
             state.step_size(daemon.now(), Input::Assumed);
             daemon.act_on_size(&self.inode, state);
@@ -130,21 +130,20 @@ impl Call {
 
     /// If another node may have changed an open file, keeps the file's glock on this node for a short time (a *loan*,
     /// see `pages.rs`). A program's `stat` and its following `read` then find the file in the same state.
-    fn begin_turn(&self) -> Result<(), Errno> {
+    fn hold_for_read(&self) -> Result<(), Errno> {
         let state = self.inode.state();
         if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
             return Ok(());
         }
         drop(state);
-        self.daemon.keep(self.inode.number).map(drop)
+        self.daemon.hold_loan(self.inode.number).map(drop)
     }
 
-    /// Reads the attributes for the answer to a change, such as a truncation. The kernel caches those even if they were
-    /// invalidated meanwhile, so `impose` records them for the size tracking in `sizes.rs`.
-    pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
-        let (_holder, dinode) = self.look_at_any()?;
+    /// The kernel caches the attributes in a change's answer even after an invalidation, so this also tells `sizes.rs`.
+    pub(super) fn attributes_after_change(&self) -> Result<Dinode, Errno> {
+        let (_holder, dinode) = self.read_any()?;
         let dinode = self.daemon.with_times(dinode);
-        self.impose(&dinode);
+        self.note_change_reply(&dinode);
         Ok(dinode)
     }
 
@@ -190,7 +189,7 @@ impl Call {
     }
 
     pub(super) fn extended(&self, name: &[u8]) -> Result<Vec<u8>, Errno> {
-        let (_holder, dinode) = self.look()?;
+        let (_holder, dinode) = self.read_dinode()?;
         // The kernel caches ACLs with the attributes.
         self.inode.state().has_attributes |= ACLS.contains(&name);
         let volume = &*self.filesystem().volume;

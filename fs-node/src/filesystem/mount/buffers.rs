@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::caller::{Caller, has_applied, read};
+use super::caller::{Caller, has_applied, proc_file};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use crate::filesystem::locked;
@@ -162,7 +162,7 @@ impl Call {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);
         daemon.spawn(&daemon.helpers, move |daemon: &Arc<Daemon>, _| {
-            let device = daemon.kernel().place.device;
+            let device = daemon.kernel().mount.device;
             let _ = done.send(mapped_files(thread, device, (number, bytes)));
         });
         files.recv_timeout(ASLEEP_MAX).ok()?
@@ -179,7 +179,7 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
         let (start, end) = range.split_once('-').filter(|_| on == device)?;
         Some((hex(start)?..hex(end)?, number.parse::<u64>().ok()?))
     };
-    let maps = read(thread, "maps")?;
+    let maps = proc_file(thread, "maps")?;
     let mut mappings = Vec::from_iter(maps.lines().filter_map(mapping));
     // With asynchronous I/O, the thread's current system call need not be this read, so it does not show the buffer.
     let is_async = maps.contains("/[aio]") || maps.contains("[io_uring]");
@@ -196,10 +196,10 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
 /// Returns a thread's buffers, if it waits in a native (not 32-bit) system call that reads this file and length.
 fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Range<u64>>> {
     let since = Instant::now();
-    let mut call = read(thread, "syscall")?;
+    let mut call = proc_file(thread, "syscall")?;
     while call.starts_with("running") && since.elapsed() < FALLING_ASLEEP_MAX {
         sleep(POLL_INTERVAL);
-        call = read(thread, "syscall")?;
+        call = proc_file(thread, "syscall")?;
     }
     let mut words = call.split(' ');
     let kind = words.next()?.parse().ok()?;
@@ -217,7 +217,8 @@ fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Ran
     let range = |piece: &[u64]| piece[0]..piece[0].saturating_add(piece[1]);
     let buffers = Vec::from_iter(pieces.chunks(2).map(range));
     let room = (buffers.iter()).fold(0, |sum: u64, it| sum.saturating_add(it.end - it.start));
-    let is_file = read(thread, &format!("fdinfo/{file}"))?.contains(&format!("\nino:\t{number}\n"));
+    let info = proc_file(thread, &format!("fdinfo/{file}"))?;
+    let is_file = info.contains(&format!("\nino:\t{number}\n"));
     (is_file && room >= bytes.end - bytes.start).then_some(buffers)
 }
 

@@ -111,14 +111,16 @@ pub(super) fn is_stuck(thread: u32, since: Instant) -> bool {
 
 /// Returns whether one of the daemon's threads is known to sleep in this system call.
 pub(super) fn is_asleep_in(thread: u32, call: libc::c_long) -> bool {
-    read(thread, "syscall").is_some_and(|text| text.split(' ').next() == Some(&call.to_string()))
+    proc_file(thread, "syscall")
+        .is_some_and(|text| text.split(' ').next() == Some(&call.to_string()))
 }
 
 /// Returns the name and the id of a thread's process, such as `sqlite3[812]`, or only the id if it has ended.
 pub(super) fn program_of(thread: u32) -> Option<String> {
     let process = || {
         let id = Status::of(thread)?.field("Tgid")?.parse().ok()?;
-        Some(format!("{}[{id}]", read(id, "comm")?.strip_suffix('\n')?))
+        let name = proc_file(id, "comm")?;
+        Some(format!("{}[{id}]", name.strip_suffix('\n')?))
     };
     (thread != 0).then(|| process().unwrap_or_else(|| format!("[{thread}]")))
 }
@@ -127,7 +129,7 @@ struct Status(String);
 
 impl Status {
     fn of(thread: u32) -> Option<Self> {
-        read(thread, "status").map(Self)
+        proc_file(thread, "status").map(Self)
     }
 
     fn field(&self, name: &str) -> Option<&str> {
@@ -145,11 +147,10 @@ pub(super) fn has_ended(thread: u32) -> bool {
 }
 
 fn is_named(thread: u32, name: &str) -> bool {
-    read(thread, "comm").is_some_and(|own| own.strip_suffix('\n') == Some(name))
+    proc_file(thread, "comm").is_some_and(|own| own.strip_suffix('\n') == Some(name))
 }
 
-/// Reads a file of a thread's entry in `/proc`.
-pub(super) fn read(thread: u32, file: &str) -> Option<String> {
+pub(super) fn proc_file(thread: u32, file: &str) -> Option<String> {
     let path =
         (thread != 0 && *SEES_THREADS).then(|| format!("/proc/{thread}/task/{thread}/{file}"));
     Some(String::from_utf8_lossy(&fs::read(path?).ok()?).into_owned())

@@ -256,7 +256,7 @@ impl Daemon {
             formal,
             caller,
             owner: Owner::default(),
-            seen: Cell::new(None),
+            flags: Cell::new(None),
         }
     }
 
@@ -277,14 +277,14 @@ pub(super) struct Call {
     /// The inode's generation (gfs2's formal number) when the request arrived.
     pub(super) formal: u64,
     pub(super) caller: Caller,
-    /// The task that requests its glocks. [`Self::spawn`] and [`Self::by`] assign one.
+    /// The task that requests its glocks. [`Self::spawn`] and [`Self::for_task`] assign one.
     pub(super) owner: Owner,
     /// Flags from the request's last read of the inode. Reading it again could take the glock back from another node.
-    seen: Cell<Option<Seen>>,
+    flags: Cell<Option<InodeFlags>>,
 }
 
 #[derive(Clone, Copy)]
-struct Seen {
+struct InodeFlags {
     is_directory: bool,
     has_sync_flag: bool,
 }
@@ -303,48 +303,47 @@ impl Call {
         };
         daemon.spawn(pool, move |daemon, owner| {
             daemon.users.begin(owner, self.caller.pid);
-            work(self.by(owner));
+            work(self.for_task(owner));
         });
     }
 
-    /// Hands the request to another task.
-    pub(super) fn by(self, owner: Owner) -> Self {
+    pub(super) fn for_task(self, owner: Owner) -> Self {
         Self { owner, ..self }
     }
 
     /// Returns the same request for another inode that the kernel knows, such as a rename's target directory.
-    pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
-        Ok(self.daemon.call(self.caller, number)?.by(self.owner))
+    pub(super) fn for_inode(&self, number: u64) -> Result<Self, Errno> {
+        Ok(self.daemon.call(self.caller, number)?.for_task(self.owner))
     }
 
     /// Returns the same request for an inode that its answer gives to the kernel.
     pub(super) fn remember(&self, dinode: &Dinode) -> Self {
         let inode = self.daemon.inodes.remember(dinode.inum);
-        self.daemon.call_on(self.caller, inode).by(self.owner)
+        self.daemon.call_on(self.caller, inode).for_task(self.owner)
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
-    pub(super) fn look(&self) -> Result<(Holder, Dinode), Errno> {
-        let (holder, dinode) = self.look_at_any()?;
+    pub(super) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
+        let (holder, dinode) = self.read_any()?;
         let state = self.inode.state();
         let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
         drop(state);
         is_kept
             .then_some((holder, dinode))
-            .ok_or_else(|| self.gone())
+            .ok_or_else(|| self.removed_errno())
     }
 
     /// Returns the error for an inode that another node has removed. A directory gets `ENOENT`, because it stays empty.
     /// Any other file may have been replaced, so `ESTALE` makes the kernel look its name up again.
-    fn gone(&self) -> Errno {
-        match self.inode.state().shown.iter().any(Dinode::is_directory) {
+    fn removed_errno(&self) -> Errno {
+        match self.inode.state().sent.iter().any(Dinode::is_directory) {
             true => ENOENT,
             false => ESTALE,
         }
     }
 
-    /// Works like [`Self::look`], but also returns an inode without links, which may be free.
-    pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
+    /// Works like [`Self::read_dinode`], but also returns an inode without links, which may be free.
+    pub(super) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
         let holder = self.daemon.hold_attributes(self.owner, number)?;
         let read = match self.filesystem().inode(number) {
@@ -355,20 +354,20 @@ impl Call {
             read => read,
         };
         let dinode = match read {
-            Err(IoError::Filesystem(Error::NotFound)) => return Err(self.gone()),
+            Err(IoError::Filesystem(Error::NotFound)) => return Err(self.removed_errno()),
             read => read?,
         };
-        self.seen.set(Some(Seen {
+        self.flags.set(Some(InodeFlags {
             is_directory: dinode.is_directory(),
             has_sync_flag: dinode.flags.contains(DinodeFlags::SYNC),
         }));
         let is_same = dinode.inum.formal == self.formal || number == self.filesystem().root();
         is_same
             .then_some((holder, dinode))
-            .ok_or_else(|| self.gone())
+            .ok_or_else(|| self.removed_errno())
     }
 
-    /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it until the result is dropped.
+    /// Checks the inode as [`Self::read_dinode`] does, and keeps all nodes from freeing it until the result is dropped.
     pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
         if let Some(pin) = self.inode.state().pins.last() {
             return Ok(Arc::clone(pin));
@@ -379,31 +378,31 @@ impl Call {
     pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
         let (filesystem, number) = (self.filesystem(), self.inode.number);
         let pin = filesystem.open_inode(number)?;
-        let (_holder, dinode) = self.look_at_any()?;
+        let (_holder, dinode) = self.read_any()?;
         // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
         match dinode.links > 0 || filesystem.is_unlinked(self.owner, number)? {
             true => Ok(pin),
-            false => Err(self.gone()),
+            false => Err(self.removed_errno()),
         }
     }
 
-    fn seen(&self) -> Result<Seen, Errno> {
-        if self.seen.get().is_none() {
-            self.look_at_any()?;
+    fn flags(&self) -> Result<InodeFlags, Errno> {
+        if self.flags.get().is_none() {
+            self.read_any()?;
         }
-        Ok(self.seen.get().expect("`look_at_any` sets `seen`"))
+        Ok(self.flags.get().expect("`read_any` sets `flags`"))
     }
 
     /// Returns whether the inode has the flag of `chattr +S`, which the kernel does not know.
     pub(super) fn has_sync_flag(&self) -> Result<bool, Errno> {
-        Ok(self.seen()?.has_sync_flag)
+        Ok(self.flags()?.has_sync_flag)
     }
 
     /// Returns whether the inode's flag or the mount's options ask for every change to be durable.
     fn is_synchronous(&self) -> Result<bool, Errno> {
-        let (seen, daemon) = (self.seen()?, &self.daemon);
-        Ok(seen.has_sync_flag
-            || seen.is_directory && daemon.options.dirsync
+        let (flags, daemon) = (self.flags()?, &self.daemon);
+        Ok(flags.has_sync_flag
+            || flags.is_directory && daemon.options.dirsync
             || daemon.kernel().sync_option.is_set())
     }
 
@@ -432,15 +431,15 @@ impl Call {
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {
-        self.look()?;
+        self.read_dinode()?;
         let result = operation(self.filesystem(), self.owner, self.inode.number);
-        self.look()?;
+        self.read_dinode()?;
         Ok(result?)
     }
 }
 
 /// Polls until `is_done`. This is for waits that are too rare to justify a condition variable.
-pub(super) fn until(mut is_done: impl FnMut() -> bool) {
+pub(super) fn poll_until(mut is_done: impl FnMut() -> bool) {
     while !is_done() {
         std::thread::sleep(Duration::from_millis(2));
     }

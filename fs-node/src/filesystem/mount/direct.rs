@@ -13,7 +13,7 @@ use fs_core::kernel_size::{Input, Need};
 
 use super::daemon::Call;
 use super::inodes::{EIO, Errno, Job, Reply, Write};
-use super::pages::InService;
+use super::pages::JobGuard;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
@@ -37,53 +37,53 @@ impl Call {
         // Before Linux 6.6, such a read would miss dirty mapped pages. Waiting for a bypass gets them written back.
         if bypasses_cache && !daemon.abilities().maps_any_handle {
             let (done, dropped) = channel();
-            let reply = Box::new(move |it: Result<InService, Errno>| {
+            let reply = Box::new(move |it: Result<JobGuard, Errno>| {
                 let _ = done.send(it.map(drop));
             });
             daemon.submit(self.inode.number, Job::Bypass(bytes.clone(), reply));
             dropped.recv().unwrap_or(Err(EIO))?;
         }
-        let (look, (done, sized)) = (daemon.look_if_outdated(owner, &self.inode), channel());
+        let (fresh, (done, sized)) = (daemon.read_if_outdated(owner, &self.inode), channel());
         let mut state = self.inode.state();
-        if let Some((_holder, dinode)) = &look {
-            state.see(daemon.now(), dinode);
+        if let Some((_holder, dinode)) = &fresh {
+            state.note_on_disk(daemon.now(), dinode);
         }
         // Wait until the kernel's size is corrected. This read does not need that, but the program's next calls do.
         state.await_size(daemon, (self.caller, Need::Pages), move |_| drop(done));
         daemon.act_on_size(&self.inode, state);
-        drop(look);
+        drop(fresh);
         let _: Result<(), _> = sized.recv();
         let (file, offset, len) = (self.pin()?, bytes.start, (bytes.end - bytes.start) as usize);
         if !daemon.options.async_direct_io {
-            return daemon.contents(owner, &file, offset, len);
+            return daemon.read_to_vec(owner, &file, offset, len);
         }
         let mut copy = Vec::new();
-        let keep = |bytes: &[u8]| copy = bytes.to_vec();
-        (daemon.filesystem).read_direct(owner, &file, offset, len, keep)?;
+        let store = |bytes: &[u8]| copy = bytes.to_vec();
+        (daemon.filesystem).read_direct(owner, &file, offset, len, store)?;
         Ok(copy)
     }
 
     pub(super) fn write_past_cache(self, write: Write, reply: Reply<u32>) {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let bytes = write.bytes();
-        let begin = move |bypass: Result<InService, Errno>| match bypass {
+        let begin = move |bypass: Result<JobGuard, Errno>| match bypass {
             Ok(bypass) => self.spawn(move |call| reply(call.write_direct(&write, bypass))),
             Err(errno) => reply(Err(errno)),
         };
         daemon.submit(number, Job::Bypass(bytes, Box::new(begin)));
     }
 
-    fn write_direct(&self, write: &Write, bypass: InService) -> Result<u32, Errno> {
+    fn write_direct(&self, write: &Write, bypass: JobGuard) -> Result<u32, Errno> {
         let (owner, file, bytes) = (self.owner, self.pin()?, write.bytes());
         // The kernel may later raise its size to this write's end, even if another node has truncated the file by then.
         (self.daemon).step_size(&self.inode, Input::DirectBegun(bytes.end));
-        let landed = self.apply(owner, &file, write);
+        let written = self.apply(owner, &file, write);
         self.drop_outdated(&bytes, bypass);
-        let landed = landed?;
+        let written = written?;
         if write.kind == WriteKind::Durable {
             self.filesystem().sync_file(owner, file.number())?;
         }
-        Ok((landed.end - landed.start) as u32)
+        Ok((written.end - written.start) as u32)
     }
 
     fn apply(&self, owner: Owner, file: &CachedInode, write: &Write) -> Result<Range<u64>, Errno> {
@@ -99,18 +99,18 @@ impl Call {
 
     /// Ends a direct write, and drops the attributes that the kernel cached before it. The kernel drops them by itself
     /// only if the system call waits for the write.
-    fn drop_outdated(&self, bytes: &Range<u64>, bypass: InService) {
+    fn drop_outdated(&self, bytes: &Range<u64>, bypass: JobGuard) {
         let (daemon, inode) = (&self.daemon, &self.inode);
         let mut state = inode.state();
         let ended = Input::DirectEnded(self.caller.thread(), bytes.end);
         state.step_size(daemon.now(), ended);
-        let shown = state.attributes_shown;
-        let has_attributes = state.attributes_dropped != shown;
+        let sent = state.attributes_sent;
+        let has_attributes = state.attributes_dropped != sent;
         daemon.act_on_size(inode, state);
         drop(bypass);
         if has_attributes {
             daemon.kernel().drop_attributes(inode.number);
-            inode.state().attributes_dropped = shown;
+            inode.state().attributes_dropped = sent;
         }
     }
 }

@@ -77,10 +77,10 @@ impl Daemon {
             match output {
                 Output::DropAttributes(number) => self.drop_attributes(number),
                 Output::Check(number) => {
-                    self.spawn(&self.helpers, move |it, owner| it.check(owner, number));
+                    self.spawn(&self.helpers, move |this, owner| this.check(owner, number));
                 }
                 Output::Sweep(number, names) => {
-                    self.spawn(&self.helpers, move |it, _| it.sweep(number, names));
+                    self.spawn(&self.helpers, move |this, _| this.sweep(number, names));
                 }
                 Output::Release(id, verdict) => {
                     let waiter = locked(&self.inodes.names.waiters).remove(&id);
@@ -93,7 +93,7 @@ impl Daemon {
     /// Carries out [`Output::Check`]. A name that cannot be read counts as stale.
     fn check(self: &Arc<Self>, owner: Owner, number: u64) {
         let call = self.call(Caller::default(), number);
-        let look = call.and_then(|call| call.by(owner).look());
+        let read = call.and_then(|call| call.for_task(owner).read_dinode());
         if self.check_serving().is_err() {
             // Drop no name: it may be valid again after a rejoin, and dropping it would detach a mount on it.
             self.step_names(Input::Checked(number, Vec::new()));
@@ -101,7 +101,7 @@ impl Daemon {
         }
         let is_stale = |(name, inum): &(Name, Inum)| {
             let volume = &*self.filesystem.volume;
-            let found = (look.as_ref().ok()).map(|it| directory::look_up(volume, &it.1, name));
+            let found = (read.as_ref().ok()).map(|it| directory::look_up(volume, &it.1, name));
             !matches!(found, Some(Ok(Some(found))) if found.inum == *inum)
         };
         let cached = self.names().cached(number);

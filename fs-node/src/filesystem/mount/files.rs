@@ -14,7 +14,7 @@ use fs_core::gfs2::namespace::{Content, New};
 use fs_core::kernel_cache::Input;
 use fs_core::kernel_size as size;
 
-use super::daemon::{Call, Daemon, until};
+use super::daemon::{Call, Daemon, poll_until};
 use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply};
 use super::names::Entry;
 use crate::filesystem::cache::CachedInode;
@@ -46,8 +46,8 @@ impl Call {
             Err(errno) => return reply(Err(errno)),
         };
         let (daemon, this) = (&self.daemon, self.clone());
-        let look = daemon.look_if_outdated(self.owner, &self.inode);
-        daemon.with_size(&self.inode, (self.caller, look), move |sized| match sized {
+        let fresh = daemon.read_if_outdated(self.owner, &self.inode);
+        daemon.with_size(&self.inode, (self.caller, fresh), move |done| match done {
             Ok(()) => this.open_pinned(pin, flags, reply),
             Err(errno) => reply(Err(errno)),
         });
@@ -59,8 +59,8 @@ impl Call {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.pages.loan() == State::Un && !state.is_contended();
         let is_due = is_first && self.daemon.options.atime;
-        let shown = state.shown.as_ref().filter(|_| is_due);
-        let request = shown.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
+        let sent = state.sent.as_ref().filter(|_| is_due);
+        let request = sent.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
         state.has_tried_for_access = request.is_some();
         drop(state);
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
@@ -73,7 +73,7 @@ impl Call {
         }
         let mut forbidding = DinodeFlags::IMMUTABLE;
         forbidding.set(DinodeFlags::APPEND_ONLY, flags & libc::O_APPEND == 0);
-        match self.look_at_any()?.1.flags.intersects(forbidding) {
+        match self.read_any()?.1.flags.intersects(forbidding) {
             true => Err(Errno(libc::EPERM)),
             false => Ok(()),
         }
@@ -133,7 +133,7 @@ impl Call {
         };
         let number = entry.dinode.as_ref().expect("a new inode").inum.address;
         let pin = entry.pin.take().expect("a new regular file has a pin");
-        match self.with(number) {
+        match self.for_inode(number) {
             Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
             Err(errno) => {
                 self.daemon.forget(number, 1);
@@ -178,9 +178,9 @@ impl Call {
             return reply(Err(Errno(libc::EISDIR)));
         }
         // Refuse an open file too: the kernel would set its size from this answer, unlocked, and cut off cached pages.
-        let is_unused = matches!(self.with(number), Ok(it) if it.inode.state().handles == 0);
+        let is_unused = matches!(self.for_inode(number), Ok(it) if it.inode.state().handles == 0);
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
-        let is_allowed = is_unused && self.look().is_ok_and(may_open);
+        let is_allowed = is_unused && self.read_dinode().is_ok_and(may_open);
         let (pin, file) = match self.pin_child(number, Some(name)) {
             Ok(pinned) if is_allowed => pinned,
             failed => {
@@ -196,10 +196,10 @@ impl Call {
         let open: Reply<()> = Box::new(move |result| {
             this.spawn(move |file| {
                 let checked = result.and_then(|()| file.check_open(flags));
-                let imposed = checked.and_then(|()| file.impose_attributes());
-                let dinode = imposed.as_ref().ok().cloned();
+                let read = checked.and_then(|()| file.attributes_after_change());
+                let dinode = read.as_ref().ok().cloned();
                 let opened = file.answer_with(Entry { dinode, ..entry }, reply);
-                match imposed {
+                match read {
                     Ok(_) => file.open_pinned(pin, flags, opened),
                     Err(errno) => opened(Err(errno)),
                 }
@@ -218,7 +218,7 @@ impl Call {
             ..SetAttributes::default()
         };
         self.set_attributes(&set, false, !self.caller.is_root())?;
-        self.impose_attributes().map(drop)
+        self.attributes_after_change().map(drop)
     }
 
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
@@ -233,7 +233,7 @@ impl Call {
         number: u64,
         name: Option<&[u8]>,
     ) -> Result<(Arc<CachedInode>, Self), Errno> {
-        let child = self.with(number)?;
+        let child = self.for_inode(number)?;
         match name {
             Some(_) => Ok((child.pin()?, child)),
             None => Ok((self.filesystem().open_inode(number)?, child)),
@@ -307,7 +307,7 @@ impl Call {
         let (daemon, caller, number) = (Arc::clone(&self.daemon), self.caller, self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
             let result = owner.and_then(|owner| {
-                let call = self.by(owner);
+                let call = self.for_task(owner);
                 let result = operation(&call);
                 // A failed operation may have changed the size, so the daemon has to read it again.
                 if result.is_err() {
@@ -358,7 +358,7 @@ impl Call {
             return false;
         }
         self.daemon.step_locked(&self.inode, state, Input::Recalled);
-        until(|| self.inode.state().first_read != first_read);
+        poll_until(|| self.inode.state().first_read != first_read);
         true
     }
 
@@ -367,7 +367,7 @@ impl Call {
         let offset = u64::try_from(offset).map_err(|_| beyond)?;
         let seek =
             || self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole));
-        let (mut found, size) = (seek()?, self.look()?.1.size);
+        let (mut found, size) = (seek()?, self.read_dinode()?.1.size);
         let without_holes = (offset < size).then_some(if hole { size } else { offset });
         if found != without_holes && self.collect_stores() {
             found = seek()?;

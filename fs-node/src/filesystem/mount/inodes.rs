@@ -22,7 +22,7 @@ use super::buffers::DirtyPages;
 use super::caller::{Caller, is_running};
 use super::directories::Names;
 use super::own_calls::Places;
-use super::pages::InService;
+use super::pages::JobGuard;
 use super::sizes::SizeWork;
 use super::users::Link;
 use crate::filesystem::cache::CachedInode;
@@ -61,9 +61,9 @@ pub(super) enum Job {
     /// Truncates or allocates. The function does that work as the given task, and answers.
     Resize(Reply<Owner>),
     /// A request of the daemon itself to hold the loan, so that no recall begins.
-    Keep(Reply<InService>),
+    Hold(Reply<JobGuard>),
     /// Direct I/O without a loan. Until that I/O ends, the kernel caches no page of these bytes.
-    Bypass(Range<u64>, Reply<InService>),
+    Bypass(Range<u64>, Reply<JobGuard>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
     /// A request that fails with this error, because the kernel's size could not be corrected for it (`sizes.rs`).
@@ -78,7 +78,7 @@ impl Job {
         let (kind, bytes) = match self {
             Self::Open(_) => (Kind::Open, 0..0),
             Self::Resize(_) => (Kind::Resize, 0..0),
-            Self::Keep(_) | Self::Bypass(..) => return Request::keep(id),
+            Self::Hold(_) | Self::Bypass(..) => return Request::keep(id),
             Self::Read(bytes, _) => (Kind::Read, bytes.clone()),
             Self::Write(write, _) => {
                 let (cached, append) = (write.cached, write.append);
@@ -100,7 +100,7 @@ impl Job {
         match self {
             Self::Open(reply) => reply(Err(errno)),
             Self::Resize(reply) => reply(Err(errno)),
-            Self::Keep(reply) | Self::Bypass(_, reply) => reply(Err(errno)),
+            Self::Hold(reply) | Self::Bypass(_, reply) => reply(Err(errno)),
             Self::Read(_, reply) => reply(Err(errno)),
             Self::Write(_, reply) => reply(Err(errno)),
             Self::Refused(job, _) => job.end(errno),
@@ -159,10 +159,10 @@ pub(super) struct InodeState {
     /// Whether the kernel has got the inode's attributes or access list since the daemon last invalidated them.
     pub(super) has_attributes: bool,
     /// A count of the answers with attributes, and that count when a direct write last invalidated the attributes.
-    pub(super) attributes_shown: u64,
+    pub(super) attributes_sent: u64,
     pub(super) attributes_dropped: u64,
     /// The attributes of the last answer.
-    pub(super) shown: Option<Dinode>,
+    pub(super) sent: Option<Dinode>,
     pub(super) size: KernelSize,
     pub(super) size_work: SizeWork,
     /// The bounds of the kernel's size before the daemon raised it, if a read had begun by then.
@@ -220,7 +220,7 @@ impl InodeState {
     }
 
     /// Notes that the kernel has no page that lacks the bytes of this job's write.
-    pub(super) fn has_dropped(&mut self, job: u64) {
+    pub(super) fn note_dropped(&mut self, job: u64) {
         self.undropped_write.take_if(|write| *write == job);
     }
 
@@ -292,7 +292,7 @@ impl Inodes {
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     pages: KernelCache::new(self.timing),
-                    attributes_shown: 1,
+                    attributes_sent: 1,
                     ..InodeState::default()
                 }),
             })
@@ -301,7 +301,7 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.shown, state.link, state.stand_ins) = (None, None, Vec::new());
+            (state.sent, state.link, state.stand_ins) = (None, None, Vec::new());
             self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)

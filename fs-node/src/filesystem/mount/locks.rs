@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use self::believed::Believed;
 use self::call::{Call, Table};
-use self::owners::{Conflict, Who};
+use self::owners::{Conflict, OwnerId};
 use super::inodes::{EIO, Errno, Reply};
 use crate::Node;
 use crate::filesystem::advisory::{END, IfHeld, LockKind};
@@ -82,19 +82,19 @@ impl FileLocks {
 
     /// Returns whether a process has locked a range of the file. If so, closing the file has to unlock that range.
     pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
-        self.table.owners().holds(inode, Who::Fcntl(owner))
+        self.table.owners().holds(inode, OwnerId::Fcntl(owner))
     }
 
     /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
     pub(super) fn set(&self, request: LockRequest, done: Reply<()>) {
         match request.range() {
-            Some(range) => self.change(Who::Fcntl(request.owner), range, request, done),
+            Some(range) => self.change(OwnerId::Fcntl(request.owner), range, request, done),
             None => done(Err(Errno(libc::EINVAL))),
         }
     }
 
     pub(super) fn flock(&self, request: LockRequest, done: Reply<()>) {
-        self.change(Who::Flock(request.handle), 0..END, request, done);
+        self.change(OwnerId::Flock(request.handle), 0..END, request, done);
     }
 
     /// Serves `F_GETLK` and `F_OFD_GETLK`.
@@ -102,7 +102,7 @@ impl FileLocks {
         let (Some(range), Some(kind)) = (request.range(), request.kind) else {
             return done(Err(Errno(libc::EINVAL)));
         };
-        let call = Call::new(&self.table, request.inode, Who::Fcntl(request.owner));
+        let call = Call::new(&self.table, request.inode, OwnerId::Fcntl(request.owner));
         self.spawn(request.inode, call.test(range, kind), done);
     }
 
@@ -115,7 +115,7 @@ impl FileLocks {
 
     /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
     pub(super) fn flush(&self, inode: u64, owner: u64, done: Reply<()>) {
-        let who = Who::Fcntl(owner);
+        let who = OwnerId::Fcntl(owner);
         self.believed().unlock((inode, who), 0..END);
         if !self.holds(inode, owner) {
             return done(Ok(()));
@@ -147,14 +147,14 @@ impl FileLocks {
         self.table.owners().users(most)
     }
 
-    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, mut done: Reply<()>) {
+    fn change(&self, who: OwnerId, range: Range<u64>, request: LockRequest, mut done: Reply<()>) {
         let (id, inode, by) = (request.id, request.inode, (request.handle, request.pid));
         let call = Call::new(&self.table, inode, who);
         let Some(kind) = request.kind else {
             self.believed().unlock((inode, who), range.clone());
             return self.spawn(inode, call.unlock(range), done);
         };
-        self.table.owners().asks(inode, who, request.pid);
+        self.table.owners().note_requester(inode, who, request.pid);
         if self.may_rejoin {
             let (believed, range) = (Arc::clone(&self.believed), range.clone());
             done = Box::new(move |result| {

@@ -51,7 +51,7 @@ use fs_core::kernel_names;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
-use self::daemon::{Current, Daemon, until};
+use self::daemon::{Current, Daemon, poll_until};
 use self::directories::NAME_LIFETIME;
 use self::fuse::session::{self, Unmounter};
 pub use self::growth::grow;
@@ -80,8 +80,8 @@ pub struct Mount {
 
 #[derive(Default)]
 struct Flags {
-    /// [`Mount::fail`] was called, so the mount must not rejoin.
-    stays_out: AtomicBool,
+    /// [`Mount::fail`] was called.
+    must_not_rejoin: AtomicBool,
     /// The answer of [`Mount::has_left_whole`].
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
@@ -131,10 +131,10 @@ impl Mount {
         let (ended, daemon) = (self.ended.wait(), self.daemon());
         daemon.is_closing.store(true, Ordering::SeqCst);
         daemon.locks.close();
-        until(|| daemon.is_idle());
+        poll_until(|| daemon.is_idle());
         take_caches_back(&daemon, &Input::Evicted);
         daemon.forget_all();
-        until(|| daemon.is_idle());
+        poll_until(|| daemon.is_idle());
         self.flags.is_drained.store(true, Ordering::SeqCst);
         ended.clone().map_err(io::Error::other)
     }
@@ -176,7 +176,7 @@ impl Mount {
     /// Withdraws the node for good, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount
     /// fails by itself if the node loses its session or withdraws.
     pub fn fail(&self, why: &str) {
-        self.flags.stays_out.store(true, Ordering::SeqCst);
+        self.flags.must_not_rejoin.store(true, Ordering::SeqCst);
         fail(&self.daemon(), why);
     }
 
@@ -193,7 +193,7 @@ impl Mount {
         let daemon = self.daemon();
         let lease = daemon.node.lease();
         daemon.options.may_rejoin
-            && !self.flags.stays_out.load(Ordering::SeqCst)
+            && !self.flags.must_not_rejoin.load(Ordering::SeqCst)
             && self.ended.get().is_none()
             && lease.is_err_and(|lost| has_expired(&lost.why))
     }
@@ -219,7 +219,7 @@ impl Mount {
         attach(&new)?;
         new.adopt_inodes(&old);
         let mut current = locked(&self.current);
-        if self.ended.get().is_some() || self.flags.stays_out.load(Ordering::SeqCst) {
+        if self.ended.get().is_some() || self.flags.must_not_rejoin.load(Ordering::SeqCst) {
             drop(current);
             (new.inodes.all().iter()).for_each(|inode| inode.state().pins.clear());
             return Err(io::Error::other("it was unmounted or told to withdraw"));
@@ -320,7 +320,7 @@ fn fail(daemon: &Arc<Daemon>, why: &str) {
 /// Steps every file's page machine with `input` until none has pages. The daemon must be refusing new requests.
 fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
     let mut inodes = daemon.inodes.all();
-    until(|| {
+    poll_until(|| {
         inodes.retain(|inode| {
             daemon.step(inode, input.clone());
             // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.

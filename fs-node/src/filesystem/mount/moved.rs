@@ -28,10 +28,10 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
-use super::daemon::{Call, Daemon, POLL_INTERVAL, until};
+use super::daemon::{Call, Daemon, POLL_INTERVAL, poll_until};
 use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
-use super::own_calls::{Errand, OwnCall, look_up};
+use super::own_calls::{OwnCall, Purpose, look_up};
 
 /// How long a system call waits for a fetch after `ESTALE`. A limit is needed, as the fetch may wait for that call.
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -51,8 +51,8 @@ pub(super) fn behind_stand_in(number: u64) -> Option<u64> {
 }
 
 /// Whether a lookup answers with the inode that it has found, answers with a stand-in, or has to wait.
-pub(super) enum Way {
-    Clear,
+pub(super) enum Lookup {
+    Inode,
     StandIn,
     Blocked(Obstacle),
 }
@@ -82,7 +82,7 @@ impl Daemon {
         let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
         let found = behind.and_then(|inode| {
             let state = inode.state();
-            let may_wait = is_opendir || !state.shown.iter().any(Dinode::is_directory);
+            let may_wait = is_opendir || !state.sent.iter().any(Dinode::is_directory);
             Some((inode.number, state.link.clone().filter(|_| may_wait)?))
         });
         let Some((number, (parent, name))) = found else {
@@ -91,7 +91,7 @@ impl Daemon {
         self.spawn(&self.helpers, move |daemon, _| {
             let since = Instant::now();
             let doubt = || daemon.names().doubt((parent, &name), number);
-            until(|| {
+            poll_until(|| {
                 let may_wait = since.elapsed() < REFUSAL_MAX && daemon.check_serving().is_ok();
                 let locked = doubt().filter(|_| may_wait);
                 locked.inspect(|&it| daemon.sweep_doubts(it)).is_none()
@@ -109,7 +109,7 @@ impl Daemon {
 }
 
 impl Call {
-    pub(super) fn place(&self, name: &[u8]) -> Place {
+    pub(super) fn place_of(&self, name: &[u8]) -> Place {
         Place {
             parent: self.inode.number,
             name_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(name),
@@ -117,28 +117,28 @@ impl Call {
     }
 
     /// Chooses the answer to a lookup that found `dinode`. The caller holds its cluster lock and the directory's.
-    pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Way {
+    pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Lookup {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
         // The daemon's own lookups belong to no rename.
         if self.caller.is_own || known.is_none_or(|it| it.state().formal != dinode.inum.formal) {
-            return Way::Clear;
+            return Lookup::Inode;
         }
         let doubt = daemon.names().doubt((self.inode.number, name), number);
         if let Some(directory) = doubt {
             return match waited.swept.contains(&directory) {
-                true => Way::StandIn,
-                false => Way::Blocked(Obstacle::Doubt(directory)),
+                true => Lookup::StandIn,
+                false => Lookup::Blocked(Obstacle::Doubt(directory)),
             };
         }
         let (places, parent) = (&daemon.inodes.places, self.inode.number);
         let answer = places.lock().answer(parent, number, waited.probe);
         match answer {
-            Answer::Itself => Way::Clear,
-            Answer::StandIn => Way::StandIn,
+            Answer::Itself => Lookup::Inode,
+            Answer::StandIn => Lookup::StandIn,
             Answer::Later => {
-                let fetch = self.found_directory(number, name, answer);
-                fetch.map_or(Way::Clear, |it| Way::Blocked(Obstacle::Fetch(it)))
+                let fetch = self.note_dir_lookup(number, name, answer);
+                fetch.map_or(Lookup::Inode, |it| Lookup::Blocked(Obstacle::Fetch(it)))
             }
         }
     }
@@ -162,7 +162,7 @@ impl Call {
             child.state().set_link(self.inode.number, name);
             child.state().stand_ins.push(dinode.inum.address);
             if dinode.is_directory() {
-                self.found_directory(number, name, Answer::StandIn);
+                self.note_dir_lookup(number, name, Answer::StandIn);
             }
         }
         daemon.entry(Some(dinode))
@@ -172,20 +172,19 @@ impl Call {
     /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its fetch is blocked on the caller's lock.
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
         let fetch = (self.daemon.inodes.places.lock().fetch_of(self.inode.number)).cloned();
-        let dinode = self.daemon.with_times(self.look().map_err(|_| ESTALE)?.1);
+        let dinode = (self.daemon).with_times(self.read_dinode().map_err(|_| ESTALE)?.1);
         let may_answer = !dinode.is_directory() || fetch.is_some_and(|it| is_blocked_on_lock(&it));
         may_answer.then_some((dinode, false)).ok_or(ESTALE)
     }
 
-    /// Notes that a lookup gives the kernel this inode.
-    pub(super) fn found(&self, number: u64, name: &[u8], is_directory: bool) {
+    pub(super) fn note_lookup(&self, number: u64, name: &[u8], is_directory: bool) {
         if let Some(call) = self.own_call() {
             call.last_found.store(number, Ordering::SeqCst);
         }
         let places = &self.daemon.inodes.places;
         match is_directory {
-            true => drop(self.found_directory(number, name, Answer::Itself)),
-            false => places.note(Input::FoundFile(self.place(name))),
+            true => drop(self.note_dir_lookup(number, name, Answer::Itself)),
+            false => places.note(Input::FoundFile(self.place_of(name))),
         }
     }
 
@@ -195,13 +194,13 @@ impl Call {
     }
 
     /// Reports a lookup of a directory to `kernel_places`. Returns the fetch that the lookup depends on, if any.
-    fn found_directory(&self, number: u64, name: &[u8], answer: Answer) -> Option<Arc<OwnCall>> {
+    fn note_dir_lookup(&self, number: u64, name: &[u8], answer: Answer) -> Option<Arc<OwnCall>> {
         let program = || Asker::Program {
             thread: self.caller.pid,
-            spare: OwnCall::new(Errand::LookUp),
+            spare: OwnCall::new(Purpose::MoveDentry),
         };
         let asker = self.own_call().map_or_else(program, Asker::Driver);
-        let found = Input::Found(self.place(name), number, answer, asker);
+        let found = Input::Found(self.place_of(name), number, answer, asker);
         let (mut outputs, mut awaited) = (Vec::new(), None);
         self.daemon.inodes.places.lock().step(found, &mut outputs);
         for output in outputs {
@@ -233,7 +232,7 @@ impl Call {
         if awaited().is_some() {
             let since = Instant::now();
             let is_queued = |call: &OwnCall| since.elapsed() > QUEUED_MAX && call.is_stuck(since);
-            until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|call| is_queued(&call)));
+            poll_until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|it| is_queued(&it)));
         }
     }
 }

@@ -16,7 +16,7 @@ use fs_core::{kernel_cache, kernel_names, kernel_places, kernel_size};
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
 use super::inodes::{ESTALE, Errno};
-use super::moved::{Waited, Way, behind_stand_in};
+use super::moved::{Lookup, Waited, behind_stand_in};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 
@@ -44,7 +44,7 @@ impl Call {
         }
         let (daemon, filesystem, mut waited) = (&self.daemon, self.filesystem(), Waited::default());
         loop {
-            let (holder, parent) = self.look()?;
+            let (holder, parent) = self.read_dinode()?;
             let found = directory::look_up(&*filesystem.volume, &parent, name);
             let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
                 return Ok(daemon.entry(None));
@@ -55,21 +55,21 @@ impl Call {
                 drop(holder);
                 return daemon.look_up_number(self.caller, self.owner, number);
             }
-            if self.walks_to(found, false) {
+            if self.note_walk_step(found, false) {
                 drop(holder);
                 self.prefetch_from(name, found);
                 continue;
             }
-            (daemon.users).found(self.owner, number, self.inode.number, name);
+            (daemon.users).note_name(self.owner, number, self.inode.number, name);
             let is_contended = self.inode.state().is_contended();
             let pin = is_contended.then(|| filesystem.open_inode(number));
             let pin = pin.transpose()?;
             let held = daemon.hold_attributes(self.owner, number)?;
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
             match self.way_to(name, &dinode, &waited) {
-                Way::Clear => return Ok(self.give(name, dinode, pin)),
-                Way::StandIn => return Ok(self.stand_in(name, dinode)),
-                Way::Blocked(obstacle) => {
+                Lookup::Inode => return Ok(self.entry_for(name, dinode, pin)),
+                Lookup::StandIn => return Ok(self.stand_in(name, dinode)),
+                Lookup::Blocked(obstacle) => {
                     drop((held, holder));
                     self.wait_for(obstacle, &mut waited);
                 }
@@ -78,9 +78,9 @@ impl Call {
     }
 
     /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
-    fn give(&self, name: &[u8], dinode: Dinode, pin: Option<Arc<CachedInode>>) -> Entry {
+    fn entry_for(&self, name: &[u8], dinode: Dinode, pin: Option<Arc<CachedInode>>) -> Entry {
         let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
-        child.offer(&dinode);
+        child.note_lookup_reply(&dinode);
         child.inode.state().set_link(self.inode.number, name);
         if let Some(pin) = pin {
             (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
@@ -88,7 +88,7 @@ impl Call {
         let is_directory = dinode.is_directory();
         let mut entry = daemon.entry(Some(dinode));
         if daemon.is_shared {
-            self.found(inum.address, name, is_directory);
+            self.note_lookup(inum.address, name, is_directory);
             entry.name_lifetime = self.note_found(name, inum);
         }
         entry
@@ -123,11 +123,11 @@ impl Call {
         state.is_nameless = name.is_none();
         state.link = name.map(|name| (self.inode.number, name.into()));
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
-            let made = kernel_places::Input::Made(self.place(name), child.inode.number);
+            let made = kernel_places::Input::Made(self.place_of(name), child.inode.number);
             self.daemon.inodes.places.note(made);
         }
-        if state.shown.is_none() {
-            state.see(self.daemon.now(), &dinode);
+        if state.sent.is_none() {
+            state.note_on_disk(self.daemon.now(), &dinode);
             // Another node may have changed the new inode already.
             state.step_size(self.daemon.now(), kernel_size::Input::Revoked);
         }
@@ -141,7 +141,7 @@ impl Call {
     pub(super) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
         self.note_lock();
         let number = behind_stand_in(node).unwrap_or(node);
-        let target = self.with(number)?;
+        let target = self.for_inode(number)?;
         if number != node && !target.inode.state().stand_ins.contains(&node) {
             return Err(ESTALE);
         }
@@ -151,9 +151,9 @@ impl Call {
         if number != node {
             // The kernel has locked only the stand-in, so the answer must not set the inode's size.
             self.daemon.drop_attributes(number);
-            return Ok(self.stand_in(name, target.look_at_any()?.1));
+            return Ok(self.stand_in(name, target.read_any()?.1));
         }
-        let dinode = target.impose_attributes()?;
+        let dinode = target.attributes_after_change()?;
         target.inode.state().has_attributes = true;
         self.remember(&dinode);
         Ok(self.daemon.entry(Some(dinode)))
@@ -164,7 +164,7 @@ impl Call {
         let directory = self.inode.number;
         if self.is_walking()
             && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
-            && self.walks_to(found, true)
+            && self.note_walk_step(found, true)
         {
             self.prefetch_from(name, found);
         }
@@ -183,7 +183,7 @@ impl Call {
         to: (u64, &[u8]),
         (mode, whiteout): (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
-        let target = self.with(to.0)?;
+        let target = self.for_inode(to.0)?;
         let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
         let pin = target.pin()?;
         self.note_lock();
@@ -202,8 +202,8 @@ impl Call {
             self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
         self.daemon.note_change(to.0);
         let renamed = kernel_places::Input::Renamed {
-            from: self.place(from),
-            to: target.place(to.1),
+            from: self.place_of(from),
+            to: target.place_of(to.1),
             forth: moved.forth,
             back: moved.back,
         };
@@ -225,7 +225,7 @@ impl Call {
     /// Lists up to `names_max` names from `cookie` on. An empty list is the end.
     pub(super) fn list(&self, mut cookie: u64, names_max: usize) -> Result<Vec<Listed>, Errno> {
         let filesystem = self.filesystem();
-        let (holder, dinode) = self.look()?;
+        let (holder, dinode) = self.read_dinode()?;
         let names = loop {
             let batch = directory::list_from(&*filesystem.volume, &dinode, cookie, names_max);
             let batch = batch.map_err(|error| filesystem.broken(error))?;
@@ -273,7 +273,7 @@ impl Daemon {
         let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
         let dinode = self.with_times(dinode);
         let call = self.call_on(caller, self.inodes.remember(dinode.inum));
-        call.offer(&dinode);
+        call.note_lookup_reply(&dinode);
         Ok(self.entry(Some(dinode)))
     }
 

@@ -1,5 +1,5 @@
 //! Makes *own calls*: system calls of the daemon on its own mount, for effects that no FUSE notification has. The
-//! daemon recognizes their requests by the thread id, and serves them according to the call's purpose, its *errand*.
+//! daemon recognizes their requests by the thread id, and serves them according to the call's [`Purpose`].
 //!
 //! Each call runs on a new thread with its own descriptor table. If it shared the daemon's, a killed daemon would never
 //! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests that open the call's file are
@@ -49,20 +49,20 @@ pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
 
 /// The purpose of an own call, which decides how the daemon serves its requests.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Errand {
+pub(super) enum Purpose {
     /// Corrects the kernel's size and permissions of this inode (`sizes.rs`).
-    Correct(u64, kernel_size::Call),
+    CorrectSize(u64, kernel_size::Call),
     /// Waits for the kernel's lock on a file, to learn that an append has ended (`appends.rs`).
-    Queue,
+    AwaitLock,
     /// Looks a name up as a program does, so that the kernel moves a directory (`moved.rs`).
-    LookUp,
+    MoveDentry,
     #[default]
     Other,
 }
 
 #[derive(Default)]
 pub(super) struct OwnCall {
-    pub(super) errand: Errand,
+    pub(super) purpose: Purpose,
     thread: OnceLock<u32>,
     /// The inode that its last lookup gave the kernel.
     pub(super) last_found: AtomicU64,
@@ -99,9 +99,9 @@ impl OwnCalls {
 }
 
 impl OwnCall {
-    pub(super) fn new(errand: Errand) -> Arc<Self> {
+    pub(super) fn new(purpose: Purpose) -> Arc<Self> {
         Arc::new(Self {
-            errand,
+            purpose,
             ..Self::default()
         })
     }
@@ -121,7 +121,7 @@ impl OwnCall {
         self.has_ended.store(true, Ordering::SeqCst);
     }
 
-    /// Notes the arrival of the request that the errand is meant to cause. Returns whether it is the first.
+    /// Notes the arrival of the request that the call is meant to cause. Returns whether it is the first.
     pub(super) fn arrive(&self) -> bool {
         !self.has_arrived.swap(true, Ordering::SeqCst)
     }
@@ -140,10 +140,10 @@ impl Daemon {
     /// Starts an own call, which runs `work` with the mount's root directory.
     pub(super) fn call_self<T: Send + 'static>(
         self: &Arc<Self>,
-        errand: Errand,
+        purpose: Purpose,
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
-        let call = OwnCall::new(errand);
+        let call = OwnCall::new(purpose);
         let result = self.start_call(&call, work);
         (call, result)
     }
@@ -155,12 +155,12 @@ impl Daemon {
     ) -> Receiver<io::Result<T>> {
         let (done, result) = channel();
         // The thread must not own the daemon: dropping it there would close descriptors in the wrong table.
-        let (calls, place) = (Arc::clone(&self.own_calls), self.kernel().place.clone());
+        let (calls, mount) = (Arc::clone(&self.own_calls), self.kernel().mount.clone());
         let (own, failed, places) = (Arc::clone(call), done.clone(), self.inodes.places.clone());
         let run = move || {
             let thread = *own.thread.get_or_init(own_thread);
             locked(&calls.0).insert(thread, Arc::clone(&own));
-            let root = leave_descriptors().and_then(|()| place.open());
+            let root = leave_descriptors().and_then(|()| mount.open());
             let result = root.and_then(|root| work(root.as_fd()));
             let has_worked = result.is_ok();
             let _ = done.send(result);
@@ -177,11 +177,11 @@ impl Daemon {
     /// Returns an inode's last known attributes, to answer an own call without a glock. They may be stale, so it makes
     /// the kernel discard them, except for the root's: the kernel would then deny all access to the mount.
     pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
-        let shown = self.inodes.get(number)?.state().shown.clone();
+        let sent = self.inodes.get(number)?.state().sent.clone();
         if number != self.filesystem.root() {
             self.kernel().drop_attributes(number);
         }
-        shown
+        sent
     }
 
     /// Answers a lookup by [`open_by_name`]: of `OWN_NAME`, or of "INODE THREAD" in it. Returns `None` for any other.
@@ -240,7 +240,7 @@ fn leave_descriptors() -> io::Result<()> {
 fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
     /// FUSE's type of handle: the node's number in two halves, and its generation.
     const INO64_GEN: u32 = 0x81;
-    if inum.address == statx(root, "", KNOWN, StatxFlags::INO)?.stx_ino {
+    if inum.address == statx(root, "", CACHED_ONLY, StatxFlags::INO)?.stx_ino {
         return Ok(openat(root, ".", flags, Mode::empty())?);
     }
     let (high, low) = ((inum.address >> 32) as u32, inum.address as u32);
@@ -269,7 +269,7 @@ fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<O
 }
 
 /// Makes `statx` send no request.
-const KNOWN: AtFlags = AtFlags::EMPTY_PATH.union(AtFlags::STATX_DONT_SYNC);
+const CACHED_ONLY: AtFlags = AtFlags::EMPTY_PATH.union(AtFlags::STATX_DONT_SYNC);
 
 /// Sets a file's times, only to make the kernel lock the file and send a SETATTR. The daemon ignores the times.
 pub(super) fn touch(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
@@ -288,13 +288,12 @@ pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result
     let file = open(root, inum, OFlags::PATH)?;
     let brief = |it: Statx| (it.stx_size, it.stx_mode, it.stx_uid, it.stx_gid);
     let ask = |how| statx(&file, "", how, StatxFlags::BASIC_STATS).map(brief);
-    Ok(ask(AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC)? == ask(KNOWN)?)
+    Ok(ask(AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC)? == ask(CACHED_ONLY)?)
 }
 
-/// Returns the kernel's size of a file.
-pub(super) fn read_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
+pub(super) fn cached_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     let file = open(root, inum, OFlags::PATH)?;
-    Ok(statx(&file, "", KNOWN, StatxFlags::SIZE)?.stx_size)
+    Ok(statx(&file, "", CACHED_ONLY, StatxFlags::SIZE)?.stx_size)
 }
 
 /// Looks up a moved directory until the kernel has moved its dentry. Repeats if the count `renames` changed meanwhile,

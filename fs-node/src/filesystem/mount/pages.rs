@@ -24,14 +24,14 @@ use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
 use crate::filesystem::vfs::KernelCaches;
 
-/// Ends a [`Job::Keep`] or a [`Job::Bypass`] when it is dropped.
-pub(super) struct InService {
+/// Ends a [`Job::Hold`] or a [`Job::Bypass`] when it is dropped.
+pub(super) struct JobGuard {
     daemon: Arc<Daemon>,
     inode: Arc<Inode>,
     id: u64,
 }
 
-impl Drop for InService {
+impl Drop for JobGuard {
     fn drop(&mut self) {
         self.daemon.step(&self.inode, Input::Served(self.id));
     }
@@ -39,9 +39,9 @@ impl Drop for InService {
 
 impl Daemon {
     /// Waits for a file's loan, and prevents recalls until the result is dropped. The caller must not hold the glock.
-    pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<InService, Errno> {
+    pub(super) fn hold_loan(self: &Arc<Self>, number: u64) -> Result<JobGuard, Errno> {
         let (done, loan) = channel();
-        self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
+        self.submit(number, Job::Hold(Box::new(move |it| drop(done.send(it)))));
         loan.recv().unwrap_or(Err(EIO))
     }
 
@@ -158,7 +158,7 @@ impl Daemon {
     fn act(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
         let job = |id: u64| {
             let mut state = inode.state();
-            state.has_dropped(id);
+            state.note_dropped(id);
             state.jobs.remove(&id).expect("each request has its job")
         };
         match output {
@@ -173,9 +173,9 @@ impl Daemon {
                     self.step(&inode, Input::Served(id));
                     reply(Ok(()));
                 }
-                Job::Keep(reply) | Job::Bypass(_, reply) => {
+                Job::Hold(reply) | Job::Bypass(_, reply) => {
                     let daemon = Arc::clone(self);
-                    reply(Ok(InService { daemon, inode, id }));
+                    reply(Ok(JobGuard { daemon, inode, id }));
                 }
                 job => self.spawn(&self.transfers, move |daemon, owner| {
                     daemon.users.begin(owner, inode.state().thread);
@@ -307,7 +307,7 @@ impl Daemon {
         let mut state = inode.state();
         state.revoked_at = self.is_shared.then(Instant::now);
         state.is_revoked = state.pages.loan() != State::Ex;
-        let is_directory = state.shown.iter().all(Dinode::is_directory);
+        let is_directory = state.sent.iter().all(Dinode::is_directory);
         let has_attributes = take(&mut state.has_attributes);
         state.step_size(self.now(), kernel_size::Input::Revoked);
         self.act_on_size(inode, state);
@@ -340,10 +340,10 @@ impl Daemon {
             let mut state = inode.state();
             state.pages.drain(purpose);
             if let Purpose::Repair(job) = purpose {
-                state.has_dropped(job);
+                state.note_dropped(job);
             }
             self.step_locked(inode, state, Input::Timer);
-            self.await_overtaken(inode);
+            self.await_leftover_write_backs(inode);
         };
         (self.counters.waits).time("invalidation", || self.dropping_pages(inode, work));
     }

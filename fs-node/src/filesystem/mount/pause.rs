@@ -44,7 +44,7 @@ pub(super) enum Admission {
     All,
 }
 
-struct Held {
+struct Queued {
     /// The request's id, if an early answer is to remove it from the queue.
     id: Option<u64>,
     needs: Admission,
@@ -69,7 +69,7 @@ pub(super) struct Pause {
 struct State {
     admission: Admission,
     /// The admission queue. Its length is bounded by the number of waiting programs and their open files.
-    held: VecDeque<Held>,
+    queue: VecDeque<Queued>,
     /// When admission stopped, and when the machines last resumed.
     paused_at: Option<Instant>,
     resumed_at: Option<Instant>,
@@ -93,11 +93,10 @@ impl Pause {
         }
     }
 
-    /// Drops a request from the admission queue, if it is there.
-    pub(super) fn cancel(&self, id: u64) {
+    pub(super) fn dequeue(&self, id: u64) {
         let mut state = locked(&self.state);
-        let at = state.held.iter().position(|held| held.id == Some(id));
-        let _held = at.and_then(|at| state.held.remove(at));
+        let at = state.queue.iter().position(|queued| queued.id == Some(id));
+        let _held = at.and_then(|at| state.queue.remove(at));
         drop(state);
     }
 }
@@ -129,7 +128,7 @@ impl Daemon {
         let mut state = locked(&self.pause.state);
         if state.admission < needs {
             let work = Box::new(work);
-            return state.held.push_back(Held { id, needs, work });
+            return state.queue.push_back(Queued { id, needs, work });
         }
         drop(state);
         work(self);
@@ -250,28 +249,28 @@ impl Daemon {
                 // The kernel saw those changes fail, so it may have cached older data since.
                 self.spawn(&self.recalls, |daemon, _| daemon.refresh());
             }
-            self.admit_held(Admission::All);
+            self.admit_queued(Admission::All);
         } else if resumed_at.is_some_and(|at| at.elapsed() > KILLED_MAX) {
-            self.admit_held(Admission::AllButLocks);
+            self.admit_queued(Admission::AllButLocks);
         }
     }
 
     /// Runs the queued requests that level `to` admits, unless another pause begins. New ones queue behind them.
-    fn admit_held(self: &Arc<Self>, to: Admission) {
+    fn admit_queued(self: &Arc<Self>, to: Admission) {
         loop {
             self.check_lease();
             let mut state = locked(&self.pause.state);
             if self.pause.is_on() {
                 return;
             }
-            let next = state.held.iter().position(|held| held.needs <= to);
-            let Some(held) = next.and_then(|at| state.held.remove(at)) else {
+            let next = state.queue.iter().position(|queued| queued.needs <= to);
+            let Some(queued) = next.and_then(|at| state.queue.remove(at)) else {
                 state.admission = to;
                 state.paused_at.take_if(|_| to == Admission::All);
                 return;
             };
             drop(state);
-            (held.work)(self);
+            (queued.work)(self);
         }
     }
 
@@ -280,6 +279,6 @@ impl Daemon {
         let state = locked(&self.pause.state);
         self.pause.is_on.store(false, Ordering::SeqCst);
         drop(state);
-        self.admit_held(Admission::All);
+        self.admit_queued(Admission::All);
     }
 }

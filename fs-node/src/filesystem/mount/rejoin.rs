@@ -93,7 +93,7 @@ impl Daemon {
             let is_open = !state.pins.is_empty();
             drop(state);
             let call = self.call_on(Caller::default(), Arc::clone(&inode));
-            let pin = (is_open && !has_lost).then(|| call.by(owner).new_pin().ok());
+            let pin = (is_open && !has_lost).then(|| call.for_task(owner).new_pin().ok());
             let mut state = inode.state();
             match pin.flatten() {
                 Some(pin) => state.pins.fill(pin),

@@ -24,8 +24,8 @@ use fs_core::kernel_size::{self as size, Attributes, Input, Need, Outcome, Outpu
 use super::caller::{Caller, is_running};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, InodeState, Job, Reply};
-use super::own_calls::{Errand, ask_for_attributes, read_size, touch};
-use super::pages::InService;
+use super::own_calls::{Purpose, ask_for_attributes, cached_size, touch};
+use super::pages::JobGuard;
 
 /// How long an own call may take to open its file. Without `CAP_DAC_READ_SEARCH`, opening can block on a kernel lock.
 const REACH_MAX: Duration = Duration::from_secs(10);
@@ -43,17 +43,17 @@ type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 pub(super) struct SizeWork {
     outputs: Vec<Output>,
     waiters: HashMap<u64, Waiter>,
-    calls: [Option<Asked>; 2],
+    calls: [Option<OwnRequest>; 2],
     /// Whether the machine was last told that raising the size would expose cached pages without a write's bytes.
     is_hidden: bool,
 }
 
 /// An own call's request, from its arrival until the call ends. `reply` is `None` once it is answered.
-struct Asked {
+struct OwnRequest {
     reply: Option<Reply<(Dinode, bool)>>,
     dinode: Dinode,
     /// Keeps other nodes from appending until the call ends, since the kernel zeroes all behind the answer's size.
-    _loan: InService,
+    _loan: JobGuard,
 }
 
 impl InodeState {
@@ -76,23 +76,23 @@ impl InodeState {
     }
 
     /// Gives the machine attributes that were read from the volume. The caller still holds the inode's cluster lock.
-    pub(super) fn see(&mut self, now: Tick, dinode: &Dinode) {
+    pub(super) fn note_on_disk(&mut self, now: Tick, dinode: &Dinode) {
         let is_regular = dinode.file_type() == Some(FileType::Regular);
         let attributes = Attributes {
             size: if is_regular { dinode.size } else { 0 },
             rights: [dinode.mode, dinode.uid, dinode.gid],
         };
         self.step_size(now, Input::Seen(attributes));
-        if self.shown.is_none() {
-            self.shown = Some(dinode.clone());
+        if self.sent.is_none() {
+            self.sent = Some(dinode.clone());
             self.step_size(now, Input::Assumed);
         }
     }
 
     /// Notes that an answer carries these attributes to the kernel.
-    pub(super) fn show(&mut self, dinode: &Dinode) {
-        self.shown = Some(dinode.clone());
-        self.attributes_shown += 1;
+    pub(super) fn note_sent(&mut self, dinode: &Dinode) {
+        self.sent = Some(dinode.clone());
+        self.attributes_sent += 1;
     }
 
     /// Makes a request wait until the kernel's size suits its `need`, and then calls `waiter`, which must not block.
@@ -137,10 +137,12 @@ impl Daemon {
             }
             Output::Answer(call) | Output::Refuse(call) => {
                 let mut state = inode.state();
-                let asked = state.size_work.calls[call as usize].as_mut();
-                let asked = asked.and_then(|it| Some((it.reply.take()?, it.dinode.clone())));
-                let Some((reply, dinode)) = asked else { return };
-                state.show(&dinode);
+                let own = state.size_work.calls[call as usize].as_mut();
+                let own = own.and_then(|it| Some((it.reply.take()?, it.dinode.clone())));
+                let Some((reply, dinode)) = own else {
+                    return;
+                };
+                state.note_sent(&dinode);
                 drop(state);
                 let is_answer = output == Output::Answer(call);
                 reply(is_answer.then_some((dinode, false)).ok_or(REFUSED));
@@ -161,14 +163,14 @@ impl Daemon {
                 }
                 let outcome = daemon.make_call(inum, call);
                 let mut state = inode.state();
-                let _asked = state.size_work.calls[call as usize].take();
+                let _request = state.size_work.calls[call as usize].take();
                 state.step_size(daemon.now(), Input::Ended(call, outcome));
                 daemon.act_on_size(&inode, state);
                 daemon.inodes.remove_if_unused(inode.number);
             }),
             Output::Probe => self.spawn(&self.helpers, move |daemon, _| {
-                let probe = move |root: BorrowedFd<'_>| read_size(root, inum);
-                let (_, result) = daemon.call_self(Errand::Other, probe);
+                let probe = move |root: BorrowedFd<'_>| cached_size(root, inum);
+                let (_, result) = daemon.call_self(Purpose::Other, probe);
                 let size = result.recv_timeout(REACH_MAX).ok().and_then(Result::ok);
                 daemon.step_size(&inode, Input::Probed(size));
             }),
@@ -185,7 +187,7 @@ impl Daemon {
             size::Call::Locked => touch(root, inum).map(|()| true),
             size::Call::Unlocked => ask_for_attributes(root, inum),
         };
-        let (own, result) = self.call_self(Errand::Correct(inum.address, call), work);
+        let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
         loop {
             return match result.recv_timeout(REACH_MAX) {
                 Ok(Ok(true)) => Outcome::Applied,
@@ -194,7 +196,7 @@ impl Daemon {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // Give up only on an unlocked call without a request. Marking it as arrived makes the daemon ignore one.
+                // Give up only on an unlocked call without a request. `arrive` makes the daemon ignore a late one.
                 Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
                     continue;
                 }
@@ -204,7 +206,7 @@ impl Daemon {
     }
 
     /// Reads an inode if another node may have changed it. If the read fails, so does the request that needs the size.
-    pub(super) fn look_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
+    pub(super) fn read_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
         if inode.state().size.is_current() {
             return None;
         }
@@ -215,17 +217,17 @@ impl Daemon {
     }
 
     /// Calls `then` once the kernel has the file's right size. Use it before answering with a handle or a file lock.
-    /// `look` is the result of [`Self::look_if_outdated`].
+    /// `fresh` is the result of [`Self::read_if_outdated`].
     pub(super) fn with_size(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
-        (caller, look): (Caller, Option<(Holder, Dinode)>),
+        (caller, fresh): (Caller, Option<(Holder, Dinode)>),
         then: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
         let mut state = inode.state();
         state.step_size(self.now(), Input::Heard(caller.thread()));
-        if let Some((_holder, dinode)) = &look {
-            state.see(self.now(), dinode);
+        if let Some((_holder, dinode)) = &fresh {
+            state.note_on_disk(self.now(), dinode);
         }
         state.await_size(self, (caller, Need::Answer), |it| then(result_of(it)));
         self.act_on_size(inode, state);
@@ -241,24 +243,24 @@ impl Daemon {
         let daemon = Arc::clone(self);
         Box::new(move |result| match daemon.inodes.get(number) {
             Some(inode) if result.is_ok() && inode.state().size.is_current() => {
-                daemon.grant(&inode, (caller, None), reply);
+                daemon.answer_lock(&inode, (caller, None), reply);
             }
             Some(inode) if result.is_ok() => daemon.spawn(&daemon.requests, move |it, owner| {
-                it.grant(&inode, (caller, it.look_if_outdated(owner, &inode)), reply);
+                it.answer_lock(&inode, (caller, it.read_if_outdated(owner, &inode)), reply);
             }),
             _ => reply(result),
         })
     }
 
     /// Answers `fcntl` or `flock` once the kernel has the size and all corrections, which can fail a write, have ended.
-    fn grant(
+    fn answer_lock(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
-        (caller, look): (Caller, Option<(Holder, Dinode)>),
+        (caller, fresh): (Caller, Option<(Holder, Dinode)>),
         reply: Reply<()>,
     ) {
         let (daemon, file) = (Arc::clone(self), Arc::clone(inode));
-        self.with_size(inode, (caller, look), move |_| {
+        self.with_size(inode, (caller, fresh), move |_| {
             let mut state = file.state();
             state.await_size(&daemon, (caller, Need::Grant), |_| reply(Ok(())));
             daemon.act_on_size(&file, state);
@@ -270,15 +272,15 @@ impl Call {
     /// Serves an own call's FUSE request: reads the attributes, and keeps `reply` until the machine decides on it.
     pub(super) fn correct(&self, call: size::Call, reply: Reply<(Dinode, bool)>) {
         let daemon = &self.daemon;
-        let kept = daemon.keep(self.inode.number);
-        let (loan, (_holder, dinode)) = match kept.and_then(|it| Ok((it, self.look_at_any()?))) {
+        let loan = daemon.hold_loan(self.inode.number);
+        let (loan, (_holder, dinode)) = match loan.and_then(|it| Ok((it, self.read_any()?))) {
             Ok(read) => read,
             Err(errno) => return reply(Err(errno)),
         };
         let dinode = daemon.with_times(dinode);
         let mut state = self.inode.state();
-        state.see(daemon.now(), &dinode);
-        state.size_work.calls[call as usize] = Some(Asked {
+        state.note_on_disk(daemon.now(), &dinode);
+        state.size_work.calls[call as usize] = Some(OwnRequest {
             reply: Some(reply),
             dinode,
             _loan: loan,
@@ -289,23 +291,23 @@ impl Call {
 
     /// Notes an answer whose attributes the kernel never discards, such as the answer to a truncation. The caller has
     /// held the cluster lock since it read them, and the program's thread holds the kernel's inode lock.
-    pub(super) fn impose(&self, dinode: &Dinode) {
+    pub(super) fn note_change_reply(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
         state.step_size(daemon.now(), Input::Locked);
-        state.see(daemon.now(), dinode);
+        state.note_on_disk(daemon.now(), dinode);
         state.step_size(daemon.now(), Input::Imposed(self.caller.thread()));
-        state.show(dinode);
+        state.note_sent(dinode);
         daemon.act_on_size(&self.inode, state);
     }
 
     /// Notes a lookup's attributes. Makes the kernel discard them unless its cached size and permissions are the same.
-    pub(super) fn offer(&self, dinode: &Dinode) {
+    pub(super) fn note_lookup_reply(&self, dinode: &Dinode) {
         let (daemon, mut state) = (&self.daemon, self.inode.state());
-        state.see(daemon.now(), dinode);
+        state.note_on_disk(daemon.now(), dinode);
         state.step_size(daemon.now(), Input::Heard(self.caller.thread()));
         let differs = !state.size.is_exact();
         state.step_size(daemon.now(), Input::Offered);
-        state.show(dinode);
+        state.note_sent(dinode);
         state.has_attributes = true;
         daemon.act_on_size(&self.inode, state);
         if differs {

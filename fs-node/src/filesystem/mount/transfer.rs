@@ -17,7 +17,7 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::caller::Caller;
 use super::daemon::Daemon;
-use super::fuse::readers::resume;
+use super::fuse::readers::resume_reading;
 use super::inodes::{DataReply, EIO, Errno, Inode, InodeState, Job, Reply, Write};
 use super::sizes::result_of;
 use crate::filesystem::cache::CachedInode;
@@ -50,8 +50,8 @@ impl InodeState {
         let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
             return Vec::new();
         };
-        let places = [least, most.min(write.offset), write.offset].into_iter();
-        let partial = places.filter(|place| !place.is_multiple_of(PAGE));
+        let offsets = [least, most.min(write.offset), write.offset].into_iter();
+        let partial = offsets.filter(|offset| !offset.is_multiple_of(PAGE));
         partial.map(|at| Patch::dropping(at..at + 1)).collect()
     }
 }
@@ -83,7 +83,7 @@ impl Daemon {
             return;
         };
         let answer_after = |patches, result, reply| {
-            resume();
+            resume_reading();
             let mut state = inode.state();
             state.jobs.insert(id, Job::Answer(result, reply));
             self.step_locked(inode, state, Input::Written { id, patches });
@@ -100,11 +100,11 @@ impl Daemon {
                 return answer_after(patches, saved, reply);
             }
             Job::Write(write, reply) => {
-                let landed =
+                let written =
                     file.and_then(|it| self.write(owner, inode, &it, &write, &mut patches));
                 patches.extend(inode.state().zeroed_by(&write));
-                let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
-                return answer_after(patches, landed.map(|at| (at.end - at.start) as u32), reply);
+                let reply = self.finish_write(inode, &write, written.as_ref().ok(), reply);
+                return answer_after(patches, written.map(|at| (at.end - at.start) as u32), reply);
             }
             Job::Refused(job, errno) => match *job {
                 // An error makes the kernel discard these pages, even if dirty, so have them written back first.
@@ -114,7 +114,7 @@ impl Daemon {
                 }
                 job => job.end(errno),
             },
-            Job::Open(_) | Job::Keep(_) | Job::Bypass(..) | Job::Answer(..) => {
+            Job::Open(_) | Job::Hold(_) | Job::Bypass(..) | Job::Answer(..) => {
                 unreachable!("`pages.rs` ends these jobs itself")
             }
         }
@@ -134,7 +134,7 @@ impl Daemon {
             Job::Read(..) | Job::Resize(_) => Caller::default(),
             _ => return Some(job),
         };
-        let look = self.look_if_outdated(owner, inode);
+        let fresh = self.read_if_outdated(owner, inode);
         let is_read = matches!(job, Job::Read(..));
         let (mut state, now) = (inode.state(), self.now());
         if is_read {
@@ -142,12 +142,12 @@ impl Daemon {
         } else {
             state.step_size(now, size::Input::Locked);
         }
-        if let Some((_holder, dinode)) = &look {
-            state.see(now, dinode);
+        if let Some((_holder, dinode)) = &fresh {
+            state.note_on_disk(now, dinode);
         }
         let need = state.need_of(&job);
-        let judge = |need| state.size.verdict(now, caller.thread(), need);
-        if let Some(verdict) = need.map_or(Some(Verdict::Go), judge) {
+        let verdict_for = |need| state.size.verdict(now, caller.thread(), need);
+        if let Some(verdict) = need.map_or(Some(Verdict::Go), verdict_for) {
             if let (Job::Write(write, _), Verdict::Go) = (&mut job, verdict) {
                 write.is_suspect |= state.size.cuts().is_some();
                 state.undropped_write = (state.had_pages && !write.cached).then_some(id);
@@ -156,7 +156,7 @@ impl Daemon {
                 state.step_size(now, size::Input::Changing);
             }
             self.act_on_size(inode, state);
-            return Some(job.judged(verdict));
+            return Some(job.or_refused(verdict));
         }
         state.jobs.insert(id, job);
         state.pages.defer(id);
@@ -164,7 +164,8 @@ impl Daemon {
         state.await_size(self, (caller, need?), move |verdict| {
             let mut state = file.state();
             let job = state.jobs.remove(&id);
-            state.jobs.extend(job.map(|job| (id, job.judged(verdict))));
+            let job = job.map(|job| (id, job.or_refused(verdict)));
+            state.jobs.extend(job);
             state.pages.resume(id);
             daemon.step_locked(&file, state, Input::Timer);
         });
@@ -174,18 +175,18 @@ impl Daemon {
     }
 
     /// Tells `sizes.rs` which size the kernel will derive from a write, and returns the function that answers it.
-    /// `landed` is the range that was written, or `None` after an error. An append is *misplaced* if it has landed at
+    /// `written` is the range that was written, or `None` after an error. An append is *misplaced* if it has landed at
     /// another offset than the kernel's, because another node had moved the end. The kernel's size is then wrong.
-    fn follow_write(
+    fn finish_write(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
         write: &Write,
-        landed: Option<&Range<u64>>,
+        written: Option<&Range<u64>>,
         mut reply: Reply<u32>,
     ) -> Reply<u32> {
         let (caller, is_append) = (write.caller, write.cached && write.append);
-        let len = landed.map_or(0, |it| it.end - it.start);
-        let (kernel_end, file_end) = landed.map_or((0, 0), |it| (write.offset + len, it.end));
+        let len = written.map_or(0, |it| it.end - it.start);
+        let (kernel_end, file_end) = written.map_or((0, 0), |it| (write.offset + len, it.end));
         // The kernel splits a write after a partial page that is not cached, so another part may follow.
         let is_partial = (1..PAGE).contains(&len) && kernel_end.is_multiple_of(PAGE);
         let may_continue = self.is_shared && is_append && is_partial;
@@ -209,7 +210,7 @@ impl Daemon {
         }
         let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
         if may_continue {
-            let (loan, ends) = (self.keep(inode.number).ok(), (kernel_end, file_end));
+            let (loan, ends) = (self.hold_loan(inode.number).ok(), (kernel_end, file_end));
             return self.until_next_part((caller, ends), inode, loan, reply);
         }
         if kernel_end == file_end {
@@ -259,7 +260,7 @@ impl Daemon {
         }
     }
 
-    pub(super) fn contents(
+    pub(super) fn read_to_vec(
         &self,
         owner: Owner,
         file: &CachedInode,
@@ -281,16 +282,16 @@ impl Daemon {
     ) -> Result<u32, Errno> {
         let (at, end) = (WritePosition::At(write.offset), write.bytes().end);
         let (filesystem, data) = (&self.filesystem, &write.data);
-        let landed = filesystem.write_from_kernel(owner, file, at, data, write.kind)?;
+        let written = filesystem.write_from_kernel(owner, file, at, data, write.kind)?;
         self.has_write_backs.store(true, Ordering::SeqCst);
         // The kernel ignores a short count here, so a full volume has to be an error.
-        if landed.end < end {
+        if written.end < end {
             return Err(Errno(libc::ENOSPC));
         }
         // The kernel has zeroed its page past the end that it knows, where another node may have appended.
         let rest = (end.next_multiple_of(PAGE_BYTES as u64) - end) as usize;
         if rest > 0 {
-            let appended = self.contents(owner, file, end, rest)?;
+            let appended = self.read_to_vec(owner, file, end, rest)?;
             patches.extend((!appended.is_empty()).then(|| Patch::new(end, Vec::new(), appended)));
         }
         Ok(write.data.len() as u32)
@@ -318,7 +319,7 @@ impl Daemon {
         if write.drops_privileges && filesystem.drop_privileges(owner, number)? {
             self.kernel().drop_attributes(number);
         }
-        let contents = |len: usize| self.contents(owner, file, offset, len);
+        let contents = |len: usize| self.read_to_vec(owner, file, offset, len);
         // Cached pages lack an uncached write. For O_DIRECT the kernel drops them first, so only a later read matters.
         let may_be_missed = write.is_suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
@@ -326,24 +327,23 @@ impl Daemon {
             false if may_be_missed => (WritePosition::At(offset), contents(data.len())?),
             false => (WritePosition::At(offset), Vec::new()),
         };
-        let landed = filesystem.write_from_kernel(owner, file, at, data, kind)?;
-        let count = (landed.end - landed.start) as usize;
+        let written = filesystem.write_from_kernel(owner, file, at, data, kind)?;
+        let count = (written.end - written.start) as usize;
         // The kernel appends at the end that it knows, which another node may have moved.
-        let is_misplaced = landed.start != offset;
+        let is_misplaced = written.start != offset;
         if is_misplaced && cached {
             patches.push(Patch::new(offset, data.clone(), contents(data.len())?));
         }
         if is_misplaced || may_be_missed {
             old.truncate(count);
-            patches.push(Patch::new(landed.start, old, data[..count].to_vec()));
+            patches.push(Patch::new(written.start, old, data[..count].to_vec()));
         }
-        Ok(landed)
+        Ok(written)
     }
 }
 
 impl Job {
-    /// Returns the job itself, or marks it as refused if the verdict about the kernel's size is an error.
-    fn judged(self, verdict: Verdict) -> Self {
+    fn or_refused(self, verdict: Verdict) -> Self {
         match result_of(verdict) {
             Ok(()) => self,
             Err(errno) => Self::Refused(Box::new(self), errno),

@@ -39,7 +39,7 @@ impl Users {
     }
 
     /// Notes the name of an inode that a task is about to lock.
-    pub(super) fn found(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
+    pub(super) fn note_name(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
         if let Some(served) = locked(&self.0).get_mut(&owner) {
             served.found = Some((number, (directory, name.into())));
         }

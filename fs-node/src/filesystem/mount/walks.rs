@@ -27,7 +27,7 @@ const WALKS_MAX: usize = 256;
 pub(super) struct Walks {
     threads: Mutex<HashMap<u32, Walk>>,
     /// The task in whose name the glocks are requested.
-    asker: Owner,
+    task: Owner,
 }
 
 #[derive(Default)]
@@ -38,15 +38,15 @@ struct Walk {
     last: u64,
     missed: u64,
     /// Whether the last file that the thread used still exists. If it goes on to another, `removals` restarts at 0.
-    has_spared: bool,
+    is_last_kept: bool,
     removals: u32,
 }
 
 impl Walks {
-    pub(super) fn new(asker: Owner) -> Self {
+    pub(super) fn new(task: Owner) -> Self {
         Self {
             threads: Mutex::default(),
-            asker,
+            task,
         }
     }
 }
@@ -64,11 +64,11 @@ impl Walk {
         if std::mem::replace(&mut self.last, found.inum.address) != self.last {
             let credit = &mut self.credits[usize::from(is_directory)];
             *credit = AHEAD_MAX.min(*credit + CREDIT_PER_NAME);
-            if !is_directory && std::mem::replace(&mut self.has_spared, true) {
+            if !is_directory && std::mem::replace(&mut self.is_last_kept, true) {
                 self.removals = 0;
             }
         }
-        if removes && std::mem::take(&mut self.has_spared) {
+        if removes && std::mem::take(&mut self.is_last_kept) {
             self.removals = self.removals.saturating_add(1);
         }
     }
@@ -83,7 +83,7 @@ impl Call {
     }
 
     /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::prefetch_from`].
-    pub(super) fn walks_to(&self, found: Found, removes: bool) -> bool {
+    pub(super) fn note_walk_step(&self, found: Found, removes: bool) -> bool {
         if !self.is_walking() {
             return false;
         }
@@ -104,7 +104,7 @@ impl Call {
             walk.missed = found.inum.address;
             (walk.state(), walk.credits[usize::from(is_directory)])
         });
-        let Ok((holder, dinode)) = self.look() else {
+        let Ok((holder, dinode)) = self.read_dinode() else {
             return;
         };
         // Some programs sort the names first, so a small directory is prefetched from its start.
@@ -114,20 +114,20 @@ impl Call {
         };
         let listed = directory::list_from(&*filesystem.volume, &dinode, cookie, AHEAD_MAX);
         drop(holder);
-        let is_wanted = |one: &&Listed| {
-            let glock = GlockName::inode(one.found.inum.address);
-            (one.found.kind == FileType::Directory) == is_directory
-                && !matches!(&one.name[..], b"." | b"..")
+        let is_wanted = |entry: &&Listed| {
+            let glock = GlockName::inode(entry.found.inum.address);
+            (entry.found.kind == FileType::Directory) == is_directory
+                && !matches!(&entry.name[..], b"." | b"..")
                 && !filesystem.glocks.cached(glock).covers(state)
         };
         let names = listed.map(|batch| batch.names).unwrap_or_default();
         let wanted = names.iter().filter(is_wanted).take(credit);
-        let numbers = Vec::from_iter(wanted.map(|one| one.found.inum.address));
+        let numbers = Vec::from_iter(wanted.map(|entry| entry.found.inum.address));
         self.with_walk(|walk| {
             let credit = &mut walk.credits[usize::from(is_directory)];
             *credit = credit.saturating_sub(numbers.len());
         });
-        filesystem.fetch_inodes(self.daemon.walks.asker, numbers, state, is_directory);
+        filesystem.fetch_inodes(self.daemon.walks.task, numbers, state, is_directory);
     }
 
     fn with_walk<T>(&self, work: impl FnOnce(&mut Walk) -> T) -> T {

@@ -11,9 +11,9 @@ use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_cache::Input;
 use rustix::fs::{fstatfs, syncfs};
 
-use super::daemon::{Daemon, until};
+use super::daemon::{Daemon, poll_until};
 use super::inodes::Inode;
-use super::own_calls::{Errand, await_write_backs};
+use super::own_calls::{Purpose, await_write_backs};
 use crate::filesystem::locked;
 
 /// How long the first *probe*, an own call that waits for write-backs, may take before the next one starts.
@@ -24,7 +24,7 @@ impl Daemon {
     /// its page, so the kernel can drop the page without waiting for it. A probe takes the kernel's lock on the file
     /// only if it finds a write-back. It can then hang, because the lock's holder may be waiting for this invalidation.
     /// A later probe that finds no write-back needs no lock, so the daemon starts more probes until one of them ends.
-    pub(super) fn await_overtaken(self: &Arc<Self>, inode: &Inode) {
+    pub(super) fn await_leftover_write_backs(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
         let (address, formal, bytes) = (inode.number, state.formal, state.size.bounds().1);
         let may_be_dirty = state.pages.loan() == State::Ex && state.mappers > 0;
@@ -35,9 +35,9 @@ impl Daemon {
         let inum = Inum { formal, address };
         let (mut probes, mut patience) = (Vec::new(), FIRST_PROBE);
         loop {
-            until(|| !inode.state().pages.is_saving());
+            poll_until(|| !inode.state().pages.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
-            let (call, result) = self.call_self(Errand::Other, probe);
+            let (call, result) = self.call_self(Purpose::Other, probe);
             probes.push(call);
             if result.recv_timeout(patience).is_ok() || probes.iter().any(|call| call.has_ended()) {
                 return;
@@ -53,7 +53,7 @@ impl Daemon {
         if !files.is_empty() {
             // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
-            if !matches!(self.call_self(Errand::Other, start).1.recv(), Ok(Ok(_))) {
+            if !matches!(self.call_self(Purpose::Other, start).1.recv(), Ok(Ok(_))) {
                 // The own call failed, so invalidate each file's pages (a *recall*), which also writes them back. That
                 // needs no mount point, but empties the cache. It is over when the file's *loan* (`pages.rs`) changes.
                 let recall = |inode: &Arc<Inode>| {
@@ -62,7 +62,7 @@ impl Daemon {
                     loans
                 };
                 for (inode, loans) in files.iter().zip(Vec::from_iter(files.iter().map(recall))) {
-                    until(|| {
+                    poll_until(|| {
                         let state = inode.state();
                         state.loans != loans || state.pages.loan() != State::Ex
                     });
@@ -70,7 +70,7 @@ impl Daemon {
             }
         }
         for inode in files {
-            until(|| !inode.state().pages.is_saving());
+            poll_until(|| !inode.state().pages.is_saving());
         }
         if self.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
             self.save_changes();

@@ -1,7 +1,7 @@
 //! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
 //!
 //! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
-//! system call of the daemon on its own mount) does not wait. An own call's purpose is its *errand* (`own_calls.rs`).
+//! system call of the daemon on its own mount) does not wait (`own_calls.rs`).
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
 use super::answers::Answer;
-use super::readers::{Turn, resume};
+use super::readers::{HandlerGuard, resume_reading};
 use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
@@ -17,7 +17,7 @@ use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
-use crate::filesystem::mount::own_calls::Errand;
+use crate::filesystem::mount::own_calls::Purpose;
 use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::mount::sizes::REFUSED;
 
@@ -33,7 +33,7 @@ pub(super) struct Arrival {
     effect: Effect,
     refusal: Option<Errno>,
     /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
-    _turn: Turn,
+    _handler: HandlerGuard,
 }
 
 impl Requests {
@@ -41,8 +41,8 @@ impl Requests {
         Arc::clone(&locked(&self.0))
     }
 
-    /// Takes a request that changes nothing. `kind` is its name in the counters.
-    pub(super) fn take(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
+    /// Wraps a request that changes nothing. `kind` is its name in the counters.
+    pub(super) fn receive(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
         let daemon = self.daemon();
         let mut caller = Caller {
             uid: request.uid(),
@@ -55,7 +55,7 @@ impl Requests {
         Arrival {
             caller,
             number: number(&daemon, node),
-            _turn: daemon.kernel().readers.begin_turn(),
+            _handler: daemon.kernel().readers.begin_handler(),
             daemon,
             kind,
             effect: Effect::None,
@@ -63,8 +63,8 @@ impl Requests {
         }
     }
 
-    pub(super) fn change(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
-        self.take(request, kind, node).with(Effect::Change)
+    pub(super) fn modify(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
+        self.receive(request, kind, node).with(Effect::Change)
     }
 }
 
@@ -81,7 +81,7 @@ impl Arrival {
     }
 
     /// Records a `refusal` if `handle` became stale when the mount rejoined the cluster. The request then fails.
-    pub(super) fn through(self, handle: FileHandle) -> Self {
+    pub(super) fn on_handle(self, handle: FileHandle) -> Self {
         let refusal = self.check(handle).err();
         Self { refusal, ..self }
     }
@@ -125,9 +125,9 @@ impl Arrival {
     }
 
     /// Serves an own call's GETATTR, or its SETATTR if `has_lock` (the kernel holds the inode lock for a SETATTR). If
-    /// the errand is to correct the kernel's file size, `sizes.rs` gets the request. Any other SETATTR is refused: it
+    /// its purpose is to correct the kernel's file size, `sizes.rs` gets the request. Any other SETATTR is refused: it
     /// was made only to wait for the inode lock. Any other GETATTR gets the last known attributes. Returns `reply` if
-    /// the request must be served normally: it is a program's, or an `Errand::LookUp` needs it.
+    /// the request must be served normally: it is a program's, or a `Purpose::MoveDentry` needs it.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
         let (daemon, number) = (&self.daemon, self.number);
         let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
@@ -138,18 +138,18 @@ impl Arrival {
             true => kernel_size::Call::Locked,
             false => kernel_size::Call::Unlocked,
         };
-        if call.errand == Errand::Correct(number, kind) && call.arrive() {
+        if call.purpose == Purpose::CorrectSize(number, kind) && call.arrive() {
             daemon.counters.requests.count("own");
             let pending =
                 Pending::new(Arc::clone(daemon), self.caller, number, Effect::None, reply);
             let reply = Box::new(|result| pending.answer(result));
-            self.pass_on(reply, move |it, reply| {
-                it.spawn(move |it| it.correct(kind, reply))
+            self.queue_accepted(reply, move |call, reply| {
+                call.spawn(move |call| call.correct(kind, reply))
             });
         } else if has_lock {
             call.arrive();
             reply.answer(Err(REFUSED), 0);
-        } else if call.errand == Errand::LookUp && number != daemon.filesystem.root() {
+        } else if call.purpose == Purpose::MoveDentry && number != daemon.filesystem.root() {
             return Some(reply);
         } else {
             let last = daemon.last_attributes(number).map(|dinode| (dinode, false));
@@ -175,7 +175,7 @@ impl Arrival {
     ) {
         self.begin(reply, |call, reply| {
             let result = work(&call);
-            resume();
+            resume_reading();
             reply(result);
         });
     }
@@ -186,11 +186,11 @@ impl Arrival {
         reply: impl Answer<T>,
         submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
     ) {
-        self.pass_on(self.accept(reply), submit);
+        self.queue_accepted(self.accept(reply), submit);
     }
 
     /// Works like [`Self::queue`] for a reply that `accept` or `accept_async` has already turned into a function.
-    pub(super) fn pass_on<T: 'static>(
+    pub(super) fn queue_accepted<T: 'static>(
         &self,
         reply: Reply<T>,
         submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
@@ -225,7 +225,7 @@ impl Arrival {
         reply: ReplyEmpty,
         submit: fn(&FileLocks, LockRequest, Reply<()>),
     ) {
-        let this = self.with(Effect::Lock).through(FileHandle(lock.handle));
+        let this = self.with(Effect::Lock).on_handle(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
             reply = this.daemon.after_size((this.caller, lock.inode), reply);

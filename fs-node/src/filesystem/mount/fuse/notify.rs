@@ -11,7 +11,7 @@ use fs_core::limits::PAGE_BYTES;
 use fuser::{INodeNo, Notifier};
 
 use super::readers::Readers;
-use super::session::Place;
+use super::session::MountPoint;
 use crate::filesystem::mount::synchronous::SyncOption;
 
 /// What differs between the kernels that we support.
@@ -28,7 +28,7 @@ pub(crate) struct Abilities {
 pub(crate) struct Kernel {
     pub(super) notifier: Notifier,
     pub(crate) readers: Arc<Readers>,
-    pub(crate) place: Place,
+    pub(crate) mount: MountPoint,
     pub(crate) sync_option: SyncOption,
     pub(super) root: u64,
 }

@@ -2,7 +2,7 @@
 //!
 //! Only one thread, the *reader*, reads at a time, so that requests keep their order. Serving may block, so the reader
 //! first adds the device to an epoll set. If the next request arrives meanwhile, that wakes a *spare* thread, which
-//! becomes the reader. A thread's *turn* is its run of one request's handler.
+//! becomes the reader.
 //!
 //! ```text
 //! first thread                      spare thread
@@ -56,7 +56,7 @@ struct State {
 struct Thread {
     readers: Arc<Readers>,
     id: u32,
-    /// Whether it may still accept a `job` in this turn, which needs a spare. The job's pool is used if handover fails.
+    /// Whether its handler may still accept a `job`, which needs a spare. The job's pool is used if handover fails.
     may_serve: bool,
     job: Option<(Job, Handle)>,
 }
@@ -64,7 +64,7 @@ struct Thread {
 thread_local!(static THREAD: RefCell<Option<Thread>> = const { RefCell::new(None) });
 
 /// Lasts for a request's handler. Dropping it serves the request, and waits until this thread is to read again.
-pub(super) struct Turn {
+pub(super) struct HandlerGuard {
     is_first: bool,
 }
 
@@ -85,22 +85,22 @@ impl Readers {
         let reader = locked(&self.state).reader;
         let is_waiting = |thread| is_asleep_in(thread, libc::SYS_read);
         reader.map_or_else(
-            || !self.shows(PollFlags::IN) && locked(&self.state).reader.is_none(),
+            || !self.has_event(PollFlags::IN) && locked(&self.state).reader.is_none(),
             is_waiting,
         )
     }
 
     /// Returns whether the connection has ended. fuser reports that only when no thread serves a request any more.
     pub(crate) fn has_ended(&self) -> bool {
-        self.shows(PollFlags::ERR)
+        self.has_event(PollFlags::ERR)
     }
 
-    fn shows(&self, event: PollFlags) -> bool {
+    fn has_event(&self, event: PollFlags) -> bool {
         let mut device = [PollFd::new(&self.device, event)];
         poll(&mut device, Some(&Timespec::default())).is_ok() && device[0].revents().contains(event)
     }
 
-    pub(super) fn begin_turn(self: &Arc<Self>) -> Turn {
+    pub(super) fn begin_handler(self: &Arc<Self>) -> HandlerGuard {
         THREAD.with_borrow_mut(|thread| {
             let is_first = thread.is_none();
             let thread = thread.get_or_insert_with(|| Thread {
@@ -110,7 +110,7 @@ impl Readers {
                 job: None,
             });
             thread.may_serve = !is_first && locked(&self.state).spares > 0;
-            Turn { is_first }
+            HandlerGuard { is_first }
         })
     }
 
@@ -147,7 +147,7 @@ impl Readers {
     }
 }
 
-/// Runs a job at the end of this thread's turn if it can, and otherwise in `pool`.
+/// Runs a job at the end of this thread's handler if it can, and otherwise in `pool`.
 pub(crate) fn run(job: Job, pool: &Handle) {
     THREAD.with_borrow_mut(|thread| match thread {
         Some(thread) if thread.may_serve => {
@@ -159,7 +159,7 @@ pub(crate) fn run(job: Job, pool: &Handle) {
 
 /// Makes this thread the reader again, if there is none. A job calls this just before it answers, so that the program's
 /// next request wakes no spare thread. The job must not block afterwards, because nobody else reads.
-pub(crate) fn resume() {
+pub(crate) fn resume_reading() {
     THREAD.with_borrow(|thread| {
         thread
             .iter()
@@ -167,10 +167,10 @@ pub(crate) fn resume() {
     });
 }
 
-impl Drop for Turn {
+impl Drop for HandlerGuard {
     fn drop(&mut self) {
         let (readers, id, job) = THREAD.with_borrow_mut(|thread| {
-            let thread = thread.as_mut().expect("`begin_turn` has set the thread");
+            let thread = thread.as_mut().expect("`begin_handler` has set the thread");
             thread.may_serve = false;
             (Arc::clone(&thread.readers), thread.id, thread.job.take())
         });

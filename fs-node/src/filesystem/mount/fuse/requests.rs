@@ -1,6 +1,6 @@
-//! Implements fuser's handlers. Each wraps its request with `take`, or with `change` if it modifies the volume, and
-//! passes it on with `serve`, `begin` or `queue` (`dispatch.rs`). An *own call* is the daemon's system call on its own
-//! mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
+//! Implements fuser's handlers. Each wraps its request with `receive`, or with `modify` if it modifies the volume,
+//! and passes it on with `serve`, `begin` or `queue` (`dispatch.rs`). An *own call* is the daemon's system call on its
+//! own mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
 //!
 //! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
 //! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
@@ -83,20 +83,21 @@ impl fuser::Filesystem for Requests {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (name, it) = (owned(name), self.take(request, "lookup", parent));
-        let own = (it.caller.is_own).then(|| it.daemon.look_up_own(it.caller, it.number, &name));
+        let (name, req) = (owned(name), self.receive(request, "lookup", parent));
+        let own =
+            (req.caller.is_own).then(|| req.daemon.look_up_own(req.caller, req.number, &name));
         if let Some(entry) = own.flatten() {
-            return reply.answer(Ok(entry), it.daemon.filesystem.block_shift());
+            return reply.answer(Ok(entry), req.daemon.filesystem.block_shift());
         }
         if name != b"." {
-            return it.serve(reply, move |call| call.look_up(&name));
+            return req.serve(reply, move |call| call.look_up(&name));
         }
         // The kernel looks "." up only to resolve an exported file handle whose inode it does not have.
-        let (caller, number, reply) = (it.caller, it.number, it.accept(reply));
-        if it.caller.is_own {
+        let (caller, number, reply) = (req.caller, req.number, req.accept(reply));
+        if req.caller.is_own {
             return reply(Err(ENOENT));
         }
-        it.admit(move |daemon| {
+        req.admit(move |daemon| {
             daemon.spawn(&daemon.requests, move |daemon, owner| {
                 reply(daemon.look_up_number(caller, owner, number));
             });
@@ -110,12 +111,12 @@ impl fuser::Filesystem for Requests {
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if let Some(number) = behind_stand_in(node.0) {
-            let it = self.take(request, "getattr", INodeNo(number));
-            return it.serve(reply, Call::attributes_of_stand_in);
+            let req = self.receive(request, "getattr", INodeNo(number));
+            return req.serve(reply, Call::attributes_of_stand_in);
         }
-        let it = self.take(request, "getattr", node);
-        if let Some(reply) = it.own_attributes(false, reply) {
-            it.begin(reply, |call, reply| call.attributes(false, reply));
+        let req = self.receive(request, "getattr", node);
+        if let Some(reply) = req.own_attributes(false, reply) {
+            req.begin(reply, |call, reply| call.attributes(false, reply));
         }
     }
 
@@ -138,12 +139,12 @@ impl fuser::Filesystem for Requests {
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
-        let mut it = self.change(request, "setattr", node);
-        let Some(reply) = it.own_attributes(true, reply) else {
+        let mut req = self.modify(request, "setattr", node);
+        let Some(reply) = req.own_attributes(true, reply) else {
             return;
         };
         if let Some(handle) = handle {
-            it = it.through(handle);
+            req = req.on_handle(handle);
         }
         let names_a_time = [accessed, modified]
             .iter()
@@ -163,19 +164,19 @@ impl fuser::Filesystem for Requests {
             let _pin = call.pin()?;
             call.set_attributes(&set, names_a_time, drops_privileges)?;
             handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
-            Ok((call.impose_attributes()?, !call.daemon.is_shared))
+            Ok((call.attributes_after_change()?, !call.daemon.is_shared))
         };
         match size {
-            Some(_) => it
+            Some(_) => req
                 .with(Effect::Truncation)
                 .queue(reply, move |call, reply| call.resize(work, reply)),
-            None => it.serve(reply, work),
+            None => req.serve(reply, work),
         }
     }
 
     fn readlink(&self, request: &Request, node: INodeNo, reply: ReplyData) {
-        let it = self.take(request, "readlink", node);
-        it.serve(reply, |call| {
+        let req = self.receive(request, "readlink", node);
+        req.serve(reply, |call| {
             call.read(|fs, owner, number| fs.read_link(owner, number))
         });
     }
@@ -200,8 +201,8 @@ impl fuser::Filesystem for Requests {
             _ => Content::Regular,
         };
         let (name, new) = (owned(name), new(content, mode, owner));
-        let it = self.change(request, "mknod", parent);
-        it.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
+        let req = self.modify(request, "mknod", parent);
+        req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
     fn mkdir(
@@ -215,8 +216,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
-        let it = self.change(request, "mkdir", parent);
-        it.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
+        let req = self.modify(request, "mkdir", parent);
+        req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
     fn symlink(
@@ -229,8 +230,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
-        let it = self.change(request, "symlink", parent);
-        it.serve(reply, move |call| {
+        let req = self.modify(request, "symlink", parent);
+        req.serve(reply, move |call| {
             call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
@@ -249,7 +250,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Regular, mode, owner));
         let create = move |call: Call, reply| call.create(Some(&name), &new, umask, flags, reply);
-        self.change(request, "create", parent).begin(reply, create);
+        self.modify(request, "create", parent).begin(reply, create);
     }
 
     fn tmpfile(
@@ -265,19 +266,19 @@ impl fuser::Filesystem for Requests {
     ) {
         let new = new(Content::Regular, mode, owner);
         let create = move |call: Call, reply| call.create(None, &new, umask, flags, reply);
-        self.change(request, "create", parent).begin(reply, create);
+        self.modify(request, "create", parent).begin(reply, create);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        let it = self.change(request, "unlink", parent);
-        it.serve(reply, move |call| call.remove(&name, false));
+        let req = self.modify(request, "unlink", parent);
+        req.serve(reply, move |call| call.remove(&name, false));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        let it = self.change(request, "rmdir", parent);
-        it.serve(reply, move |call| call.remove(&name, true));
+        let req = self.modify(request, "rmdir", parent);
+        req.serve(reply, move |call| call.remove(&name, true));
     }
 
     fn rename(
@@ -297,9 +298,9 @@ impl fuser::Filesystem for Requests {
             libc::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
             _ => Err(Errno(libc::EINVAL)),
         };
-        let it = self.change(request, "rename", old);
-        let (from, new, to) = (owned(from), number(&it.daemon, new), owned(to));
-        it.serve(reply, move |call| {
+        let req = self.modify(request, "rename", old);
+        let (from, new, to) = (owned(from), number(&req.daemon, new), owned(to));
+        req.serve(reply, move |call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
             call.rename(&from, (new, &to), (mode?, whiteout))
         });
@@ -314,8 +315,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let name = owned(name);
-        let it = self.change(request, "link", parent);
-        it.serve(reply, move |call| call.link(node.0, &name));
+        let req = self.modify(request, "link", parent);
+        req.serve(reply, move |call| call.link(node.0, &name));
     }
 
     fn open(
@@ -326,12 +327,12 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyOpen,
     ) {
-        let it = self.take(request, "open", node);
-        if it.caller.is_own {
+        let req = self.receive(request, "open", node);
+        if req.caller.is_own {
             let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO;
             return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
         }
-        it.begin(reply, move |call, reply| call.open(flags, reply));
+        req.begin(reply, move |call, reply| call.open(flags, reply));
     }
 
     fn read(
@@ -345,26 +346,26 @@ impl fuser::Filesystem for Requests {
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let it = self.take(request, direct.map_or("read", |_| "direct_read"), node);
+        let req = self.receive(request, direct.map_or("read", |_| "direct_read"), node);
         let (bytes, bypasses) = (offset..offset + u64::from(len), bypasses_cache(handle.0));
-        if let Err(errno) = it.check(handle) {
+        if let Err(errno) = req.check(handle) {
             return reply.answer(Err::<&[u8], _>(errno), 0);
         }
-        if direct.is_some() && (bypasses || it.daemon.options.async_direct_io) {
-            return it.pass_on(it.accept_async(reply), move |call, reply| {
+        if direct.is_some() && (bypasses || req.daemon.options.async_direct_io) {
+            return req.queue_accepted(req.accept_async(reply), move |call, reply| {
                 call.read_past_cache(bytes, bypasses, reply);
             });
         }
         if direct.is_some() {
             // The buffer may be pinned pages of another file. If that file is invalidated, the data in them is lost. An
             // empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults.
-            it.daemon.counters.requests.count("direct_read");
+            req.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
-        let it = it.with(Effect::Read);
-        let pending = it.pending::<&[u8], _>(reply);
+        let req = req.with(Effect::Read);
+        let pending = req.pending::<&[u8], _>(reply);
         let job = Job::Read(bytes, Box::new(|data| pending.answer(data)));
-        it.daemon.submit_for(it.caller, node.0, job);
+        req.daemon.submit_for(req.caller, node.0, job);
     }
 
     fn write(
@@ -391,15 +392,15 @@ impl fuser::Filesystem for Requests {
         } else {
             ("write", WriteKind::Buffered)
         };
-        let it = self.change(request, name, node);
+        let req = self.modify(request, name, node);
         // A write-back runs in the background, so it is not attributed to the thread that the request names.
-        let (caller, it) = match (kind, it.check(handle)) {
+        let (caller, req) = match (kind, req.check(handle)) {
             (WriteKind::WriteBack, _) => {
-                it.daemon.note_write_back(node.0, it.caller.request);
+                req.daemon.note_write_back(node.0, req.caller.request);
                 let effect = Effect::WriteBack(data.len() as u32);
-                (Caller::default(), it.with(effect))
+                (Caller::default(), req.with(effect))
             }
-            (_, Ok(())) => (it.caller, it),
+            (_, Ok(())) => (req.caller, req),
             (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
         let write = Write {
@@ -413,15 +414,15 @@ impl fuser::Filesystem for Requests {
             is_suspect: false,
         };
         let reply = match kind {
-            WriteKind::WriteBack => it.accept_async(reply),
+            WriteKind::WriteBack => req.accept_async(reply),
             _ if is_async => {
-                return it.pass_on(it.accept_async(reply), |call, reply| {
+                return req.queue_accepted(req.accept_async(reply), |call, reply| {
                     call.write_past_cache(write, reply);
                 });
             }
-            _ => it.accept(reply),
+            _ => req.accept(reply),
         };
-        (it.daemon).submit_for(caller, node.0, Job::Write(write, reply));
+        (req.daemon).submit_for(caller, node.0, Job::Write(write, reply));
     }
 
     fn flush(
@@ -432,15 +433,15 @@ impl fuser::Filesystem for Requests {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let it = self.take(request, "flush", node);
-        let (stale, reply) = (it.check(handle), it.accept(reply));
+        let req = self.receive(request, "flush", node);
+        let (stale, reply) = (req.check(handle), req.accept(reply));
         let done = Box::new(move |result| reply(stale.and(result)));
         // Only a close that unlocks waits for the lease. It is queued without its id, so a kill cannot cancel it.
-        let needs = match it.daemon.locks.holds(node.0, owner.0) {
+        let needs = match req.daemon.locks.holds(node.0, owner.0) {
             true => Admission::All,
             false => Admission::None,
         };
-        (it.daemon).admit(None, needs, move |it| it.locks.flush(node.0, owner.0, done));
+        (req.daemon).admit(None, needs, move |it| it.locks.flush(node.0, owner.0, done));
     }
 
     fn release(
@@ -469,8 +470,8 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let it = self.take(request, "fsync", node).with(Effect::Sync);
-        it.through(handle).serve(reply, Call::fsync);
+        let req = self.receive(request, "fsync", node).with(Effect::Sync);
+        req.on_handle(handle).serve(reply, Call::fsync);
     }
 
     fn fsyncdir(
@@ -481,23 +482,23 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let it = self.take(request, "fsyncdir", node).with(Effect::Sync);
-        it.through(handle)
+        let req = self.receive(request, "fsyncdir", node).with(Effect::Sync);
+        req.on_handle(handle)
             .serve(reply, |call| Ok(call.filesystem().commit()?));
     }
 
     fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {
-        let it = self.take(request, "syncfs", node);
-        it.serve(reply, |call| Ok(call.filesystem().sync_all()?));
+        let req = self.receive(request, "syncfs", node);
+        req.serve(reply, |call| Ok(call.filesystem().sync_all()?));
     }
 
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        let it = self.take(request, "opendir", node);
+        let req = self.receive(request, "opendir", node);
         // A shared listing is not cached: the kernel fills that cache after the answer, and may miss an invalidation.
         match node {
-            _ if !it.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
-            INodeNo::ROOT => reply.answer(Ok(Directory(it.daemon.new_handle())), 0),
-            _ => it.serve(reply, Call::open_directory),
+            _ if !req.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
+            INodeNo::ROOT => reply.answer(Ok(Directory(req.daemon.new_handle())), 0),
+            _ => req.serve(reply, Call::open_directory),
         }
     }
 
@@ -522,18 +523,18 @@ impl fuser::Filesystem for Requests {
         reply: ReplyDirectory,
     ) {
         let names_max = reply.remaining_capacity() / LISTED_BYTES_MIN;
-        let it = self.take(request, "readdir", node);
-        it.serve(reply, move |call| call.list(cookie, names_max));
+        let req = self.receive(request, "readdir", node);
+        req.serve(reply, move |call| call.list(cookie, names_max));
     }
 
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
-        let it = self.take(request, "statfs", node);
-        if it.caller.is_own {
+        let req = self.receive(request, "statfs", node);
+        if req.caller.is_own {
             // This own call only shows that the daemon has read all earlier requests, so the numbers do not matter.
-            let shift = it.daemon.filesystem.block_shift();
+            let shift = req.daemon.filesystem.block_shift();
             return reply.answer(Ok(StatfsChange::default()), shift);
         }
-        it.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
+        req.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
     }
 
     fn getxattr(
@@ -544,18 +545,18 @@ impl fuser::Filesystem for Requests {
         room: u32,
         reply: ReplyXattr,
     ) {
-        let it = self.take(request, "getxattr", node);
-        if it.caller.is_own {
+        let req = self.receive(request, "getxattr", node);
+        if req.caller.is_own {
             // The kernel does not cache this error as an ACL, and goes on to check the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);
         }
         let name = owned(name);
-        it.serve(reply, move |call| Ok((call.extended(&name)?, room)));
+        req.serve(reply, move |call| Ok((call.extended(&name)?, room)));
     }
 
     fn listxattr(&self, request: &Request, node: INodeNo, room: u32, reply: ReplyXattr) {
-        let it = self.take(request, "listxattr", node);
-        it.serve(reply, move |call| Ok((call.list_extended()?, room)));
+        let req = self.receive(request, "listxattr", node);
+        req.serve(reply, move |call| Ok((call.list_extended()?, room)));
     }
 
     fn setxattr(
@@ -574,16 +575,16 @@ impl fuser::Filesystem for Requests {
             _ => SetMode::Any,
         };
         let (name, value) = (owned(name), value.to_vec());
-        let it = self.change(request, "setxattr", node);
-        it.serve(reply, move |call| {
+        let req = self.modify(request, "setxattr", node);
+        req.serve(reply, move |call| {
             call.set_extended(&name, Some(&value), mode)
         });
     }
 
     fn removexattr(&self, request: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        let it = self.change(request, "removexattr", node);
-        it.serve(reply, move |call| {
+        let req = self.modify(request, "removexattr", node);
+        req.serve(reply, move |call| {
             call.set_extended(&name, None, SetMode::Any)
         });
     }
@@ -600,10 +601,10 @@ impl fuser::Filesystem for Requests {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let it = self.take(request, "getlk", node).through(handle);
-        let mut lock = it.lock(handle, owner, kind, pid);
+        let req = self.receive(request, "getlk", node).on_handle(handle);
+        let mut lock = req.lock(handle, owner, kind, pid);
         (lock.first, lock.last) = (first, last);
-        it.lock_with(it.accept(reply), |locks, done| locks.test(lock, done));
+        req.lock_with(req.accept(reply), |locks, done| locks.test(lock, done));
     }
 
     fn setlk(
@@ -619,10 +620,10 @@ impl fuser::Filesystem for Requests {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let it = self.take(request, "setlk", node);
-        let mut lock = it.lock(handle, owner, kind, pid);
+        let req = self.receive(request, "setlk", node);
+        let mut lock = req.lock(handle, owner, kind, pid);
         (lock.first, lock.last, lock.wait) = (first, last, wait);
-        it.set_lock(lock, reply, FileLocks::set);
+        req.set_lock(lock, reply, FileLocks::set);
     }
 
     fn flock(
@@ -636,10 +637,10 @@ impl fuser::Filesystem for Requests {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let it = self.take(request, "flock", node);
-        let mut lock = it.lock(handle, owner, kind, pid);
+        let req = self.receive(request, "flock", node);
+        let mut lock = req.lock(handle, owner, kind, pid);
         lock.wait = wait;
-        it.set_lock(lock, reply, FileLocks::flock);
+        req.set_lock(lock, reply, FileLocks::flock);
     }
 
     fn ioctl(
@@ -654,8 +655,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyIoctl,
     ) {
         let input = input.to_vec();
-        let it = self.change(request, "ioctl", node);
-        it.serve(reply, move |call| call.ioctl(command, &input));
+        let req = self.modify(request, "ioctl", node);
+        req.serve(reply, move |call| call.ioctl(command, &input));
     }
 
     fn fallocate(
@@ -675,8 +676,8 @@ impl fuser::Filesystem for Requests {
             call.fallocate(offset..offset + len, mode)?;
             call.sync_for(handle.0)
         };
-        let it = self.change(request, "fallocate", node).through(handle);
-        it.queue(reply, move |call, reply| call.resize(work, reply));
+        let req = self.modify(request, "fallocate", node).on_handle(handle);
+        req.queue(reply, move |call, reply| call.resize(work, reply));
     }
 
     fn lseek(
@@ -688,8 +689,8 @@ impl fuser::Filesystem for Requests {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let it = self.take(request, "lseek", node);
-        it.serve(reply, move |call| {
+        let req = self.receive(request, "lseek", node);
+        req.serve(reply, move |call| {
             call.seek(offset, whence == libc::SEEK_HOLE)
         });
     }

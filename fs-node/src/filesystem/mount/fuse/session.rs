@@ -20,17 +20,17 @@ const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {
     session: Mutex<SessionUnmounter>,
-    place: Place,
+    mount: MountPoint,
 }
 
 /// Where the volume was mounted. After a move or a lazy unmount, the directory may have another daemon's mount.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct MountPoint {
     at: PathBuf,
     pub(crate) device: (u32, u32),
 }
 
-impl Place {
+impl MountPoint {
     /// Opens the mount's root directory, which keeps it from being unmounted.
     pub(crate) fn open(&self) -> io::Result<OwnedFd> {
         let root = open(&self.at, OFlags::PATH, Mode::empty())?;
@@ -43,8 +43,8 @@ impl Place {
 
 impl Unmounter {
     pub(crate) fn unmount(&self) -> io::Result<()> {
-        match device(CWD, &self.place.at) {
-            Ok(device) if device != self.place.device => Ok(()),
+        match device(CWD, &self.mount.at) {
+            Ok(device) if device != self.mount.device => Ok(()),
             _ => locked(&self.session).unmount(),
         }
     }
@@ -89,11 +89,11 @@ pub(in crate::filesystem::mount) fn start(
     let at = at.canonicalize()?;
     let mut session = Session::new(Requests(Arc::clone(current)), &at, &config)?;
     let device @ (major, minor) = device(CWD, &at)?;
-    let place = Place { at, device };
+    let mount = MountPoint { at, device };
     let kernel = Kernel {
         notifier: session.notifier(),
         readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
-        place: place.clone(),
+        mount: mount.clone(),
         sync_option: SyncOption::new(device, options.sync),
         root: daemon.filesystem.root(),
     };
@@ -103,7 +103,7 @@ pub(in crate::filesystem::mount) fn start(
     let _ = fs::write(setting, READ_AHEAD_KIB);
     let unmounter = Unmounter {
         session: Mutex::new(session.unmount_callable()),
-        place,
+        mount,
     };
     let thread = thread::Builder::new().name("mount".into());
     thread.spawn(move || ended(session.run()))?;

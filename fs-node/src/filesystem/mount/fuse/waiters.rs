@@ -200,7 +200,7 @@ impl Daemon {
         });
         drop(waiters);
         if let Some(reply) = reply {
-            self.pause.cancel(caller.request);
+            self.pause.dequeue(caller.request);
             inode.inspect(|inode| self.abandon(inode, caller.request));
             reply.refuse(errno);
         }

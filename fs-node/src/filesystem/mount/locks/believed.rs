@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use fs_core::ranges::Ranges;
 
-use super::owners::Who;
+use super::owners::OwnerId;
 use crate::filesystem::advisory::LockKind;
 
 /// The ranges that one owner has locked in one file. `by` is the file handle and the pid of the owner's last lock.
@@ -18,13 +18,13 @@ struct Belief {
 
 #[derive(Default)]
 pub(in crate::filesystem::mount) struct Believed {
-    beliefs: BTreeMap<(u64, Who), Belief>,
+    beliefs: BTreeMap<(u64, OwnerId), Belief>,
     /// The inodes that had a lock when the session ended (`lose`), or got one later. `None` while the session lives.
     lost: Option<HashSet<u64>>,
 }
 
 impl Believed {
-    pub(super) fn grant(&mut self, key: (u64, Who), range: Range<u64>, by: (u64, u32)) {
+    pub(super) fn grant(&mut self, key: (u64, OwnerId), range: Range<u64>, by: (u64, u32)) {
         let belief = self.beliefs.entry(key).or_default();
         belief.ranges.set(range, Some(LockKind::Shared));
         belief.by = by;
@@ -33,7 +33,7 @@ impl Believed {
         }
     }
 
-    pub(super) fn unlock(&mut self, key: (u64, Who), range: Range<u64>) {
+    pub(super) fn unlock(&mut self, key: (u64, OwnerId), range: Range<u64>) {
         if let Some(belief) = self.beliefs.get_mut(&key) {
             belief.ranges.set(range, None);
             if belief.ranges.is_empty() {
@@ -44,7 +44,7 @@ impl Believed {
 
     /// Ends the locks that were taken through this handle.
     pub(super) fn release(&mut self, inode: u64, handle: u64) {
-        let of_file = (inode, Who::Fcntl(0))..=(inode, Who::Flock(u64::MAX));
+        let of_file = (inode, OwnerId::Fcntl(0))..=(inode, OwnerId::Flock(u64::MAX));
         let of_file = self.beliefs.range(of_file);
         let ended = of_file.filter(|(_, belief)| belief.by.0 == handle);
         for key in Vec::from_iter(ended.map(|(&key, _)| key)) {
@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn a_lost_lock_counts_until_all_its_bytes_are_given_up() {
-        let (mut believed, ranges, whole) =
-            (Believed::default(), (7, Who::Fcntl(1)), (8, Who::Flock(64)));
-        believed.grant((6, Who::Fcntl(1)), 0..1, (16, 100));
-        believed.unlock((6, Who::Fcntl(1)), 0..1);
+        let mut believed = Believed::default();
+        let (ranges, whole) = ((7, OwnerId::Fcntl(1)), (8, OwnerId::Flock(64)));
+        believed.grant((6, OwnerId::Fcntl(1)), 0..1, (16, 100));
+        believed.unlock((6, OwnerId::Fcntl(1)), 0..1);
         believed.grant(ranges, 0..10, (32, 100));
         believed.grant(whole, 0..10, (64, 200));
         believed.lose();

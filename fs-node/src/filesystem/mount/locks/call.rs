@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Semaphore, watch};
 
-use super::owners::{Conflict, Held, Owners, Turns, Who};
+use super::owners::{Conflict, Held, OwnerId, Owners, Turns};
 use crate::Node;
 use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
@@ -43,14 +43,14 @@ impl Table {
 pub(super) struct Call {
     table: Arc<Table>,
     inode: u64,
-    who: Who,
+    who: OwnerId,
     turns: Arc<Turns>,
     releases: watch::Sender<()>,
     pub(super) interrupted: watch::Sender<bool>,
 }
 
 impl Call {
-    pub(super) fn new(table: &Arc<Table>, inode: u64, who: Who) -> Self {
+    pub(super) fn new(table: &Arc<Table>, inode: u64, who: OwnerId) -> Self {
         let (turns, releases) = table.owners().enter(inode, who);
         Self {
             table: Arc::clone(table),
@@ -158,17 +158,17 @@ impl Call {
         let may_hold = || self.table.owners().holds_anywhere(self.who);
         let (node, inode, caller) = (&self.table.node, self.inode, self.caller(&may_hold));
         match (self.who, kind) {
-            (Who::Fcntl(_), _) => {
+            (OwnerId::Fcntl(_), _) => {
                 let (locks, change) = (node.range_locks(), self.plan(held, range, kind)?);
                 let ranges = &mut held.ranges;
                 ranges.apply(locks, inode, caller, change, if_held).await
             }
-            (Who::Flock(_), Some(kind)) => {
+            (OwnerId::Flock(_), Some(kind)) => {
                 held.reserve(&self.table.room, 1)?;
                 let volume = node.flock_lockspace();
                 held.whole.lock(volume, inode, caller, kind, if_held).await
             }
-            (Who::Flock(_), None) => held.whole.unlock().await,
+            (OwnerId::Flock(_), None) => held.whole.unlock().await,
         }
     }
 

@@ -23,14 +23,14 @@ const TURN: Duration = Duration::from_millis(50);
 pub(in crate::filesystem::mount) type Conflict = (LockKind, u64, u64, u32);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Who {
+pub(super) enum OwnerId {
     /// The kernel's lock owner. FUSE does not tell whether that is a process or, for an OFD lock, an open file.
     Fcntl(u64),
     /// The handle of an open file.
     Flock(u64),
 }
 
-impl Who {
+impl OwnerId {
     /// Returns the owner's number for the lock manager, which is the same in all files and above the numbers of the
     /// node's tasks. It has 53 bits, so that no JSON parser rounds it. Mutual exclusion does not depend on it.
     pub(super) const fn owner(self) -> Owner {
@@ -103,13 +103,13 @@ struct Entry {
     handle: Option<u64>,
     pid: u32,
     /// The process of the last request for a lock.
-    asker: u32,
+    requester: u32,
     ranges: Ranges,
 }
 
 #[derive(Default)]
 struct File {
-    entries: BTreeMap<Who, Entry>,
+    entries: BTreeMap<OwnerId, Entry>,
     /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left.
     releases: watch::Sender<()>,
 }
@@ -120,37 +120,37 @@ pub(super) struct Owners(HashMap<u64, File>);
 
 impl Owners {
     /// Counts a request until [`Self::leave`]. Returns the owner's turns and the file's releases.
-    pub(super) fn enter(&mut self, inode: u64, who: Who) -> (Arc<Turns>, watch::Sender<()>) {
+    pub(super) fn enter(&mut self, inode: u64, who: OwnerId) -> (Arc<Turns>, watch::Sender<()>) {
         let file = self.0.entry(inode).or_default();
         let entry = file.entries.entry(who).or_default();
         entry.requests += 1;
         (Arc::clone(&entry.turns), file.releases.clone())
     }
 
-    pub(super) fn asks(&mut self, inode: u64, who: Who, pid: u32) {
+    pub(super) fn note_requester(&mut self, inode: u64, who: OwnerId, pid: u32) {
         if let Some(entry) = self.entry(inode, who) {
-            entry.asker = pid;
+            entry.requester = pid;
         }
     }
 
-    fn entry(&mut self, inode: u64, who: Who) -> Option<&mut Entry> {
+    fn entry(&mut self, inode: u64, who: OwnerId) -> Option<&mut Entry> {
         self.0.get_mut(&inode)?.entries.get_mut(&who)
     }
 
     /// See [`super::FileLocks::users`]. Owners with a request come first.
     pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
-        let all = |asks: bool| {
+        let all = |has_request: bool| {
             self.0.iter().flat_map(move |(&inode, file)| {
                 let entries = file.entries.iter();
-                let entries = entries.filter(move |(_, entry)| (entry.requests > 0) == asks);
-                entries.map(move |(who, entry)| (who.owner(), inode, entry.asker))
+                let entries = entries.filter(move |(_, entry)| (entry.requests > 0) == has_request);
+                entries.map(move |(who, entry)| (who.owner(), inode, entry.requester))
             })
         };
         all(true).chain(all(false)).take(most).collect()
     }
 
     /// Copies an owner's locks into its entry at the end of a turn.
-    pub(super) fn note(&mut self, inode: u64, who: Who, held: &Held) {
+    pub(super) fn note(&mut self, inode: u64, who: OwnerId, held: &Held) {
         if let Some(entry) = self.entry(inode, who) {
             entry.handle = (held.locks() > 0).then_some(held.handle);
             entry.pid = held.pid;
@@ -158,7 +158,7 @@ impl Owners {
         }
     }
 
-    pub(super) fn leave(&mut self, inode: u64, who: Who) {
+    pub(super) fn leave(&mut self, inode: u64, who: OwnerId) {
         if let Some(file) = self.0.get_mut(&inode)
             && let Some(entry) = file.entries.get_mut(&who)
         {
@@ -177,16 +177,16 @@ impl Owners {
         self.0.clear();
     }
 
-    pub(super) fn holds(&self, inode: u64, who: Who) -> bool {
+    pub(super) fn holds(&self, inode: u64, who: OwnerId) -> bool {
         let entry = self.0.get(&inode).and_then(|file| file.entries.get(&who));
         entry.is_some_and(|entry| entry.handle.is_some())
     }
 
-    pub(super) fn holds_anywhere(&self, who: Who) -> bool {
+    pub(super) fn holds_anywhere(&self, who: OwnerId) -> bool {
         self.0.keys().any(|&inode| self.holds(inode, who))
     }
 
-    pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<Who> {
+    pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<OwnerId> {
         let found = self.of(inode).filter(|(_, it)| it.handle == Some(handle));
         found.map(|(&who, _)| who).collect()
     }
@@ -194,7 +194,7 @@ impl Owners {
     pub(super) fn in_the_way(
         &self,
         inode: u64,
-        who: Who,
+        who: OwnerId,
         range: &Range<u64>,
         kind: LockKind,
     ) -> Option<Conflict> {
@@ -205,7 +205,7 @@ impl Owners {
         })
     }
 
-    fn of(&self, inode: u64) -> impl Iterator<Item = (&Who, &Entry)> {
+    fn of(&self, inode: u64) -> impl Iterator<Item = (&OwnerId, &Entry)> {
         self.0.get(&inode).into_iter().flat_map(|it| &it.entries)
     }
 }
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn an_owner_without_locks_is_removed_after_its_last_request() {
-        let (mut owners, who) = (Owners::default(), Who::Fcntl(1));
+        let (mut owners, who) = (Owners::default(), OwnerId::Fcntl(1));
         owners.enter(7, who);
         owners.enter(7, who);
         owners.note(7, who, &Held::default());
