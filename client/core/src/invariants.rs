@@ -71,18 +71,8 @@ pub fn check(glock: &Glock) -> Result<(), Violation> {
 }
 
 fn granted_first(glock: &Glock) -> bool {
-    let prefix = glock
-        .queue
-        .holders
-        .iter()
-        .take_while(|holder| holder.granted)
-        .count();
-    let all = glock
-        .queue
-        .holders
-        .iter()
-        .filter(|holder| holder.granted)
-        .count();
+    let prefix = glock.holders().take_while(|holder| holder.granted).count();
+    let all = glock.holders().filter(|holder| holder.granted).count();
     prefix == all && all == glock.queue.granted
 }
 

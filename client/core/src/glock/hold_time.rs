@@ -52,14 +52,7 @@ impl HoldTime {
     };
 
     /// No hold time, for glocks that cover no page faults.
-    pub const NONE: Self = Self {
-        now: 0,
-        min: 0,
-        max: 0,
-        increase: 0,
-        decrease: 0,
-        together: 0,
-    };
+    pub const NONE: Self = Self::fixed(0);
 
     /// Returns a hold time of `micros` that never adapts.
     #[must_use]

@@ -43,18 +43,9 @@ const PLANS: [[Plan; 4]; 4] = [
     [BOTH, SYNC, BOTH, NO], // EX: dirty data and metadata
 ];
 
-const fn index(state: State) -> usize {
-    match state {
-        State::Un => 0,
-        State::Sh => 1,
-        State::Df => 2,
-        State::Ex => 3,
-    }
-}
-
 /// Returns the hooks to run before the change from `from` to `to`.
 pub(crate) const fn plan(from: State, to: State) -> Plan {
-    PLANS[index(from)][index(to)]
+    PLANS[from as usize][to as usize]
 }
 
 /// Returns the flags of the message that requests `to` for a holder with `flags`.
@@ -125,27 +116,18 @@ mod tests {
     #[test]
     fn only_a_blocking_promotion_may_wait_at_the_master() {
         use HolderFlags as H;
-        assert_eq!(
-            promote_flags(true, State::Sh, State::Ex, H::TRY_1CB),
-            RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST
-        );
-        assert_eq!(
-            promote_flags(true, State::Sh, State::Ex, H::TRY),
-            RequestFlags::NOQUEUE
-        );
-        assert_eq!(
-            promote_flags(true, State::Sh, State::Ex, H::empty()),
-            RequestFlags::QUECVT
-        );
-        assert_eq!(
-            promote_flags(false, State::Un, State::Ex, H::empty()),
-            RequestFlags::empty()
-        );
-        assert_eq!(
-            promote_flags(true, State::Ex, State::Sh, H::EXACT),
-            RequestFlags::empty()
-        );
-        assert_eq!(demote_flags(State::Sh, State::Df), RequestFlags::NOQUEUE);
-        assert_eq!(demote_flags(State::Ex, State::Df), RequestFlags::empty());
+        use RequestFlags as R;
+        use State::{Ex, Sh, Un};
+        for (linked, from, to, holder, expected) in [
+            (true, Sh, Ex, H::TRY_1CB, R::NOQUEUE | R::NOQUEUEBAST),
+            (true, Sh, Ex, H::TRY, R::NOQUEUE),
+            (true, Sh, Ex, H::empty(), R::QUECVT),
+            (false, Un, Ex, H::empty(), R::empty()),
+            (true, Ex, Sh, H::EXACT, R::empty()),
+        ] {
+            assert_eq!(promote_flags(linked, from, to, holder), expected);
+        }
+        assert_eq!(demote_flags(Sh, State::Df), R::NOQUEUE);
+        assert_eq!(demote_flags(Ex, State::Df), R::empty());
     }
 }

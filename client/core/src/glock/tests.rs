@@ -10,7 +10,6 @@ mod quick;
 mod tries;
 mod values;
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
@@ -55,7 +54,7 @@ impl Play {
         let mut play = Self::with_hold(hold);
         play.enqueue(99, state, PLAIN);
         play.granted(state.mode());
-        play.step(Input::Instantiated { ok: true });
+        play.instantiated();
         play.release(99);
         assert_eq!(
             (play.glock.state(), play.glock.queue.holders.len()),
@@ -76,12 +75,7 @@ impl Play {
     }
 
     fn enqueue(&mut self, id: u64, state: State, flags: HolderFlags) -> Vec<Output> {
-        self.step(Input::Enqueue {
-            holder: HolderId(id),
-            state,
-            flags,
-            owner: Owner(id),
-        })
+        self.step(enqueue(id, state, flags, Owner(id)))
     }
 
     fn release(&mut self, id: u64) -> Vec<Output> {
@@ -120,9 +114,26 @@ impl Play {
         self.step(Input::HookDone)
     }
 
+    fn instantiated(&mut self) -> Vec<Output> {
+        self.step(Input::Instantiated { ok: true })
+    }
+
+    fn timer(&mut self) -> Vec<Output> {
+        self.step(Input::Timer)
+    }
+
     fn after(&mut self, micros: u64) -> &mut Self {
         self.now = self.now.plus(micros);
         self
+    }
+}
+
+fn enqueue(id: u64, state: State, flags: HolderFlags, owner: Owner) -> Input {
+    Input::Enqueue {
+        holder: HolderId(id),
+        state,
+        flags,
+        owner,
     }
 }
 
@@ -169,37 +180,31 @@ fn a_glock_is_acquired_cached_demoted_reacquired_and_freed() {
     assert!(play.glock.is_free());
     assert_eq!(
         play.enqueue(1, State::Ex, PLAIN),
-        vec![request(Mode::Ex, NONE, 1)]
+        [request(Mode::Ex, NONE, 1)]
     );
-    assert_eq!(play.granted(Mode::Ex), vec![Output::Instantiate]);
-    assert_eq!(
-        play.step(Input::Instantiated { ok: true }),
-        vec![granted(1)]
-    );
-    assert_eq!(play.release(1), vec![], "the lock stays cached");
+    assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
+    assert_eq!(play.instantiated(), [granted(1)]);
+    assert_eq!(play.release(1), [], "the lock stays cached");
     assert_eq!(
         play.enqueue(2, State::Sh, PLAIN),
-        vec![granted(2)],
+        [granted(2)],
         "a cached lock needs no message"
     );
-    assert_eq!(play.release(2), vec![]);
-    assert_eq!(play.callback(Mode::Ex), vec![Output::Sync]);
-    assert_eq!(play.hook_done(), vec![invalidate(State::Un)]);
-    assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
-    assert_eq!(play.granted(Mode::Nl), vec![]);
+    assert_eq!(play.release(2), []);
+    assert_eq!(play.callback(Mode::Ex), [Output::Sync]);
+    assert_eq!(play.hook_done(), [invalidate(State::Un)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
+    assert_eq!(play.granted(Mode::Nl), []);
     assert!(!play.glock.is_free(), "the NL lock is kept");
     assert_eq!(
         play.enqueue(3, State::Sh, PLAIN),
-        vec![convert(Mode::Pr, QUECVT, 3)]
+        [convert(Mode::Pr, QUECVT, 3)]
     );
-    assert_eq!(play.granted(Mode::Pr), vec![Output::Instantiate]);
-    assert_eq!(
-        play.step(Input::Instantiated { ok: true }),
-        vec![granted(3)]
-    );
-    assert_eq!(play.release(3), vec![]);
-    assert_eq!(play.step(Input::Free), vec![invalidate(State::Un)]);
-    assert_eq!(play.hook_done(), vec![UNLOCK]);
-    assert_eq!(play.reply(Status::Unlocked, None), vec![]);
+    assert_eq!(play.granted(Mode::Pr), [Output::Instantiate]);
+    assert_eq!(play.instantiated(), [granted(3)]);
+    assert_eq!(play.release(3), []);
+    assert_eq!(play.step(Input::Free), [invalidate(State::Un)]);
+    assert_eq!(play.hook_done(), [UNLOCK]);
+    assert_eq!(play.reply(Status::Unlocked, None), []);
     assert!(play.glock.is_free());
 }

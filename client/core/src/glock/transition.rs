@@ -104,22 +104,14 @@ impl Glock {
                 self.phase = GlockPhase::Idle;
                 self.run(now, out);
             }
-            GlockPhase::Syncing(change) => self.synced(
-                Transition {
-                    synced: true,
-                    ..change
-                },
-                out,
-            ),
-            GlockPhase::Invalidating(change) => {
+            GlockPhase::Syncing(mut change) => {
+                change.synced = true;
+                self.synced(change, out);
+            }
+            GlockPhase::Invalidating(mut change) => {
+                change.invalidated = true;
                 self.instantiated &= change.to != State::Un;
-                self.ask(
-                    Transition {
-                        invalidated: true,
-                        ..change
-                    },
-                    out,
-                );
+                self.ask(change, out);
             }
             _ => self.lost_hook_done(out),
         }
@@ -201,7 +193,7 @@ impl Glock {
         if mode == Some(Mode::Cr) {
             return self.left_between(now, change, out);
         }
-        let Some(state) = state_of(mode) else {
+        let Some(state) = State::of_mode(mode.unwrap_or(Mode::Nl)) else {
             self.session_lost(out);
             return;
         };
@@ -285,16 +277,5 @@ impl Glock {
         } else {
             self.session_lost(out);
         }
-    }
-}
-
-/// Maps a mode to its state, and no lock to UN. Returns `None` for modes that glocks never request.
-const fn state_of(mode: Option<Mode>) -> Option<State> {
-    match mode {
-        None | Some(Mode::Nl) => Some(State::Un),
-        Some(Mode::Pr) => Some(State::Sh),
-        Some(Mode::Cw) => Some(State::Df),
-        Some(Mode::Ex) => Some(State::Ex),
-        Some(Mode::Cr | Mode::Pw) => None,
     }
 }

@@ -19,8 +19,8 @@ use core::fmt;
 
 use dlm_core::Token;
 
-use super::link::ToServer;
 use super::operations::OpCounts;
+use super::streams::number_of;
 use super::{SessionMachine, SessionPhase, Tag};
 
 /// An invariant that does not hold: a bug, in this crate or in its caller.
@@ -117,14 +117,8 @@ fn sent_or_unsent<T: Tag>(session: &SessionMachine<T>) -> bool {
 
 fn numbers_in_order<T: Tag>(session: &SessionMachine<T>) -> bool {
     session.streams.values().all(|stream| {
-        let numbers = stream.unanswered.iter().map(|message| match *message {
-            ToServer::Operation { number, .. }
-            | ToServer::Everywhere { number, .. }
-            | ToServer::Claims { number, .. }
-            | ToServer::Unreadable { number, .. } => number,
-            ToServer::Hello(_) | ToServer::Acknowledge { .. } => 0,
-        });
+        let numbers = stream.unanswered.iter().map(number_of);
         let count = stream.unanswered.len() as u64;
-        stream.number >= count && numbers.eq(stream.number - count + 1..=stream.number)
+        stream.number >= count && numbers.eq((stream.number - count + 1..=stream.number).map(Some))
     })
 }

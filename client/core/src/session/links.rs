@@ -11,7 +11,6 @@ use super::call::Call;
 use super::calls::Job;
 use super::event::{Action, Loss, StreamId, Tag};
 use super::link::{Event, FromServer, Hello, SlotMap, StreamRefusal, ToServer, Welcome};
-use super::map::Claims;
 use super::streams::{Sequence, State, Stream};
 use super::{Ops, SessionMachine, SessionPhase};
 
@@ -152,8 +151,7 @@ impl<T: Tag> SessionMachine<T> {
             for stream in self.streams.values_mut() {
                 stream.claiming.remove(&moved.slot);
             }
-            let owes = self.map.slot(moved.slot).claims == Claims::Owed;
-            if !moved.lost || !owes {
+            if !moved.lost || !self.owes_claims(moved.slot) {
                 self.send_again(moved.slot);
             }
         }

@@ -20,19 +20,10 @@ pub(super) struct Slot {
     pub(super) serving: bool,
     /// The log entry as of which these fields are true.
     index: LogIndex,
-    /// The claims for this epoch.
-    pub(super) claims: Claims,
+    /// Whether the master waits for claims that the session has not sent yet.
+    pub(super) owes_claims: bool,
     /// The last epoch for which claims were sent. The claims supersede the events of earlier epochs, which are ignored.
     pub(super) floor: Epoch,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Claims {
-    /// No claims are owed, or all were sent.
-    #[default]
-    None,
-    /// Claims are owed, and none was sent.
-    Owed,
 }
 
 #[derive(Clone, Debug)]
@@ -108,10 +99,11 @@ impl Map {
         // the epoch began had no locks in that table. And if the first map already shows the slot as served, an earlier
         // process of this session has sent the claims.
         //
-        // A planned move leaves `claims` unchanged: it hands the table over, and happens only while the slot is served.
+        // A planned move leaves `owes_claims` as it is: it hands the table over, and happens only while the slot is
+        // served.
         let asked = place.since > self.joined && !(is_first && place.serving);
         if lost {
-            slot.claims = if asked { Claims::Owed } else { Claims::None };
+            slot.owes_claims = asked;
         }
         Some(Moved {
             slot: place.slot,
@@ -148,13 +140,9 @@ mod tests {
         assert_eq!(take(&mut map, 9, place(4, 9, PlaceOrigin::Lost)), 0);
         assert_eq!(map.slot(slot).epoch, Epoch(0));
         assert_eq!(take(&mut map, 12, place(4, 9, PlaceOrigin::Lost)), 1);
-        assert_eq!(
-            map.slot(slot).claims,
-            Claims::None,
-            "joined after the epoch began"
-        );
+        assert!(!map.slot(slot).owes_claims, "joined after the epoch began");
         assert_eq!(take(&mut map, 20, place(5, 20, PlaceOrigin::Lost)), 1);
-        assert_eq!(map.slot(slot).claims, Claims::Owed);
+        assert!(map.slot(slot).owes_claims);
         assert_eq!(take(&mut map, 15, place(4, 9, PlaceOrigin::Lost)), 0);
         assert_eq!(map.slot(slot).epoch, Epoch(5));
         assert_eq!(take(&mut map, 21, place(5, 20, PlaceOrigin::Lost)), 0);

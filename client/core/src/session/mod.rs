@@ -169,13 +169,7 @@ impl<T: Tag> SessionMachine<T> {
     #[must_use]
     pub fn new(now: Tick, config: Config) -> Self {
         let mut calls = Calls::new(config.endpoints.clone(), config.seed);
-        let join = Call::Join {
-            nonce: config.nonce,
-            name: config.name.clone(),
-            versions: config.versions,
-            attests: config.attests,
-        };
-        calls.begin(now, Job::Join, join);
+        calls.begin(now, Job::Join, join_call(&config));
         Self {
             timing: config.timing,
             phase: SessionPhase::Joining,
@@ -580,12 +574,7 @@ impl<T: Tag> SessionMachine<T> {
             Job::KeepAlive => Call::KeepAlive { session, nonce },
             Job::Goodbye => Call::Goodbye { session, nonce },
             Job::Map => Call::Map,
-            Job::Join => Call::Join {
-                nonce: self.config.nonce,
-                name: self.config.name.clone(),
-                versions: self.config.versions,
-                attests: self.config.attests,
-            },
+            Job::Join => join_call(&self.config),
             // A refusal of these calls goes to the caller and is not retried.
             Job::Open(_) | Job::Leave(..) | Job::Replayed(..) => return,
         };
@@ -623,6 +612,15 @@ impl<T: Tag> SessionMachine<T> {
             }
         }
         self.calls.tick(now, &self.timing, out);
+    }
+}
+
+fn join_call(config: &Config) -> Call {
+    Call::Join {
+        nonce: config.nonce,
+        name: config.name.clone(),
+        versions: config.versions,
+        attests: config.attests,
     }
 }
 

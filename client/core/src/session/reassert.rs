@@ -14,7 +14,6 @@ use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId};
 use super::event::{Action, LockNotice, Tag};
 use super::link::{OperationKind, ToServer};
 use super::locks::{Lock, Stores, converts, unlocks};
-use super::map::Claims;
 use super::operations::Op;
 use super::{SessionMachine, report_gone};
 use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
@@ -39,17 +38,12 @@ struct Reassertion {
 
 impl<T: Tag> SessionMachine<T> {
     pub(super) fn owes_claims(&self, slot: SlotId) -> bool {
-        self.map.slot(slot).claims == Claims::Owed
+        self.map.slot(slot).owes_claims
     }
 
     /// Sends the owed claims to all reachable masters.
     pub(super) fn claim_all(&mut self, out: &mut Vec<Action<T>>) {
-        let owed: Vec<SlotId> = self
-            .map
-            .slots()
-            .filter(|(_, slot)| slot.claims == Claims::Owed)
-            .map(|(slot, _)| slot)
-            .collect();
+        let owed = Vec::from_iter(SlotId::all().filter(|&slot| self.owes_claims(slot)));
         for slot in owed {
             let has_room = |stream: &mut super::Stream| stream.claiming.len() < CLAIMED_SLOTS_MAX;
             if self.stream_of(slot).is_some_and(has_room) {
@@ -61,7 +55,7 @@ impl<T: Tag> SessionMachine<T> {
     fn claim_slot(&mut self, slot: SlotId, out: &mut Vec<Action<T>>) {
         let claims = self.claims_of(slot, out);
         let place = self.map.slot_mut(slot);
-        place.claims = Claims::None;
+        place.owes_claims = false;
         place.floor = place.epoch;
         let epoch = place.epoch;
         let Some(stream) = self.stream_of(slot) else {

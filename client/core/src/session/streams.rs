@@ -256,7 +256,7 @@ impl Stream {
     }
 }
 
-const fn number_of(message: &ToServer) -> Option<u64> {
+pub(super) const fn number_of(message: &ToServer) -> Option<u64> {
     match *message {
         ToServer::Operation { number, .. }
         | ToServer::Everywhere { number, .. }

@@ -18,24 +18,25 @@ use dlm_core::cluster::{Endpoint, Name, Timing, Versions};
 use dlm_core::recovery::Claim;
 use dlm_core::{Epoch, Incarnation, LockId, LockspaceId, LogIndex, Mode, OpId, Owner};
 use dlm_core::{RequestFlags, ResourceName, ServerId, SessionId, SlotId, Status};
-use dlm_core::{StatusFlags, Tick, Token};
+use dlm_core::{Tick, Token};
 
 use super::call::{Call, CallAnswer, CallId};
 use super::link::{Done, Event, FromServer, MasterPlace, OperationKind, PlaceOrigin, SlotMap};
 use super::link::{SlotPlace, ToServer, Welcome};
 use super::*;
 
-pub(super) const SPACE: LockspaceId = LockspaceId(1);
+const SPACE: LockspaceId = LockspaceId(1);
+const NONE: RequestFlags = RequestFlags::empty();
 
-pub(super) fn name(text: &str) -> ResourceName {
+fn name(text: &str) -> ResourceName {
     ResourceName::new(text.as_bytes()).expect("a name")
 }
 
-pub(super) fn endpoint(server: u64) -> Endpoint {
+fn endpoint(server: u64) -> Endpoint {
     Endpoint::new(server.to_string()).expect("an endpoint")
 }
 
-pub(super) fn config(seed: u64) -> Config {
+fn config(seed: u64) -> Config {
     Config {
         name: Name::new("node").expect("a name"),
         nonce: 7,
@@ -47,7 +48,7 @@ pub(super) fn config(seed: u64) -> Config {
     }
 }
 
-pub(super) fn request(lock: u64, resource: &str, mode: Mode, flags: RequestFlags) -> OperationKind {
+fn request(lock: u64, resource: &str, mode: Mode, flags: RequestFlags) -> OperationKind {
     OperationKind::Request {
         lockspace: SPACE,
         lock: LockId(lock),
@@ -58,7 +59,7 @@ pub(super) fn request(lock: u64, resource: &str, mode: Mode, flags: RequestFlags
     }
 }
 
-pub(super) fn convert(lock: u64, mode: Mode, flags: RequestFlags) -> OperationKind {
+fn convert(lock: u64, mode: Mode, flags: RequestFlags) -> OperationKind {
     OperationKind::Convert {
         lock: LockId(lock),
         mode,
@@ -68,33 +69,25 @@ pub(super) fn convert(lock: u64, mode: Mode, flags: RequestFlags) -> OperationKi
     }
 }
 
-pub(super) const fn unlock(lock: u64) -> OperationKind {
+const fn unlock(lock: u64) -> OperationKind {
     OperationKind::Unlock {
         lock: LockId(lock),
-        flags: RequestFlags::empty(),
+        flags: NONE,
         value: None,
         quiet: false,
     }
 }
 
-pub(super) fn done(op: u64, lock: u64, status: Status, mode: Option<Mode>, token: u64) -> Event {
-    Event::Done(Done {
-        op: OpId(op),
-        lock: LockId(lock),
-        status,
-        mode,
-        token: Token(token),
-        flags: StatusFlags::empty(),
-        value: None,
-        value_sequence: 0,
-    })
+fn done(op: u64, lock: u64, status: Status, mode: Option<Mode>, token: u64) -> Event {
+    let held = mode.map(|mode| (mode, Token(token)));
+    Event::Done(Done::plain(OpId(op), LockId(lock), status, held))
 }
 
-pub(super) fn granted(op: u64, lock: u64, mode: Mode, token: u64) -> Event {
+fn granted(op: u64, lock: u64, mode: Mode, token: u64) -> Event {
     done(op, lock, Status::Granted, Some(mode), token)
 }
 
-pub(super) fn joined() -> CallAnswer {
+fn joined() -> CallAnswer {
     CallAnswer::Joined {
         session: SessionId(5),
         joined: LogIndex(10),
@@ -103,7 +96,7 @@ pub(super) fn joined() -> CallAnswer {
     }
 }
 
-pub(super) fn open_space(ticket: u64) -> Input {
+fn open_space(ticket: u64) -> Input {
     Input::OpenLockspace {
         ticket: Ticket(ticket),
         name: Name::new("space").expect("a name"),
@@ -111,7 +104,7 @@ pub(super) fn open_space(ticket: u64) -> Input {
     }
 }
 
-pub(super) fn opened() -> CallAnswer {
+fn opened() -> CallAnswer {
     CallAnswer::Opened {
         lockspace: SPACE,
         options: dlm_core::cluster::ClusterOptions::default(),
@@ -119,7 +112,7 @@ pub(super) fn opened() -> CallAnswer {
     }
 }
 
-pub(super) fn alive(index: u64) -> CallAnswer {
+fn alive(index: u64) -> CallAnswer {
     CallAnswer::Alive {
         map_index: LogIndex(index),
         replays: vec![],
@@ -127,7 +120,7 @@ pub(super) fn alive(index: u64) -> CallAnswer {
 }
 
 /// Builds a map that assigns all slots to one server process.
-pub(super) fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> SlotMap {
+fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> SlotMap {
     let place = |slot| SlotPlace {
         slot,
         epoch: Epoch(epoch),
@@ -147,17 +140,17 @@ pub(super) fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> S
 }
 
 /// A session under test, with its clock and its outputs.
-pub(super) struct Stage {
-    pub(super) now: Tick,
-    pub(super) session: Session,
-    pub(super) out: Vec<Output>,
+struct Stage {
+    now: Tick,
+    session: Session,
+    out: Vec<Output>,
     /// All outputs so far. `out` has only those of the last step.
-    pub(super) log: Vec<Output>,
+    log: Vec<Output>,
     sequence: u64,
 }
 
 impl Stage {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         let now = Tick(0);
         let mut stage = Self {
             now,
@@ -171,12 +164,17 @@ impl Stage {
     }
 
     /// Sets the clock.
-    pub(super) fn at(&mut self, ms: u64) -> &mut Self {
+    fn at(&mut self, ms: u64) -> &mut Self {
         self.now = Tick(ms * 1000);
         self
     }
 
-    pub(super) fn input(&mut self, input: Input) -> &mut Self {
+    /// Sets the clock, and runs the session's timers.
+    fn tick(&mut self, ms: u64) -> &mut Self {
+        self.at(ms).input(Input::Clock)
+    }
+
+    fn input(&mut self, input: Input) -> &mut Self {
         self.out.clear();
         self.session.step(self.now, input, &mut self.out);
         self.log.extend(self.out.iter().cloned());
@@ -184,7 +182,7 @@ impl Stage {
     }
 
     /// Returns the id and endpoint of the first matching call of the last step.
-    pub(super) fn call(&self, is_it: impl Fn(&Call) -> bool) -> (CallId, Endpoint) {
+    fn call(&self, is_it: impl Fn(&Call) -> bool) -> (CallId, Endpoint) {
         let mut calls = self.out.iter().filter_map(|output| match output {
             Output::Call {
                 call,
@@ -198,17 +196,22 @@ impl Stage {
             .unwrap_or_else(|| panic!("no call in {:?}", self.out))
     }
 
-    pub(super) fn answer(&mut self, call: CallId, answer: CallAnswer) -> &mut Self {
+    /// Returns the id of the keepalive that the last step sent.
+    fn keepalive(&self) -> CallId {
+        self.call(|call| matches!(call, Call::KeepAlive { .. })).0
+    }
+
+    fn answer(&mut self, call: CallId, answer: CallAnswer) -> &mut Self {
         self.input(Input::Answered { call, answer })
     }
 
-    pub(super) fn joined(&mut self) -> &mut Self {
+    fn joined(&mut self) -> &mut Self {
         let (call, _) = self.call(|call| matches!(call, Call::Join { .. }));
         self.answer(call, joined())
     }
 
     /// Creates a session that has joined and opened a lockspace, with all slots at server 1.
-    pub(super) fn ready() -> Self {
+    fn ready() -> Self {
         let mut stage = Self::new();
         stage.joined();
         let (call, _) = stage.call(|call| *call == Call::Map);
@@ -221,38 +224,33 @@ impl Stage {
     }
 
     /// Sends the server's welcome on the stream that the last step opened.
-    pub(super) fn welcome(&mut self, server: u64, last_number: u64, map: SlotMap) -> &mut Self {
-        let mut opened = self.out.iter().filter_map(|output| match output {
-            Output::Open { stream, hello, .. } => Some((*stream, hello.after)),
+    fn welcome(&mut self, server: u64, last_number: u64, map: SlotMap) -> &mut Self {
+        let opened = self.out.iter().rev().find_map(|output| match output {
+            Output::Open { stream, .. } => Some(*stream),
             _ => None,
         });
-        let (stream, _) = opened
-            .next_back()
-            .unwrap_or_else(|| panic!("no stream in {:?}", self.out));
-        let incarnation = Incarnation(100 + server);
-        self.receive(
-            stream,
-            FromServer::Welcome(Welcome {
-                version: 1,
-                incarnation,
-                last_number,
-                map,
-            }),
-        )
+        let stream = opened.unwrap_or_else(|| panic!("no stream in {:?}", self.out));
+        let welcome = Welcome {
+            version: 1,
+            incarnation: Incarnation(100 + server),
+            last_number,
+            map,
+        };
+        self.receive(stream, FromServer::Welcome(welcome))
     }
 
-    pub(super) fn receive(&mut self, stream: StreamId, message: FromServer) -> &mut Self {
+    fn receive(&mut self, stream: StreamId, message: FromServer) -> &mut Self {
         self.input(Input::Received { stream, message })
     }
 
     /// Delivers an event for a resource's slot, with the next sequence number.
-    pub(super) fn event(&mut self, stream: u64, at: (&str, u32), event: Event) -> &mut Self {
+    fn event(&mut self, stream: u64, at: (&str, u32), event: Event) -> &mut Self {
         self.sequence += 1;
         let sequence = self.sequence;
         self.numbered(stream, sequence, at, event)
     }
 
-    pub(super) fn numbered(
+    fn numbered(
         &mut self,
         stream: u64,
         sequence: u64,
@@ -260,6 +258,16 @@ impl Stage {
         event: Event,
     ) -> &mut Self {
         let slot = Some((SlotId::of(SPACE, &name(resource)), Epoch(epoch)));
+        self.receive_event(stream, sequence, slot, event)
+    }
+
+    fn receive_event(
+        &mut self,
+        stream: u64,
+        sequence: u64,
+        slot: Option<(SlotId, Epoch)>,
+        event: Event,
+    ) -> &mut Self {
         let message = FromServer::Event {
             sequence,
             slot,
@@ -268,25 +276,30 @@ impl Stage {
         self.receive(StreamId(stream), message)
     }
 
-    pub(super) fn operate(&mut self, ticket: u64, kind: OperationKind) -> &mut Self {
+    /// Delivers a map from server 1 that moves all slots to server 2.
+    fn receive_move(&mut self, origin: PlaceOrigin) {
+        self.receive(StreamId(1), FromServer::Map(map(20, 2, origin, 2)));
+    }
+
+    fn operate(&mut self, ticket: u64, kind: OperationKind) -> &mut Self {
         let ticket = Ticket(ticket);
         self.input(Input::Operate { ticket, kind })
     }
 
     /// Requests a lock on "a", which server 1 grants. Lock, operation and ticket have the same number.
-    pub(super) fn hold(&mut self, lock: u64, mode: Mode, flags: RequestFlags) {
+    fn hold(&mut self, lock: u64, mode: Mode, flags: RequestFlags) {
         self.operate(lock, request(lock, "a", mode, flags));
         self.event(1, ("a", 1), granted(lock, lock, mode, 9));
     }
 
     /// Builds the claims (the locks to report to a new master) for the slot that resource "a" belongs to.
-    pub(super) fn claims(&mut self) -> Vec<Claim> {
+    fn claims(&mut self) -> Vec<Claim> {
         let slot = SlotId::of(SPACE, &name("a"));
         self.session.claims_of(slot, &mut Vec::new())
     }
 
     /// Returns the messages that the last step sent, without acknowledgements.
-    pub(super) fn sent(&self) -> Vec<ToServer> {
+    fn sent(&self) -> Vec<ToServer> {
         let sent = self.out.iter().filter_map(|output| match output {
             Output::Send { message, .. } => Some(message.clone()),
             _ => None,
@@ -296,7 +309,7 @@ impl Stage {
     }
 
     /// Returns the message number and operation id of each operation that the last step sent.
-    pub(super) fn operations(&self) -> Vec<(u64, u64)> {
+    fn operations(&self) -> Vec<(u64, u64)> {
         let sent = self.sent();
         let operations = sent.iter().filter_map(|message| match message {
             ToServer::Operation { number, op, .. } => Some((*number, op.0)),
@@ -306,7 +319,7 @@ impl Stage {
     }
 
     /// Returns the answers of the last step, with their tickets.
-    pub(super) fn answers(&self) -> Vec<(u64, Answer)> {
+    fn answers(&self) -> Vec<(u64, Answer)> {
         let answers = self.out.iter().filter_map(|output| match output {
             Output::Answer { ticket, answer } => Some((ticket.0, answer.clone())),
             _ => None,
@@ -315,7 +328,7 @@ impl Stage {
     }
 
     /// Returns the ticket and status of each lock operation that the last step answered.
-    pub(super) fn statuses(&self) -> Vec<(u64, Status)> {
+    fn statuses(&self) -> Vec<(u64, Status)> {
         let answers = self.answers().into_iter();
         let statuses = answers.filter_map(|(ticket, answer)| match answer {
             Answer::Lock(completion) => Some((ticket, completion.status)),

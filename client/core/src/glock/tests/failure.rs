@@ -5,24 +5,26 @@ use dlm_core::Refusal;
 
 use super::*;
 
+impl Play {
+    fn interrupt(&mut self, id: u64) -> Vec<Output> {
+        let holder = HolderId(id);
+        self.step(Input::CancelWait { holder })
+    }
+}
+
 #[test]
 fn an_interrupted_wait_cancels_its_request() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
-    assert_eq!(
-        play.step(Input::CancelWait {
-            holder: HolderId(1)
-        }),
-        vec![failed(1, Failure::Interrupted), CANCEL]
-    );
+    assert_eq!(play.interrupt(1), [failed(1, Failure::Interrupted), CANCEL]);
     assert_eq!(
         play.enqueue(2, State::Sh, PLAIN),
-        vec![],
+        [],
         "the reply is still pending"
     );
     assert_eq!(
         play.reply(Status::Cancelled, None),
-        vec![request(Mode::Pr, NONE, 2)]
+        [request(Mode::Pr, NONE, 2)]
     );
 }
 
@@ -32,12 +34,12 @@ fn a_cancel_that_comes_too_late_leaves_the_lock_cached() {
     play.enqueue(1, State::Ex, PLAIN);
     assert_eq!(
         play.release(1),
-        vec![CANCEL],
+        [CANCEL],
         "a dequeued waiter cancels its request and gets no answer"
     );
-    assert_eq!(play.granted(Mode::Ex), vec![]);
+    assert_eq!(play.granted(Mode::Ex), []);
     assert_eq!(play.glock.state(), State::Ex);
-    assert_eq!(play.enqueue(2, State::Ex, PLAIN), vec![Output::Instantiate]);
+    assert_eq!(play.enqueue(2, State::Ex, PLAIN), [Output::Instantiate]);
 }
 
 #[test]
@@ -45,22 +47,16 @@ fn a_request_that_another_waiter_needs_is_not_cancelled() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     play.enqueue(2, State::Ex, HolderFlags::SKIP);
-    let cancel = Input::CancelWait {
-        holder: HolderId(1),
-    };
-    assert_eq!(play.step(cancel), vec![failed(1, Failure::Interrupted)]);
-    assert_eq!(play.granted(Mode::Ex), vec![granted(2)]);
+    assert_eq!(play.interrupt(1), [failed(1, Failure::Interrupted)]);
+    assert_eq!(play.granted(Mode::Ex), [granted(2)]);
 }
 
 #[test]
 fn a_waiter_that_leaves_during_the_hooks_causes_no_message() {
     let mut play = Play::cached(State::Sh);
-    assert_eq!(
-        play.enqueue(1, State::Df, PLAIN),
-        vec![invalidate(State::Df)]
-    );
-    assert_eq!(play.release(1), vec![]);
-    assert_eq!(play.hook_done(), vec![]);
+    assert_eq!(play.enqueue(1, State::Df, PLAIN), [invalidate(State::Df)]);
+    assert_eq!(play.release(1), []);
+    assert_eq!(play.hook_done(), []);
     assert_eq!(play.glock.state(), State::Sh);
 }
 
@@ -68,12 +64,7 @@ fn a_waiter_that_leaves_during_the_hooks_causes_no_message() {
 fn a_granted_holder_is_not_interrupted() {
     let mut play = Play::cached(State::Sh);
     play.enqueue(1, State::Sh, PLAIN);
-    assert_eq!(
-        play.step(Input::CancelWait {
-            holder: HolderId(1)
-        }),
-        vec![]
-    );
+    assert_eq!(play.interrupt(1), []);
     assert_eq!(play.glock.holders().count(), 1);
 }
 
@@ -84,10 +75,7 @@ fn a_refused_request_fails_all_waiters() {
     play.enqueue(2, State::Sh, PLAIN);
     let refused = Status::Refused(Refusal::Resources);
     let why = Failure::Refused(Refusal::Resources);
-    assert_eq!(
-        play.reply(refused, None),
-        vec![failed(1, why), failed(2, why)]
-    );
+    assert_eq!(play.reply(refused, None), [failed(1, why), failed(2, why)]);
     assert!(play.glock.is_free());
 }
 
@@ -96,21 +84,18 @@ fn a_lost_session_fails_the_waiters_and_drops_the_cache_after_the_holders() {
     let mut play = Play::cached(State::Ex);
     play.enqueue(1, State::Ex, PLAIN);
     play.enqueue(2, State::Ex, PLAIN);
-    assert_eq!(
-        play.step(Input::SessionLost),
-        vec![failed(2, Failure::Lost)]
-    );
+    assert_eq!(play.step(Input::SessionLost), [failed(2, Failure::Lost)]);
     assert!(play.glock.is_lost());
     assert_eq!(
         play.enqueue(3, State::Sh, PLAIN),
-        vec![failed(3, Failure::Lost)]
+        [failed(3, Failure::Lost)]
     );
     assert_eq!(
         play.release(1),
-        vec![invalidate(State::Un)],
+        [invalidate(State::Un)],
         "nothing is written back any more"
     );
-    assert_eq!(play.hook_done(), vec![]);
+    assert_eq!(play.hook_done(), []);
     assert!(play.glock.is_free());
     assert_eq!(play.glock.state(), State::Un);
 }
@@ -118,9 +103,9 @@ fn a_lost_session_fails_the_waiters_and_drops_the_cache_after_the_holders() {
 #[test]
 fn cleanup_after_a_lost_session_waits_for_the_running_hook() {
     let mut play = Play::cached(State::Ex);
-    assert_eq!(play.callback(Mode::Ex), vec![Output::Sync]);
-    assert_eq!(play.step(Input::SessionLost), vec![]);
-    assert_eq!(play.hook_done(), vec![invalidate(State::Un)]);
-    assert_eq!(play.hook_done(), vec![]);
+    assert_eq!(play.callback(Mode::Ex), [Output::Sync]);
+    assert_eq!(play.step(Input::SessionLost), []);
+    assert_eq!(play.hook_done(), [invalidate(State::Un)]);
+    assert_eq!(play.hook_done(), []);
     assert!(play.glock.is_free());
 }

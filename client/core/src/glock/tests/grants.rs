@@ -6,45 +6,42 @@ use super::*;
 #[test]
 fn shared_holders_share_and_an_exclusive_one_waits_for_them() {
     let mut play = Play::cached(State::Sh);
-    assert_eq!(play.enqueue(1, State::Sh, PLAIN), vec![granted(1)]);
-    assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![granted(2)]);
-    assert_eq!(play.enqueue(3, State::Ex, PLAIN), vec![]);
+    assert_eq!(play.enqueue(1, State::Sh, PLAIN), [granted(1)]);
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), [granted(2)]);
+    assert_eq!(play.enqueue(3, State::Ex, PLAIN), []);
     assert_eq!(
         play.enqueue(4, State::Sh, PLAIN),
-        vec![],
+        [],
         "the queue is served in order"
     );
-    assert_eq!(play.release(1), vec![]);
-    assert_eq!(play.release(2), vec![convert(Mode::Ex, QUECVT, 3)]);
-    assert_eq!(play.granted(Mode::Ex), vec![granted(3)]);
-    assert_eq!(play.release(3), vec![granted(4)], "EX covers SH");
+    assert_eq!(play.release(1), []);
+    assert_eq!(play.release(2), [convert(Mode::Ex, QUECVT, 3)]);
+    assert_eq!(play.granted(Mode::Ex), [granted(3)]);
+    assert_eq!(play.release(3), [granted(4)], "EX covers SH");
 }
 
 #[test]
 fn df_and_sh_holders_exclude_each_other_within_the_node_too() {
     let mut play = Play::cached(State::Df);
-    assert_eq!(play.enqueue(1, State::Df, PLAIN), vec![granted(1)]);
-    assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![]);
-    assert_eq!(play.release(1), vec![convert(Mode::Pr, QUECVT, 2)]);
+    assert_eq!(play.enqueue(1, State::Df, PLAIN), [granted(1)]);
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), []);
+    assert_eq!(play.release(1), [convert(Mode::Pr, QUECVT, 2)]);
     assert_eq!(
         play.granted(Mode::Pr),
-        vec![granted(2)],
+        [granted(2)],
         "no new instantiation after DF"
     );
-    assert_eq!(play.release(2), vec![]);
-    assert_eq!(
-        play.enqueue(3, State::Df, PLAIN),
-        vec![invalidate(State::Df)]
-    );
-    assert_eq!(play.hook_done(), vec![convert(Mode::Cw, QUECVT, 3)]);
+    assert_eq!(play.release(2), []);
+    assert_eq!(play.enqueue(3, State::Df, PLAIN), [invalidate(State::Df)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Cw, QUECVT, 3)]);
 }
 
 #[test]
 fn exclusive_cache_serves_both_shared_states_one_after_the_other() {
     let mut play = Play::cached(State::Ex);
-    assert_eq!(play.enqueue(1, State::Sh, PLAIN), vec![granted(1)]);
-    assert_eq!(play.enqueue(2, State::Df, PLAIN), vec![]);
-    assert_eq!(play.release(1), vec![granted(2)]);
+    assert_eq!(play.enqueue(1, State::Sh, PLAIN), [granted(1)]);
+    assert_eq!(play.enqueue(2, State::Df, PLAIN), []);
+    assert_eq!(play.release(1), [granted(2)]);
 }
 
 #[test]
@@ -52,34 +49,28 @@ fn the_exact_flag_rejects_cached_ex_and_the_any_flag_accepts_df_for_sh() {
     let mut play = Play::cached(State::Ex);
     assert_eq!(
         play.enqueue(1, State::Sh, HolderFlags::EXACT),
-        vec![Output::Sync]
+        [Output::Sync]
     );
-    assert_eq!(play.hook_done(), vec![convert(Mode::Pr, NONE, 1)]);
-    assert_eq!(play.granted(Mode::Pr), vec![granted(1)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Pr, NONE, 1)]);
+    assert_eq!(play.granted(Mode::Pr), [granted(1)]);
 
     let mut play = Play::cached(State::Df);
-    assert_eq!(
-        play.enqueue(1, State::Sh, HolderFlags::ANY),
-        vec![granted(1)]
-    );
+    assert_eq!(play.enqueue(1, State::Sh, HolderFlags::ANY), [granted(1)]);
 }
 
 #[test]
 fn the_object_is_instantiated_once_unless_the_holder_skips_it() {
     let mut play = Play::new();
     play.enqueue(1, State::Sh, HolderFlags::SKIP);
-    assert_eq!(play.granted(Mode::Pr), vec![granted(1)]);
-    assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![Output::Instantiate]);
-    assert_eq!(play.enqueue(3, State::Sh, PLAIN), vec![]);
+    assert_eq!(play.granted(Mode::Pr), [granted(1)]);
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), [Output::Instantiate]);
+    assert_eq!(play.enqueue(3, State::Sh, PLAIN), []);
     assert_eq!(
         play.step(Input::Instantiated { ok: false }),
-        vec![failed(2, Failure::Io), Output::Instantiate]
+        [failed(2, Failure::Io), Output::Instantiate]
     );
-    assert_eq!(
-        play.step(Input::Instantiated { ok: true }),
-        vec![granted(3)]
-    );
-    assert_eq!(play.enqueue(4, State::Sh, PLAIN), vec![granted(4)]);
+    assert_eq!(play.instantiated(), [granted(3)]);
+    assert_eq!(play.enqueue(4, State::Sh, PLAIN), [granted(4)]);
 }
 
 /// Another thread's fault on the same page can wake the task early. The task may then fault again or start an I/O while
@@ -87,43 +78,24 @@ fn the_object_is_instantiated_once_unless_the_holder_skips_it() {
 #[test]
 fn fault_holders_are_exempt_from_the_recursion_check() {
     let mut play = Play::cached(State::Sh);
-    let task = |holder, flags| Input::Enqueue {
-        holder: HolderId(holder),
-        state: State::Sh,
-        flags,
-        owner: Owner(1),
-    };
+    let task = |holder, flags| enqueue(holder, State::Sh, flags, Owner(1));
     for (holder, flags) in [(1, HolderFlags::FAULT), (2, HolderFlags::FAULT), (3, PLAIN)] {
-        assert_eq!(play.step(task(holder, flags)), vec![granted(holder)]);
+        assert_eq!(play.step(task(holder, flags)), [granted(holder)]);
     }
-    assert_eq!(play.step(task(4, HolderFlags::FAULT)), vec![granted(4)]);
-    assert_eq!(
-        play.step(task(5, PLAIN)),
-        vec![failed(5, Failure::Recursion)]
-    );
+    assert_eq!(play.step(task(4, HolderFlags::FAULT)), [granted(4)]);
+    assert_eq!(play.step(task(5, PLAIN)), [failed(5, Failure::Recursion)]);
 }
 
 #[test]
 fn a_second_holder_of_one_task_fails_with_recursion() {
     let mut play = Play::cached(State::Sh);
-    assert_eq!(play.enqueue(1, State::Sh, PLAIN), vec![granted(1)]);
-    let again = Input::Enqueue {
-        holder: HolderId(2),
-        state: State::Sh,
-        flags: PLAIN,
-        owner: Owner(1),
-    };
-    assert_eq!(play.step(again), vec![failed(2, Failure::Recursion)]);
+    assert_eq!(play.enqueue(1, State::Sh, PLAIN), [granted(1)]);
+    let again = enqueue(2, State::Sh, PLAIN, Owner(1));
+    assert_eq!(play.step(again), [failed(2, Failure::Recursion)]);
     for id in 3..5 {
-        let nobody = Input::Enqueue {
-            holder: HolderId(id),
-            state: State::Sh,
-            flags: PLAIN,
-            owner: Owner(0),
-        };
         assert_eq!(
-            play.step(nobody),
-            vec![granted(id)],
+            play.step(enqueue(id, State::Sh, PLAIN, Owner(0))),
+            [granted(id)],
             "owner 0 stands for no task at all"
         );
     }
@@ -134,22 +106,17 @@ fn requests_for_un_or_beyond_the_holder_limit_fail() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(
         play.enqueue(1, State::Un, PLAIN),
-        vec![failed(1, Failure::Unlocked)]
+        [failed(1, Failure::Unlocked)]
     );
     for id in 0..crate::limits::HOLDERS_PER_GLOCK_MAX as u64 {
-        let enqueue = Input::Enqueue {
-            holder: HolderId(1000 + id),
-            state: State::Sh,
-            flags: PLAIN,
-            owner: Owner(0),
-        };
+        let input = enqueue(1000 + id, State::Sh, PLAIN, Owner(0));
         let mut out = Vec::new();
-        play.glock.step(play.now, enqueue, &mut out);
-        assert_eq!(out, vec![granted(1000 + id)]);
+        play.glock.step(play.now, input, &mut out);
+        assert_eq!(out, [granted(1000 + id)]);
     }
     assert_eq!(
         play.enqueue(1, State::Sh, PLAIN),
-        vec![failed(1, Failure::QueueLength)]
+        [failed(1, Failure::QueueLength)]
     );
 }
 
@@ -158,19 +125,16 @@ fn a_deadlocked_conversion_drops_to_un_and_retries() {
     let mut play = Play::cached(State::Sh);
     assert_eq!(
         play.enqueue(1, State::Ex, PLAIN),
-        vec![convert(Mode::Ex, QUECVT, 1)]
+        [convert(Mode::Ex, QUECVT, 1)]
     );
     assert_eq!(
         play.reply(Status::Deadlock, Some(Mode::Pr)),
-        vec![invalidate(State::Un)]
+        [invalidate(State::Un)]
     );
-    assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
-    assert_eq!(play.granted(Mode::Nl), vec![convert(Mode::Ex, QUECVT, 1)]);
-    assert_eq!(play.granted(Mode::Ex), vec![Output::Instantiate]);
-    assert_eq!(
-        play.step(Input::Instantiated { ok: true }),
-        vec![granted(1)]
-    );
+    assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
+    assert_eq!(play.granted(Mode::Nl), [convert(Mode::Ex, QUECVT, 1)]);
+    assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
+    assert_eq!(play.instantiated(), [granted(1)]);
 }
 
 /// The master was lost during a conversion between SH and DF, and the new master left the lock in CR, which both imply.
@@ -178,16 +142,13 @@ fn a_deadlocked_conversion_drops_to_un_and_retries() {
 fn an_intermediate_mode_left_by_recovery_is_released_first() {
     for status in [Status::Deadlock, Status::TryFailed, Status::Cancelled] {
         let mut play = Play::cached(State::Sh);
-        assert_eq!(
-            play.enqueue(1, State::Df, PLAIN),
-            vec![invalidate(State::Df)]
-        );
-        assert_eq!(play.hook_done(), vec![convert(Mode::Cw, QUECVT, 1)]);
+        assert_eq!(play.enqueue(1, State::Df, PLAIN), [invalidate(State::Df)]);
+        assert_eq!(play.hook_done(), [convert(Mode::Cw, QUECVT, 1)]);
         let left = play.reply(status, Some(Mode::Cr));
-        assert_eq!(left, vec![invalidate(State::Un)]);
+        assert_eq!(left, [invalidate(State::Un)]);
         // No holder is granted SH meanwhile, although SH was cached.
-        assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![]);
-        assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
-        assert_eq!(play.granted(Mode::Nl), vec![convert(Mode::Cw, QUECVT, 1)]);
+        assert_eq!(play.enqueue(2, State::Sh, PLAIN), []);
+        assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
+        assert_eq!(play.granted(Mode::Nl), [convert(Mode::Cw, QUECVT, 1)]);
     }
 }

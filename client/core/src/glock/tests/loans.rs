@@ -28,7 +28,7 @@ impl Play {
 
     fn lend(&mut self, state: State) -> Vec<Output> {
         self.glock.lend(state);
-        self.step(Input::Timer)
+        self.timer()
     }
 }
 
@@ -124,7 +124,7 @@ fn a_delayed_demand_recalls_when_it_is_due() {
     let at = play.now.plus(10);
     assert_eq!(play.callback(Mode::Ex), [Output::ArmTimer { at }]);
     assert!(!play.glock.take_recall());
-    assert_eq!(play.after(10).step(Input::Timer), []);
+    assert_eq!(play.after(10).timer(), []);
     assert!(play.glock.take_recall());
 }
 

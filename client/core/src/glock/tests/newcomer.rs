@@ -17,12 +17,12 @@ const JOIN: Output = Output::Dlm(Message::Request {
 fn a_long_waiting_request_is_retried_as_a_conversion_from_nl() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
-    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX - 1).step(Input::Timer), []);
-    assert_eq!(play.after(1).step(Input::Timer), [CANCEL]);
-    assert_eq!(play.step(Input::Timer), []);
+    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX - 1).timer(), []);
+    assert_eq!(play.after(1).timer(), [CANCEL]);
+    assert_eq!(play.timer(), []);
     assert_eq!(play.reply(Status::Cancelled, None), [JOIN]);
     assert_eq!(play.granted(Mode::Nl), [convert(Mode::Ex, QUECVT, 1)]);
-    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer), []);
+    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX).timer(), []);
     assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
 }
 
@@ -30,10 +30,7 @@ fn a_long_waiting_request_is_retried_as_a_conversion_from_nl() {
 fn a_grant_that_overtakes_the_cancel_is_used() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
-    assert_eq!(
-        play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer),
-        [CANCEL]
-    );
+    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX).timer(), [CANCEL]);
     assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
 }
 
@@ -41,7 +38,7 @@ fn a_grant_that_overtakes_the_cancel_is_used() {
 fn no_nl_request_is_sent_if_the_waiter_has_left() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
-    play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer);
+    play.after(NEWCOMER_WAITS_US_MAX).timer();
     assert_eq!(play.release(1), []);
     assert_eq!(play.reply(Status::Cancelled, None), []);
     assert!(play.glock.is_free());
@@ -56,7 +53,7 @@ fn no_nl_request_is_sent_if_the_waiter_has_left() {
 fn a_try_skips_the_nl_request() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
-    play.after(NEWCOMER_WAITS_US_MAX).step(Input::Timer);
+    play.after(NEWCOMER_WAITS_US_MAX).timer();
     play.release(1);
     play.enqueue(2, State::Ex, HolderFlags::TRY);
     let tries = request(Mode::Ex, RequestFlags::NOQUEUE, 2);

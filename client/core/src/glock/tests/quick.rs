@@ -1,6 +1,8 @@
 //! Tests that a glock's fast path (`hold_at_once`, `let_go_at_once`) has the same effect as `Glock::step`, or declines
 //! and changes nothing. `Play` is the harness that drives one glock.
 
+use alloc::vec;
+
 use super::*;
 
 const STATES: [State; 4] = [State::Un, State::Sh, State::Df, State::Ex];
@@ -64,13 +66,7 @@ fn the_fast_path_matches_step() {
                     continue;
                 };
                 short += 1;
-                let enqueue = Input::Enqueue {
-                    holder,
-                    state,
-                    flags,
-                    owner,
-                };
-                long.step(play.now, enqueue, &mut out);
+                long.step(play.now, enqueue(holder.0, state, flags, owner), &mut out);
                 assert_eq!(out, [Output::Granted { holder, token }]);
                 assert_eq!(quick, long);
 

@@ -34,9 +34,9 @@ impl Play {
     fn holds(state: State, read: Option<GlockValue>) -> Self {
         let mut play = Self::with_value();
         let asked = play.enqueue(1, state, PLAIN);
-        assert_eq!(asked, vec![request(state.mode(), VALBLK, 1)]);
+        assert_eq!(asked, [request(state.mode(), VALBLK, 1)]);
         play.reads(state.mode(), read);
-        play.step(Input::Instantiated { ok: true });
+        play.instantiated();
         play
     }
 }
@@ -49,16 +49,16 @@ fn a_value_that_was_set_is_stored_on_leaving_ex() {
     assert_eq!(play.glock.value(), value(7));
     play.release(1);
     play.callback(Mode::Pr);
-    assert_eq!(play.hook_done(), vec![convert(Mode::Pr, VALBLK, 0)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Pr, VALBLK, 0)]);
     assert_eq!(play.glock.unstored_value(), Some(&[7; VALUE_BYTES]));
     play.granted(Mode::Pr);
     assert_eq!(play.glock.unstored_value(), None, "the value is stored");
-    assert_eq!(play.enqueue(2, State::Sh, PLAIN), vec![granted(2)]);
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), [granted(2)]);
     assert_eq!(play.glock.value(), value(7), "PR excludes other writers");
     assert!(!play.glock.set_value([8; VALUE_BYTES]), "not from SH");
     play.release(2);
     play.callback(Mode::Ex);
-    assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
     play.granted(Mode::Nl);
     assert_eq!(
         play.glock.value(),
@@ -67,7 +67,7 @@ fn a_value_that_was_set_is_stored_on_leaving_ex() {
     );
     assert_eq!(
         play.enqueue(3, State::Sh, PLAIN),
-        vec![convert(Mode::Pr, QUECVT | VALBLK, 3)]
+        [convert(Mode::Pr, QUECVT | VALBLK, 3)]
     );
     play.reads(Mode::Pr, Some(value(9)));
     assert_eq!(play.glock.value(), value(9));
@@ -85,7 +85,7 @@ fn a_value_that_was_only_read_is_not_stored() {
     play.callback(Mode::Ex);
     play.hook_done();
     // No `VALBLK`, so the value stays invalid for the next holder.
-    assert_eq!(play.hook_done(), vec![convert(Mode::Nl, NONE, 0)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn an_unlock_stores_the_value() {
     play.release(1);
     play.step(Input::Free);
     play.hook_done();
-    assert_eq!(play.hook_done(), vec![UNLOCK]);
+    assert_eq!(play.hook_done(), [UNLOCK]);
     assert_eq!(play.glock.unstored_value(), Some(&[7; VALUE_BYTES]));
     play.reply(Status::Unlocked, None);
     assert_eq!(play.glock.unstored_value(), None);
@@ -107,12 +107,12 @@ fn a_change_between_sh_and_df_keeps_or_reads_the_value() {
     let mut play = Play::holds(State::Sh, Some(value(1)));
     play.release(1);
     play.enqueue(2, State::Df, PLAIN);
-    assert_eq!(play.hook_done(), vec![convert(Mode::Cw, QUECVT, 2)]);
+    assert_eq!(play.hook_done(), [convert(Mode::Cw, QUECVT, 2)]);
     play.granted(Mode::Cw);
     assert_eq!(play.glock.value(), value(1));
     play.release(2);
     let asked = play.enqueue(3, State::Sh, PLAIN);
-    assert_eq!(asked, vec![convert(Mode::Pr, QUECVT | VALBLK, 3)]);
+    assert_eq!(asked, [convert(Mode::Pr, QUECVT | VALBLK, 3)]);
     play.reads(Mode::Pr, Some(value(1)));
     assert_eq!(play.glock.value(), value(1));
 }

@@ -5,8 +5,8 @@ use super::*;
 /// Builds a session with one held lock and one pending operation.
 fn busy() -> Session {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
-    stage.operate(2, request(2, "b", Mode::Ex, RequestFlags::empty()));
+    stage.hold(1, Mode::Ex, NONE);
+    stage.operate(2, request(2, "b", Mode::Ex, NONE));
     stage.session
 }
 

@@ -56,7 +56,8 @@ struct Process {
     incarnation: u64,
     applied: usize,
     last_number: u64,
-    events: VecDeque<(u64, SlotId, Epoch, Event)>,
+    /// The unacknowledged events, by sequence number.
+    events: VecDeque<(u64, FromServer)>,
     sequence: u64,
     stream: Option<StreamId>,
     generation: u64,
@@ -160,11 +161,7 @@ impl Cluster {
                 && from.is_some_and(|from| from.incarnation == dead)
                 && self.tables[&slot].epoch != place.epoch;
             if master.incarnation == dead || leaves {
-                let to = self.other(server);
-                let table = self.tables.get_mut(&slot).expect("a table");
-                table.waiting.clear();
-                table.claims.clear();
-                self.place(slot, to, PlaceOrigin::Lost);
+                self.reassign_lost(slot, server);
             }
         }
     }
@@ -183,7 +180,11 @@ impl Cluster {
     /// Gives a slot to another server without its table, although its master is alive and may learn of that late.
     pub(super) fn recover_slot(&mut self, slot: SlotId) {
         let place = self.current(slot).expect("a place").clone();
-        let to = self.other(place.master.expect("a master").server.0);
+        self.reassign_lost(slot, place.master.expect("a master").server.0);
+    }
+
+    fn reassign_lost(&mut self, slot: SlotId, from: Server) {
+        let to = self.other(from);
         let table = self.tables.get_mut(&slot).expect("a table");
         table.waiting.clear();
         table.claims.clear();
@@ -294,13 +295,7 @@ impl Cluster {
             map,
         };
         let mut queue = VecDeque::from([FromServer::Welcome(welcome)]);
-        for (sequence, slot, epoch, event) in process.events.iter().cloned() {
-            queue.push_back(FromServer::Event {
-                sequence,
-                slot: Some((slot, epoch)),
-                event,
-            });
-        }
+        queue.extend(process.events.iter().map(|(_, event)| event.clone()));
         self.to_client.insert(stream, queue);
         self.to_server.insert(stream, VecDeque::new());
         self.streams.insert(stream, server);
@@ -310,17 +305,15 @@ impl Cluster {
         let process = self.servers.get_mut(&server).expect("a server");
         process.sequence += 1;
         let sequence = process.sequence;
-        process
-            .events
-            .push_back((sequence, slot, epoch, event.clone()));
+        let message = FromServer::Event {
+            sequence,
+            slot: Some((slot, epoch)),
+            event,
+        };
+        process.events.push_back((sequence, message.clone()));
         if let Some(stream) = process.stream {
             let queue = self.to_client.get_mut(&stream).expect("a queue");
-            let slot = Some((slot, epoch));
-            queue.push_back(FromServer::Event {
-                sequence,
-                slot,
-                event,
-            });
+            queue.push_back(message);
         }
     }
 
@@ -335,17 +328,10 @@ impl Cluster {
         if process.stream != Some(stream) {
             return;
         }
-        let number = match message {
-            ToServer::Operation { number, .. }
-            | ToServer::Everywhere { number, .. }
-            | ToServer::Claims { number, .. }
-            | ToServer::Unreadable { number, .. } => number,
-            ToServer::Acknowledge { sequence } => {
-                process.events.retain(|event| event.0 > sequence);
-                return;
-            }
-            ToServer::Hello(_) => panic!("a second hello"),
-        };
+        if let ToServer::Acknowledge { sequence } = message {
+            return process.events.retain(|event| event.0 > sequence);
+        }
+        let number = streams::number_of(&message).expect("no second hello");
         if number <= process.last_number {
             return;
         }

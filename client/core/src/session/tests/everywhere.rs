@@ -5,10 +5,14 @@ use super::super::link::EverywhereKind;
 use super::*;
 use dlm_core::recovery::Stands;
 
-fn owner_ends(stage: &mut Stage, ticket: u64) {
-    let (ticket, owner) = (Ticket(ticket), Owner(1));
-    let kind = EverywhereKind::OwnerEnded { owner };
-    stage.input(Input::Everywhere { ticket, kind });
+const OWNER_ENDS: EverywhereKind = EverywhereKind::OwnerEnded { owner: Owner(1) };
+const LEAVE: EverywhereKind = EverywhereKind::LeaveLockspace { lockspace: SPACE };
+
+impl Stage {
+    fn bulk(&mut self, ticket: u64, kind: EverywhereKind) {
+        let ticket = Ticket(ticket);
+        self.input(Input::Everywhere { ticket, kind });
+    }
 }
 
 fn purged(op: u64, locks: u32) -> Event {
@@ -28,18 +32,13 @@ fn everywhere(stage: &Stage) -> usize {
 #[test]
 fn leaving_a_lockspace_asks_the_masters_and_then_the_cluster() {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
-    let (ticket, kind) = (
-        Ticket(2),
-        EverywhereKind::LeaveLockspace { lockspace: SPACE },
-    );
-    stage.input(Input::Everywhere { ticket, kind });
+    stage.hold(1, Mode::Ex, NONE);
+    stage.bulk(2, LEAVE);
     assert!(matches!(
         stage.sent()[..],
         [ToServer::Everywhere { number: 2, .. }]
     ));
-    let (op, locks) = (OpId(2), 1);
-    stage.event(1, ("a", 1), Event::Purged { op, locks });
+    stage.event(1, ("a", 1), purged(2, 1));
     let (call, _) = stage.call(|call| matches!(call, Call::LeaveLockspace { .. }));
     stage.answer(call, CallAnswer::Done);
     assert_eq!(stage.answers(), vec![(2, Answer::Purged { locks: 1 })]);
@@ -50,14 +49,11 @@ fn leaving_a_lockspace_asks_the_masters_and_then_the_cluster() {
 #[test]
 fn repeated_leave_call_succeeds_if_the_lockspace_is_already_left() {
     let mut stage = Stage::ready();
-    let lockspace = SPACE;
-    let (ticket, kind) = (Ticket(1), EverywhereKind::LeaveLockspace { lockspace });
-    stage.input(Input::Everywhere { ticket, kind });
+    stage.bulk(1, LEAVE);
     let (call, _) = stage.call(|call| matches!(call, Call::LeaveLockspace { .. }));
     stage.answer(call, CallAnswer::Refused(CommandRefusal::LockspaceNotOpen));
     assert_eq!(stage.answers(), vec![(1, Answer::Purged { locks: 0 })]);
-    let ticket = Ticket(2);
-    stage.input(Input::Everywhere { ticket, kind });
+    stage.bulk(2, LEAVE);
     let why = CommandRefusal::LockspaceNotOpen;
     let failed = Answer::Failed(Failure::Refused(why));
     assert_eq!(
@@ -70,13 +66,10 @@ fn repeated_leave_call_succeeds_if_the_lockspace_is_already_left() {
 #[test]
 fn bulk_operation_is_resent_to_the_new_master_of_a_moved_slot() {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
-    owner_ends(&mut stage, 2);
+    stage.hold(1, Mode::Ex, NONE);
+    stage.bulk(2, OWNER_ENDS);
     assert_eq!(everywhere(&stage), 1);
-    stage.receive(
-        StreamId(1),
-        FromServer::Map(map(20, 2, PlaceOrigin::Planned, 2)),
-    );
+    stage.receive_move(PlaceOrigin::Planned);
     stage.welcome(2, 0, map(20, 2, PlaceOrigin::Planned, 2));
     assert_eq!(everywhere(&stage), 1, "sent to the new master at once");
     stage.sequence = 1;
@@ -95,9 +88,9 @@ fn bulk_operation_is_resent_to_the_new_master_of_a_moved_slot() {
 #[test]
 fn locks_that_a_bulk_operation_may_have_removed_are_claimed_as_unlocked() {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
+    stage.hold(1, Mode::Ex, NONE);
     stage.hold(2, Mode::Ex, RequestFlags::PERSISTENT);
-    owner_ends(&mut stage, 3);
+    stage.bulk(3, OWNER_ENDS);
     let claims = stage.claims();
     let stands: Vec<Stands> = claims.into_iter().map(|claim| claim.stands).collect();
     let (op, ends) = (OpId(3), None);
@@ -113,7 +106,7 @@ fn locks_that_a_bulk_operation_may_have_removed_are_claimed_as_unlocked() {
 fn orphans_stay_until_they_are_purged_or_adopted() {
     let mut stage = Stage::ready();
     stage.hold(1, Mode::Ex, RequestFlags::PERSISTENT);
-    owner_ends(&mut stage, 2);
+    stage.bulk(2, OWNER_ENDS);
     let (lock, owner) = (LockId(1), Owner(1));
     stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
     assert_eq!(stage.out, vec![Output::Orphaned { lock, owner }]);
@@ -132,7 +125,7 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
 #[test]
 fn bulk_operation_without_locks_sends_no_message() {
     let mut stage = Stage::ready();
-    owner_ends(&mut stage, 1);
+    stage.bulk(1, OWNER_ENDS);
     assert_eq!(everywhere(&stage), 0);
     assert_eq!(stage.answers(), vec![(1, Answer::Purged { locks: 0 })]);
 }

@@ -3,16 +3,14 @@
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::joining`.
 
+use glockwork_testing::seeds;
+
 use super::cluster::Dice;
 use super::*;
 use dlm_core::cluster::CommandRefusal;
 
 const fn is_join(call: &Call) -> bool {
     matches!(call, Call::Join { .. })
-}
-
-const fn is_keepalive(call: &Call) -> bool {
-    matches!(call, Call::KeepAlive { .. })
 }
 
 fn begun(stage: &Stage) -> bool {
@@ -27,8 +25,8 @@ const HELD_US: u64 = 5_000_000 - 500_000 - 5_000;
 #[test]
 fn a_lease_is_counted_from_the_first_join() {
     let mut stage = Stage::new();
-    stage.at(500).input(Input::Clock);
-    stage.at(520).input(Input::Clock);
+    stage.tick(500);
+    stage.tick(520);
     stage.at(600).joined();
     assert!(begun(&stage));
     assert_eq!(stage.session.lease_ends(), Some(Tick(HELD_US)));
@@ -40,11 +38,11 @@ fn a_session_whose_first_join_is_long_ago_waits_for_a_keepalive() {
     let mut stage = Stage::new();
     let (call, _) = stage.call(is_join);
     stage.at(500).answer(call, CallAnswer::Failed);
-    stage.at(4900).input(Input::Clock).joined();
+    stage.tick(4900).joined();
     assert!(!begun(&stage));
     assert_eq!(stage.session.phase(), Phase::Joining);
     assert_eq!(stage.session.lease_ends(), None);
-    let (call, _) = stage.call(is_keepalive);
+    let call = stage.keepalive();
     stage.input(open_space(1));
     let failed = Answer::Failed(Failure::NotJoined);
     assert_eq!(stage.answers(), vec![(1, failed)]);
@@ -58,8 +56,8 @@ fn a_session_declared_dead_while_joining_never_becomes_live() {
     let mut stage = Stage::new();
     let (call, _) = stage.call(is_join);
     stage.at(500).answer(call, CallAnswer::Failed);
-    stage.at(4900).input(Input::Clock).joined();
-    let (call, _) = stage.call(is_keepalive);
+    stage.tick(4900).joined();
+    let call = stage.keepalive();
     let why = CommandRefusal::SessionDead;
     stage.answer(call, CallAnswer::Refused(why.clone()));
     let why = Loss::Join(why);
@@ -157,12 +155,8 @@ fn run(seed: u64) -> (bool, bool) {
 
 #[test]
 fn session_never_outlives_its_lease_at_the_cluster_despite_repeated_joins() {
-    let only: Option<u64> = std::env::var("GLOCKWORK_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seeds = only.map_or(1..401, |seed| seed..seed + 1);
     let mut sums = [0; 2];
-    for seed in seeds {
+    for seed in seeds::given().unwrap_or(1..401) {
         std::println!("GLOCKWORK_SEED={seed}");
         let (began, late) = run(seed);
         sums[0] += u64::from(began);
@@ -170,7 +164,7 @@ fn session_never_outlives_its_lease_at_the_cluster_despite_repeated_joins() {
     }
     std::println!("sessions that began, and late: {sums:?}");
     assert!(
-        only.is_some() || (sums[0] > 200 && sums[1] > 20),
+        seeds::given().is_some() || (sums[0] > 200 && sums[1] > 20),
         "{sums:?}"
     );
 }

@@ -8,8 +8,9 @@ use dlm_core::cluster::CommandRefusal;
 /// The default lease as the client counts it: 5 s, minus the safety margin and the clock drift.
 const HELD_MS: u64 = 5000 - 500 - 5;
 
-fn is_keepalive(call: &Call) -> bool {
-    matches!(call, Call::KeepAlive { .. })
+fn has_closed(stage: &Stage, stream: u64) -> bool {
+    let stream = StreamId(stream);
+    stage.out.contains(&Output::Close { stream })
 }
 
 fn lost(stage: &Stage) -> Vec<Loss> {
@@ -32,14 +33,10 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
     assert_eq!(stage.out, vec![], "the retry waits for the backoff");
     let due = stage.session.wake_at().expect("a retry is scheduled");
     assert!((10_000..=20_000).contains(&due.0), "{due:?}");
-    stage.at(20).input(Input::Clock);
+    stage.tick(20);
     let (late, at) = stage.call(|_| true);
     assert_eq!(at, endpoint(2));
-    stage
-        .at(20 + 500)
-        .input(Input::Clock)
-        .at(2000)
-        .input(Input::Clock);
+    stage.tick(20 + 500).tick(2000);
     let (call, _) = stage.call(|call| matches!(call, Call::Join { .. }));
     stage.answer(late, CallAnswer::Refused(CommandRefusal::NotYours));
     assert_eq!(lost(&stage), vec![], "the attempt was abandoned");
@@ -50,20 +47,20 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
 #[test]
 fn the_lease_counts_from_when_the_keepalive_was_sent() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
-    stage.at(1000).input(Input::Clock);
-    let (call, _) = stage.call(is_keepalive);
+    stage.operate(1, request(1, "a", Mode::Ex, NONE));
+    stage.tick(1000);
+    let call = stage.keepalive();
     stage.at(1400).answer(call, alive(10));
     assert_eq!(
         stage.session.lease_ends(),
         Some(Tick((1000 + HELD_MS) * 1000))
     );
-    stage.at(1000 + HELD_MS).input(Input::Clock);
+    stage.tick(1000 + HELD_MS);
     assert_eq!(lost(&stage), vec![Loss::Lease]);
     assert_eq!(stage.answers(), vec![(1, Answer::Failed(Failure::Over))]);
     assert_eq!(stage.sent(), vec![]);
     assert!(matches!(stage.out.last(), Some(Output::Lost { .. })));
-    stage.at(99_000).input(Input::Clock);
+    stage.tick(99_000);
     assert_eq!(stage.out, vec![], "the loss is reported once");
     stage.operate(2, unlock(1));
     assert_eq!(stage.answers(), vec![(2, Answer::Failed(Failure::Over))]);
@@ -73,7 +70,7 @@ fn the_lease_counts_from_when_the_keepalive_was_sent() {
 #[test]
 fn a_grant_that_arrives_after_the_lease_expired_is_not_delivered() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
+    stage.operate(1, request(1, "a", Mode::Ex, NONE));
     stage
         .at(60_000)
         .event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
@@ -85,15 +82,10 @@ fn a_grant_that_arrives_after_the_lease_expired_is_not_delivered() {
 #[test]
 fn a_refusal_without_a_slot_completes_the_pending_operation() {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
-    stage.operate(2, convert(1, Mode::Nl, RequestFlags::empty()));
+    stage.hold(1, Mode::Ex, NONE);
+    stage.operate(2, convert(1, Mode::Nl, NONE));
     let why = Refusal::ValueLength;
-    let message = FromServer::Event {
-        sequence: 2,
-        slot: None,
-        event: done(2, 1, Status::Refused(why), None, 0),
-    };
-    stage.receive(StreamId(1), message);
+    stage.receive_event(1, 2, None, done(2, 1, Status::Refused(why), None, 0));
     assert_eq!(stage.statuses(), vec![(2, Status::Refused(why))]);
     stage.operate(3, unlock(1));
     assert_eq!(stage.operations(), vec![(3, 3)], "the lock is still held");
@@ -102,8 +94,8 @@ fn a_refusal_without_a_slot_completes_the_pending_operation() {
 #[test]
 fn keepalive_refused_as_dead_ends_the_session() {
     let mut stage = Stage::ready();
-    stage.at(1000).input(Input::Clock);
-    let (call, _) = stage.call(is_keepalive);
+    stage.tick(1000);
+    let call = stage.keepalive();
     stage.answer(call, CallAnswer::Refused(CommandRefusal::SessionDead));
     assert_eq!(lost(&stage), vec![Loss::Dead]);
 }
@@ -112,10 +104,10 @@ fn keepalive_refused_as_dead_ends_the_session() {
 fn paused(us_max: u64) -> (Stage, CallId) {
     let mut stage = Stage::ready();
     stage.session.allow_pause(us_max);
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
-    stage.operate(2, request(2, "a", Mode::Ex, RequestFlags::empty()));
-    stage.at(600_000).input(Input::Clock);
-    let (call, _) = stage.call(is_keepalive);
+    stage.hold(1, Mode::Ex, NONE);
+    stage.operate(2, request(2, "a", Mode::Ex, NONE));
+    stage.tick(600_000);
+    let call = stage.keepalive();
     assert_eq!((lost(&stage), stage.answers()), (vec![], vec![]));
     assert_eq!(stage.session.lease_ends(), Some(Tick(HELD_MS * 1000)));
     (stage, call)
@@ -148,13 +140,9 @@ fn a_renewal_after_the_longest_pause_comes_too_late() {
 #[test]
 fn operation_waits_until_the_new_master_has_the_slot_map() {
     let mut stage = Stage::ready();
-    let none = RequestFlags::empty();
     // The map is newer than what the server has.
-    stage.receive(
-        StreamId(1),
-        FromServer::Map(map(20, 2, PlaceOrigin::Planned, 2)),
-    );
-    stage.operate(1, request(1, "a", Mode::Ex, none));
+    stage.receive_move(PlaceOrigin::Planned);
+    stage.operate(1, request(1, "a", Mode::Ex, NONE));
     assert_eq!(stage.sent(), vec![]);
     let hello = StreamId(2);
     let welcome = |index| {
@@ -174,18 +162,16 @@ fn operation_waits_until_the_new_master_has_the_slot_map() {
 #[test]
 fn a_new_stream_resends_the_operations_that_the_server_missed() {
     let mut stage = Stage::ready();
-    let none = RequestFlags::empty();
     for lock in 1..=3 {
-        stage.operate(lock, request(lock, "a", Mode::Pr, none));
+        stage.operate(lock, request(lock, "a", Mode::Pr, NONE));
     }
     stage.event(1, ("a", 1), granted(1, 1, Mode::Pr, 9));
     assert_eq!(stage.statuses(), vec![(1, Status::Granted)]);
-    stage.input(Input::Closed {
-        stream: StreamId(1),
-    });
+    let stream = StreamId(1);
+    stage.input(Input::Closed { stream });
     stage.event(1, ("a", 1), granted(2, 2, Mode::Pr, 9));
     assert_eq!(stage.out, vec![], "the stream is closed");
-    stage.at(20).input(Input::Clock);
+    stage.tick(20);
     let hellos = stage.out.iter().filter_map(|output| match output {
         Output::Open { hello, .. } => Some((hello.after, hello.incarnation, hello.generation)),
         _ => None,
@@ -198,21 +184,15 @@ fn a_new_stream_resends_the_operations_that_the_server_missed() {
     stage.numbered(2, 1, ("a", 1), again);
     assert_eq!(stage.answers(), vec![], "a duplicate");
     stage.numbered(2, 3, ("a", 1), granted(3, 3, Mode::Pr, 9));
-    assert!(
-        stage.out.contains(&Output::Close {
-            stream: StreamId(2)
-        }),
-        "a gap"
-    );
+    assert!(has_closed(&stage, 2), "a gap");
 }
 
 #[test]
 fn welcome_with_an_unsent_message_number_ends_the_session() {
     let mut stage = Stage::ready();
-    stage.input(Input::Closed {
-        stream: StreamId(1),
-    });
-    stage.at(20).input(Input::Clock);
+    let stream = StreamId(1);
+    stage.input(Input::Closed { stream });
+    stage.tick(20);
     stage.welcome(1, 4, map(10, 1, PlaceOrigin::Lost, 1));
     assert_eq!(lost(&stage), vec![Loss::Numbers]);
 }
@@ -220,12 +200,11 @@ fn welcome_with_an_unsent_message_number_ends_the_session() {
 #[test]
 fn invalid_operations_are_refused_locally() {
     let mut stage = Stage::ready();
-    let none = RequestFlags::empty();
-    stage.operate(1, request(1, "a", Mode::Ex, none));
+    stage.operate(1, request(1, "a", Mode::Ex, NONE));
     let refused = |stage: &Stage| stage.statuses()[0].1;
-    stage.operate(2, request(1, "b", Mode::Ex, none));
+    stage.operate(2, request(1, "b", Mode::Ex, NONE));
     assert_eq!(refused(&stage), Status::Refused(Refusal::LockIdInUse));
-    stage.operate(3, convert(1, Mode::Nl, none));
+    stage.operate(3, convert(1, Mode::Nl, NONE));
     assert_eq!(refused(&stage), Status::Refused(Refusal::Busy));
     stage.operate(4, unlock(2));
     assert_eq!(refused(&stage), Status::Refused(Refusal::NoSuchLock));
@@ -242,7 +221,7 @@ fn answer_of_the_wrong_kind_causes_a_retry() {
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
     stage.answer(call, CallAnswer::Done);
     assert_eq!(stage.answers(), vec![]);
-    stage.at(20).input(Input::Clock);
+    stage.tick(20);
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
     stage.answer(call, opened());
     assert!(matches!(stage.answers()[..], [(1, Answer::Opened { .. })]));
@@ -251,14 +230,14 @@ fn answer_of_the_wrong_kind_causes_a_retry() {
 #[test]
 fn events_are_acknowledged_together() {
     let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, RequestFlags::empty());
+    stage.hold(1, Mode::Ex, NONE);
     let sequence = 1;
     let message = ToServer::Acknowledge { sequence };
     let stream = StreamId(1);
     let acknowledged = Output::Send { stream, message };
     assert!(!stage.out.contains(&acknowledged));
     assert_eq!(stage.session.wake_at(), Some(Tick(50_000)));
-    stage.at(50).input(Input::Clock);
+    stage.tick(50);
     assert!(stage.out.contains(&acknowledged));
 }
 
@@ -267,9 +246,7 @@ fn goodbye_ends_the_session() {
     let mut stage = Stage::ready();
     stage.input(Input::Goodbye);
     let (call, _) = stage.call(|call| matches!(call, Call::Goodbye { .. }));
-    assert!(stage.out.contains(&Output::Close {
-        stream: StreamId(1)
-    }));
+    assert!(has_closed(&stage, 1));
     stage.answer(call, CallAnswer::Done);
     assert_eq!(stage.out, vec![Output::Ended]);
 }

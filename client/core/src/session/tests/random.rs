@@ -5,6 +5,8 @@
 
 use alloc::collections::BTreeSet;
 
+use glockwork_testing::seeds;
+
 use super::cluster::Cluster;
 use super::*;
 
@@ -31,10 +33,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let slots: Vec<SlotId> = RESOURCES
-            .iter()
-            .map(|resource| SlotId::of(SPACE, &name(resource)))
-            .collect();
+        let slots = RESOURCES.map(|resource| SlotId::of(SPACE, &name(resource)));
         let now = Tick(0);
         let mut world = Self {
             now,
@@ -161,11 +160,7 @@ impl World {
         let lock = dice.below(12);
         let mode = Mode::ALL[dice.below(6) as usize];
         let tries = RequestFlags::NOQUEUE;
-        let flags = if dice.one_in(3) {
-            tries
-        } else {
-            RequestFlags::empty()
-        };
+        let flags = if dice.one_in(3) { tries } else { NONE };
         let resource = RESOURCES[lock as usize % 6];
         let kind = match dice.below(8) {
             0..=2 => request(lock, resource, mode, flags),
@@ -289,12 +284,8 @@ fn run(seed: u64) -> [u64; 4] {
 
 #[test]
 fn every_operation_is_applied_once_and_answered_once() {
-    let only: Option<u64> = std::env::var("GLOCKWORK_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let seeds = only.map_or(1..61, |seed| seed..seed + 1);
     let mut sums = [0; 4];
-    for seed in seeds {
+    for seed in seeds::given().unwrap_or(1..61) {
         std::println!("GLOCKWORK_SEED={seed}");
         for (sum, count) in sums.iter_mut().zip(run(seed)) {
             *sum += count;
@@ -303,5 +294,5 @@ fn every_operation_is_applied_once_and_answered_once() {
     std::println!("operations, recoveries, moves, losses: {sums:?}");
     let least = [1000, 100, 100, 5];
     let enough = sums.iter().zip(least).all(|(&sum, least)| sum > least);
-    assert!(only.is_some() || enough, "{sums:?}");
+    assert!(seeds::given().is_some() || enough, "{sums:?}");
 }

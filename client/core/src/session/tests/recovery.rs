@@ -6,11 +6,9 @@
 use super::*;
 use dlm_core::recovery::Stands;
 
-const NONE: RequestFlags = RequestFlags::empty();
-
 /// Moves all slots to server 2 and opens its stream.
 fn moves(stage: &mut Stage, origin: PlaceOrigin) {
-    stage.receive(StreamId(1), FromServer::Map(map(20, 2, origin, 2)));
+    stage.receive_move(origin);
     stage.welcome(2, 0, map(20, 2, origin, 2));
     stage.sequence = 0;
 }
@@ -48,15 +46,8 @@ fn take_all(stage: &mut Stage) -> Vec<ToServer> {
         } = all[at]
         {
             stage.sequence += 1;
-            let sequence = stage.sequence;
             let event = Event::ClaimsTaken { slot, epoch };
-            let slot = Some((slot, epoch));
-            let message = FromServer::Event {
-                sequence,
-                slot,
-                event,
-            };
-            stage.receive(StreamId(2), message);
+            stage.receive_event(2, stage.sequence, Some((slot, epoch)), event);
             all.extend(stage.sent());
         }
         at += 1;

@@ -3,7 +3,7 @@
 //! Orders come with the answer to a keepalive. A *hint* (`KeepAliveWanted`) asks the session to send a keepalive at
 //! once. `Stage` drives the session; its `at` sets the clock in milliseconds.
 
-use dlm_core::cluster::{CommandRefusal, NamedReplay, ReplayOrder};
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, NamedReplay, ReplayOrder};
 
 use super::*;
 
@@ -26,10 +26,6 @@ fn alive_and_owes() -> CallAnswer {
 }
 
 impl Stage {
-    fn keepalive(&self) -> CallId {
-        self.call(|call| matches!(call, Call::KeepAlive { .. })).0
-    }
-
     /// Returns the replay orders that the last step emitted.
     fn wanted(&self) -> Vec<ReplayOrder> {
         let wanted = self.out.iter().filter_map(|output| match output {
@@ -66,7 +62,7 @@ fn stream_hint_triggers_a_keepalive_and_each_order_is_emitted_once() {
     let call = stage.keepalive();
     stage.at(301).answer(call, alive_and_owes());
     assert_eq!(stage.wanted(), vec![order()]);
-    stage.at(1301).input(Input::Clock);
+    stage.tick(1301);
     let call = stage.keepalive();
     stage.answer(call, alive_and_owes());
     assert_eq!(stage.wanted(), vec![]);
@@ -78,7 +74,7 @@ fn stream_hint_triggers_a_keepalive_and_each_order_is_emitted_once() {
 #[test]
 fn without_a_hint_the_order_arrives_with_the_next_keepalive() {
     let mut stage = Stage::ready();
-    stage.at(1000).input(Input::Clock);
+    stage.tick(1000);
     let call = stage.keepalive();
     stage.answer(call, alive_and_owes());
     assert_eq!(stage.wanted(), vec![order()]);
@@ -88,7 +84,7 @@ fn without_a_hint_the_order_arrives_with_the_next_keepalive() {
 #[test]
 fn hint_during_a_keepalive_triggers_another_keepalive() {
     let mut stage = Stage::ready();
-    stage.at(1000).input(Input::Clock);
+    stage.tick(1000);
     let before = stage.keepalive();
     stage.receive(StreamId(1), FromServer::KeepAliveWanted);
     assert_eq!(stage.out, vec![]);
@@ -102,11 +98,11 @@ fn hint_during_a_keepalive_triggers_another_keepalive() {
 #[test]
 fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
     let mut stage = Stage::ready();
-    stage.at(1000).input(Input::Clock);
+    stage.tick(1000);
     let call = stage.keepalive();
     stage.answer(call, alive_and_owes());
     let reported = stage.at(1900).reports(1);
-    stage.at(2000).input(Input::Clock);
+    stage.tick(2000);
     let before = stage.keepalive();
     stage.answer(reported, CallAnswer::Done);
     stage.answer(before, alive_and_owes());
@@ -120,12 +116,12 @@ fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
 fn retried_report_succeeds_and_a_report_without_an_order_is_refused() {
     let refused = || CallAnswer::Refused(CommandRefusal::NoSuchReplay);
     let mut stage = Stage::ready();
-    stage.at(1000).input(Input::Clock);
+    stage.tick(1000);
     let call = stage.keepalive();
     stage.answer(call, alive_and_owes());
     let call = stage.reports(1);
     stage.answer(call, CallAnswer::Failed);
-    stage.at(1100).input(Input::Clock);
+    stage.tick(1100);
     let (call, _) = stage.call(|call| matches!(call, Call::Replayed { .. }));
     stage.answer(call, refused());
     assert_eq!(stage.answers(), vec![(1, Answer::Replayed)]);
@@ -141,21 +137,12 @@ fn opening_a_lockspace_with_pending_replays_fetches_the_orders() {
     let mut stage = Stage::ready();
     stage.input(open_space(1));
     let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
-    let CallAnswer::Opened {
-        lockspace, options, ..
-    } = opened()
-    else {
-        panic!("expected `Opened`");
+    let opened = CallAnswer::Opened {
+        lockspace: SPACE,
+        options: ClusterOptions::default(),
+        replays: vec![DEAD],
     };
-    let replays = vec![DEAD];
-    stage.answer(
-        call,
-        CallAnswer::Opened {
-            lockspace,
-            options,
-            replays,
-        },
-    );
+    stage.answer(call, opened);
     let call = stage.keepalive();
     stage.answer(call, alive_and_owes());
     assert_eq!(stage.wanted(), vec![order()]);
