@@ -200,11 +200,8 @@ fn lost() -> Status {
 
 /// Waits until the lease ends. The session may resume later, but the client must stop using its lock now.
 async fn lease_end(session: &Client) {
-    while let Some(left) = session
-        .lease()
-        .ok()
-        .map(|lease| lease.left())
-        .filter(|left| !left.is_zero())
+    while let Ok(left) = session.lease().map(|lease| lease.left())
+        && !left.is_zero()
     {
         sleep(left).await;
     }
@@ -459,11 +456,8 @@ impl Hold {
     /// Sends the state if it has changed. A client that does not read gets the newest one later.
     fn tell(&mut self, session: &Client) -> Result<(), Status> {
         if self.state.granted {
-            let left = session
-                .lease()
-                .map_err(|_| lost())?
-                .ends
-                .saturating_sub(self.began);
+            let lease = session.lease().map_err(|_| lost())?;
+            let left = lease.ends.saturating_sub(self.began);
             self.state.believe_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         }
         if self.sent.as_ref() != Some(&self.state)

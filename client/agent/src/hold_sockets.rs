@@ -58,10 +58,8 @@ pub(crate) fn start(
     descriptors: Quota,
     desk: mpsc::Sender<HoldCall>,
 ) -> Result<HoldSockets, AgentError> {
-    let (path, contained) = (
-        directory.join(HOLD_SOCKET),
-        directory.join(CONTAINERS_SOCKET),
-    );
+    let path = directory.join(HOLD_SOCKET);
+    let contained = directory.join(CONTAINERS_SOCKET);
     let own = listen(directory, &path, SocketType::STREAM).map_err(at(&path))?;
     let mut listeners = vec![(own, false)];
     // The folder itself stays, because containers have it mounted.

@@ -141,19 +141,13 @@ mod tests {
     use super::*;
 
     fn locking(id: u64) -> Change {
-        let lock = Lock {
+        let lock = |id| Lock {
             id,
             name: vec![b'x'; 64],
             ..Lock::default()
         };
         Change {
-            locks: vec![
-                lock.clone(),
-                Lock {
-                    id: id + 100,
-                    ..lock
-                },
-            ],
+            locks: vec![lock(id), lock(id + 100)],
             serial: id,
             ..Change::default()
         }

@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
+use std::mem::take;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::pin::pin;
@@ -25,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::callers::{self, Quota};
-use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT};
+use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT, refusal};
 use crate::guard::Guard;
 use crate::hold::{Answer, HoldCall, HoldCaller};
 use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
@@ -157,18 +158,11 @@ impl Agent {
         let directory = &options.directory;
         let boot = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = fs::read_to_string(boot).map_err(at(boot))?;
-        let (journal, saved) = Journal::read(directory.join("state/journal"), &boot)?;
-        let (handles, locks) = (saved.handles.into_values(), saved.locks.into_values());
-        let desk = Desk::restore(
-            now(),
-            options.policy.clone(),
-            saved.machine,
-            handles,
-            locks,
-            saved.serial,
-        );
+        let (journal, mut saved) = Journal::read(directory.join("state/journal"), &boot)?;
+        let (replies, events) = (take(&mut saved.replies), take(&mut saved.events));
+        let desk = Desk::restore(now(), options.policy.clone(), saved);
         let guard = Guard::new(&options, desk.guards_storage() || desk.is_alarmed())?;
-        let replies = desk.accepted().chain(saved.replies);
+        let replies = desk.accepted().chain(replies);
         let (socket, configfs) = (directory.join(SOCKET), directory.join("configfs"));
         let mut agent = Self {
             unclaimed: replies.map(|it| (it.call, (it.reply, now()))).collect(),
@@ -196,14 +190,9 @@ impl Agent {
                 reopened => reopened.map_err(at(&agent.options.directory))?,
             }
         }
-        for EventFor { handle, event } in saved.events {
-            agent.sockets.tell(
-                handle,
-                Event {
-                    repeated: true,
-                    ..event
-                },
-            );
+        for EventFor { handle, mut event } in events {
+            event.repeated = true;
+            agent.sockets.tell(handle, event);
         }
         agent.rewrite_journal()?;
         let (options, is_first) = (agent.connect_options(), agent.desk.spaces().is_empty());
@@ -287,30 +276,23 @@ impl Agent {
         }
     }
 
-    fn called_by_hold(
-        &mut self,
-        HoldCall {
-            mut call,
-            peer,
-            task,
-            caller,
-        }: HoldCall,
-    ) {
+    fn called_by_hold(&mut self, hold: HoldCall) {
+        let (mut call, peer) = (hold.call, hold.peer);
         call.id = draw().map_or_else(|_| now().0, |drawn| drawn.seed);
         if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
             self.desk.step(now(), Input::Closed(Owner(call.handle)));
         }
         let credentials = peer.credentials;
-        let who = Caller {
+        let caller = Caller {
             process: credentials.pid().unwrap_or(0).unsigned_abs(),
             user: credentials.uid(),
             group: credentials.gid(),
             is_hold: true,
-            task,
+            task: hold.task,
             is_contained: peer.is_contained,
             ..Caller::default()
         };
-        self.called(Box::new(call), who, By::Hold(caller));
+        self.called(Box::new(call), caller, By::Hold(hold.caller));
     }
 
     /// Passes a program's call to the desk. Answers at once instead if the agent is overloaded, or if the program
@@ -351,18 +333,12 @@ impl Agent {
         }
         if waiting.opens {
             let Ok(drawn) = draw() else {
-                return self.answer(
-                    call.id,
-                    waiting,
-                    refusal(Errno::IO),
-                    "the agent gets no random numbers",
-                );
+                let why = "the agent gets no random numbers";
+                return self.answer(call.id, waiting, refusal(Errno::IO), why);
             };
             let name = fs::read_to_string(format!("/proc/{}/comm", caller.process));
-            (caller.program, caller.secret) = (
-                name.unwrap_or_default().trim().to_owned(),
-                drawn.nonce as u64,
-            );
+            caller.program = name.unwrap_or_default().trim().to_owned();
+            caller.secret = drawn.nonce as u64;
         }
         self.waiting.insert(call.id, waiting);
         self.desk.step(now(), Input::Call(call, caller));
@@ -485,12 +461,8 @@ impl Agent {
     fn protect(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
         if spaces_changed {
             let spaces = self.desk.spaces().iter();
-            let lost = Vec::from_iter(
-                spaces
-                    .clone()
-                    .filter(|it| it.is_alarming)
-                    .map(|it| &*it.name),
-            );
+            let alarming = spaces.clone().filter(|it| it.is_alarming);
+            let lost = Vec::from_iter(alarming.map(|it| &*it.name));
             if lost.is_empty() {
                 self.guard.end_alarm();
             } else {
@@ -589,13 +561,6 @@ impl Agent {
             }
         }
         Ok(())
-    }
-}
-
-fn refusal(errno: Errno) -> Reply {
-    Reply {
-        errno: errno.raw_os_error(),
-        ..Reply::default()
     }
 }
 

@@ -55,10 +55,8 @@ fn mirror(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
 impl Tree {
     pub(crate) fn new(root: &Path, cluster_name: &str, servers: Servers) -> io::Result<Self> {
         let cluster = root.join("dlm/cluster");
-        let (spaces, node) = (
-            cluster.join("spaces"),
-            cluster.join("comms").join(THIS_NODE),
-        );
+        let spaces = cluster.join("spaces");
+        let node = cluster.join("comms").join(THIS_NODE);
         fs::create_dir_all(&spaces)?;
         fs::create_dir_all(&node)?;
         fs::write(cluster.join("cluster_name"), format!("{cluster_name}\n"))?;
@@ -96,13 +94,12 @@ async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiv
         .is_ok()
     {
         let listed = inspect::lockspaces(&servers).await;
-        match &listed {
-            Err(error) if !has_warned => {
-                warn(&format!(
-                    "cannot list the machines of lockspaces, so vgremove refuses: {error}"
-                ));
-            }
-            _ => {}
+        if let Err(error) = &listed
+            && !has_warned
+        {
+            warn(&format!(
+                "cannot list the machines of lockspaces, so vgremove refuses: {error}"
+            ));
         }
         has_warned = listed.is_err();
         let listed = listed.unwrap_or_default();

@@ -85,11 +85,7 @@ impl Desk {
         if !self.is_joined || space.id.is_none() {
             return Ok(Progress::Parked);
         }
-        if call
-            .value
-            .as_ref()
-            .is_some_and(|value| value.len() > space.value_bytes as usize)
-        {
+        if call.value.as_ref().map_or(0, Vec::len) > space.value_bytes as usize {
             return Err(Errno::INVAL);
         }
         let (space, flags) = (space.key(), records::flags(call.flags));
@@ -157,8 +153,7 @@ impl Desk {
             let is_fenced = self
                 .space(lock.space())
                 .is_some_and(|space| space.is_fenced);
-            let is_hold =
-                !lock.is_orphan && self.handles.get(&lock.owner()).is_some_and(|it| it.is_hold);
+            let is_hold = !lock.is_orphan && self.is_hold(lock.owner());
             lock.is_guarded = is_fenced && !is_hold && lock.excludes();
             self.table.put(lock);
         }
@@ -295,12 +290,7 @@ impl Desk {
             return self.cancel(lock, &op, ECANCEL);
         }
         // A `Hold` stream stores only what its client has given.
-        if call.value.is_none()
-            && self
-                .handles
-                .get(&Owner(call.handle))
-                .is_some_and(|it| it.is_hold)
-        {
+        if call.value.is_none() && self.is_hold(Owner(call.handle)) {
             lock.buffer = None;
         }
         lock.fill(call);

@@ -124,6 +124,13 @@ enum Progress {
 
 type Outcome = Result<Progress, Errno>;
 
+pub(crate) fn refusal(errno: Errno) -> Reply {
+    Reply {
+        errno: errno.raw_os_error(),
+        ..Reply::default()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Desk {
     policy: Policy,
@@ -331,15 +338,11 @@ impl Desk {
     }
 
     fn refuse(&mut self, call: u64, errno: Errno) {
-        let reply = Reply {
-            errno: errno.raw_os_error(),
-            ..Reply::default()
-        };
-        self.reply(call, reply);
+        self.reply(call, refusal(errno));
     }
 
     fn tell(&mut self, handle: Owner, event: Event) {
-        if self.handles.get(&handle).is_some_and(|it| !it.is_closing) {
+        if self.is_open(handle) {
             let sequence = self.next_serial();
             let event = Event { sequence, ..event };
             self.events.push(EventFor {
@@ -374,6 +377,23 @@ impl Desk {
             .spaces
             .iter_mut()
             .find(|space| space.key() == key)
+    }
+
+    fn is_open(&self, owner: Owner) -> bool {
+        self.handles.get(&owner).is_some_and(|it| !it.is_closing)
+    }
+
+    fn is_closing(&self, owner: Owner) -> bool {
+        self.handles.get(&owner).is_some_and(|it| it.is_closing)
+    }
+
+    fn is_hold(&self, owner: Owner) -> bool {
+        self.handles.get(&owner).is_some_and(|it| it.is_hold)
+    }
+
+    fn owners(&self, matches: impl Fn(&Handle) -> bool) -> Vec<Owner> {
+        let handles = self.handles.values().filter(|handle| matches(handle));
+        handles.map(Handle::owner).collect()
     }
 
     /// Returns the call's handle, if the call has the handle's secret.

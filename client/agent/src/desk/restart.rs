@@ -23,8 +23,9 @@ use glock_core::session::{self, Identity, SavedLock, SavedSession};
 use rustix::io::Errno;
 
 use super::{Awaited, Desk};
+use crate::journal::Saved;
 use crate::options::Policy;
-use crate::records::{self, Grant, Handle, Lock, Machine, Operation, ReplyTo, Session};
+use crate::records::{self, Grant, Lock, Operation, ReplyTo, Session};
 
 impl Lock {
     /// Prepares to repeat a conversion whose owner (a program's handle) was closing. The master may have applied both
@@ -47,45 +48,30 @@ impl Lock {
 
 impl Desk {
     /// Continues with an earlier agent's records, which may be empty.
-    pub(crate) fn restore(
-        now: Tick,
-        policy: Policy,
-        mut machine: Machine,
-        handles: impl Iterator<Item = Handle>,
-        locks: impl Iterator<Item = Box<Lock>>,
-        serial: u64,
-    ) -> Self {
+    pub(crate) fn restore(now: Tick, policy: Policy, saved: Saved) -> Self {
+        let (mut machine, handles) = (saved.machine, saved.handles.into_values());
         let lease_us = machine.session.map_or(0, |session| session.lease_us);
-        machine
-            .session
-            .iter_mut()
-            .for_each(|session| session.run += 1);
+        if let Some(session) = &mut machine.session {
+            session.run += 1;
+        }
         let mut desk = Self {
             policy,
             now,
             machine,
             handles: handles.map(|handle| (handle.owner(), handle)).collect(),
-            serial,
-            inherited: serial,
+            serial: saved.serial,
+            inherited: saved.serial,
             ..Self::default()
         };
-        for mut lock in locks {
+        for mut lock in saved.locks.into_values() {
             lock.asking.iter_mut().for_each(|op| op.is_repeated = true);
-            if desk
-                .handles
-                .get(&lock.owner())
-                .is_some_and(|it| it.is_closing)
-            {
+            if desk.is_closing(lock.owner()) {
                 lock.outlive_owner();
             }
             desk.table.put(lock);
         }
         desk.table.take_changed();
-        let holds = desk
-            .handles
-            .values()
-            .filter(|it| it.is_hold && !it.is_closing);
-        for owner in Vec::from_iter(holds.map(|handle| handle.owner())) {
+        for owner in desk.owners(|handle| handle.is_hold && !handle.is_closing) {
             let mut locks = desk
                 .table
                 .owned_by(owner)
@@ -138,11 +124,7 @@ impl Desk {
     fn saved_lock(&self, lock: &Lock) -> Option<SavedLock> {
         let mut grant = session::Grant::from(&lock.grant.clone().unwrap_or_default());
         let held = grant.mode;
-        let owner_ends = !lock.is_orphan
-            && self
-                .handles
-                .get(&lock.owner())
-                .is_some_and(|it| it.is_closing);
+        let owner_ends = !lock.is_orphan && self.is_closing(lock.owner());
         let goes = lock.unlocking.is_some() || (owner_ends && !lock.persists());
         let mut may_store = goes;
         if let Some(op) = lock.asking.as_ref().filter(|_| lock.grant.is_some()) {
@@ -178,8 +160,7 @@ impl Desk {
         for lock in Vec::from_iter(self.table.iter().filter(is_busy).cloned()) {
             self.repeat(&lock);
         }
-        let closing = self.handles.values().filter(|handle| handle.is_closing);
-        for owner in Vec::from_iter(closing.map(|handle| handle.owner())) {
+        for owner in self.owners(|handle| handle.is_closing) {
             self.end_owner(owner);
         }
         for space in self.machine.spaces.clone() {
@@ -214,12 +195,7 @@ impl Desk {
         let Some(lock) = self.table.take(id) else {
             return;
         };
-        if lock.is_orphan
-            || self
-                .handles
-                .get(&lock.owner())
-                .is_none_or(|it| it.is_closing)
-        {
+        if lock.is_orphan || !self.is_open(lock.owner()) {
             return;
         }
         if lock.is_lost {
@@ -279,9 +255,7 @@ impl Desk {
             }
         }
         for mut space in std::mem::take(&mut self.machine.spaces) {
-            let is_libdlms = |lock: &&Lock| {
-                lock.is_orphan || self.handles.get(&lock.owner()).is_none_or(|it| !it.is_hold)
-            };
+            let is_libdlms = |lock: &&Lock| lock.is_orphan || !self.is_hold(lock.owner());
             let locks = Vec::from_iter(self.table.in_space(space.key()).filter(is_libdlms));
             space.is_lost |= locks.iter().any(|lock| lock.is_above_nl());
             space.is_alarming |= space.is_lost && locks.iter().any(|lock| lock.is_guarded);
@@ -308,11 +282,7 @@ impl Desk {
         }
         self.used.clear();
         self.detached.clear();
-        let ended = self
-            .handles
-            .values()
-            .filter(|it| it.is_hold || it.is_closing);
-        for owner in Vec::from_iter(ended.map(|handle| handle.owner())) {
+        for owner in self.owners(|handle| handle.is_hold || handle.is_closing) {
             self.owner_ended(owner);
         }
     }

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::catch_unwind;
 
-use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::link::{Event, OperationKind};
+use dlm_core::operation::{self, Operation};
+use dlm_core::outputs::Outputs;
 use dlm_core::recovery::surely_held;
-use dlm_core::{
-    Input as ToTable, Limits, LockId, LockTable, LockspaceId, LogIndex, Mode, OpId, Output, Owner,
-};
+use dlm_core::{Limits, LockId, LockTable, LockspaceId, LogIndex, Mode, OpId, Owner};
 use dlm_core::{RequestFlags, SessionId, Status, Tick};
 use dlm_locks::internal::Report;
 use dlm_socket::{Call, EUNLOCK, Kind, Reply};
@@ -58,12 +58,6 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn step(&mut self, input: ToTable) {
-        let mut outputs = Vec::new();
-        self.table.step(Tick(0), input, &mut outputs);
-        outputs.into_iter().for_each(|output| self.report(output));
-    }
-
     /// Reports the joined session to a newly started agent.
     fn join(&mut self) {
         (self.requests, self.reports, self.ops) = Default::default();
@@ -96,19 +90,9 @@ impl Cluster {
         };
         self.last_op += 1;
         let (session, op) = (self.session, OpId(self.last_op));
-        let (input, kind) = match request {
-            Request::Lock(kind) => (operation(session, op, kind.clone()), Some(kind)),
-            Request::Bulk(EverywhereKind::OwnerEnded { owner }) => {
-                (ToTable::OwnerEnded { session, op, owner }, None)
-            }
-            Request::Bulk(EverywhereKind::LeaveLockspace { lockspace }) => (
-                ToTable::LeaveLockspace {
-                    session,
-                    op,
-                    lockspace,
-                },
-                None,
-            ),
+        let (action, kind) = match request {
+            Request::Lock(kind) => (operation::Action::Single(kind.clone()), Some(kind)),
+            Request::Bulk(kind) => (operation::Action::Bulk(kind), None),
             Request::Open { options, .. } => {
                 self.table.open_lockspace(session, LOCKSPACE);
                 let opened = Outcome::Opened {
@@ -121,22 +105,24 @@ impl Cluster {
             other => panic!("the desk never asks for {other:?}"),
         };
         self.ops.insert(op, (ticket, kind));
-        self.step(input);
+        let operation = Operation {
+            session,
+            op,
+            action,
+        };
+        let mut outputs = Outputs::default();
+        self.table.operate(Tick(0), &operation, &mut outputs);
+        self.table.finish(Tick(0), &mut outputs);
+        for (_, event) in outputs.events {
+            self.report(event);
+        }
     }
 
-    fn report(&mut self, output: Output) {
-        match output {
-            Output::Done {
-                op,
-                lock,
-                status,
-                mode,
-                token,
-                flags,
-                value,
-                ..
-            } => {
-                let Some((ticket, kind)) = self.ops.remove(&op) else {
+    fn report(&mut self, event: Event) {
+        match event {
+            Event::Done(done) => {
+                let (lock, status, mode, token) = (done.lock, done.status, done.mode, done.token);
+                let Some((ticket, kind)) = self.ops.remove(&done.op) else {
                     return;
                 };
                 if let Some(
@@ -161,68 +147,22 @@ impl Cluster {
                     status,
                     mode,
                     token,
-                    flags,
-                    value,
+                    flags: done.flags,
+                    value: done.value.map(|(_, value)| value),
                 };
                 self.answer(ticket, Outcome::Lock(done), grant.map(Box::new));
             }
-            Output::Purged { op, .. } => {
+            Event::Purged { op, .. } => {
                 if let Some((ticket, _)) = self.ops.remove(&op) {
                     self.answer(ticket, Outcome::Purged { locks: 0 }, None);
                 }
             }
-            Output::Blocking { lock, mode, .. } => {
+            Event::Blocking { lock, mode } => {
                 self.reports.push_back(Report::Blocking { lock, mode })
             }
-            Output::Queued { .. } | Output::Orphaned { .. } => {}
+            Event::Queued { .. } | Event::Orphaned { .. } => {}
+            other => panic!("a table never sends {other:?}"),
         }
-    }
-}
-
-fn operation(session: SessionId, op: OpId, kind: OperationKind) -> ToTable {
-    match kind {
-        OperationKind::Request {
-            lockspace,
-            lock,
-            name,
-            mode,
-            flags,
-            owner,
-        } => ToTable::Request {
-            session,
-            op,
-            lockspace,
-            lock,
-            name,
-            mode,
-            flags,
-            owner,
-        },
-        OperationKind::Convert {
-            lock,
-            mode,
-            flags,
-            owner,
-            value,
-        } => ToTable::Convert {
-            session,
-            op,
-            lock,
-            mode,
-            flags,
-            owner,
-            value,
-        },
-        OperationKind::Unlock {
-            lock, flags, value, ..
-        } => ToTable::Unlock {
-            session,
-            op,
-            lock,
-            flags,
-            value,
-        },
-        OperationKind::Cancel { lock } => ToTable::Cancel { session, op, lock },
     }
 }
 
@@ -246,20 +186,10 @@ impl World {
             self.cluster.serve_one();
         }
         self.cluster.join();
-        self.journal = self
-            .late_journal
-            .clone()
-            .unwrap_or_else(|| self.journal.clone());
-        let saved = self.journal.clone();
-        let (handles, locks) = (saved.handles.into_values(), saved.locks.into_values());
-        let mut desk = Desk::restore(
-            self.now,
-            Policy::default(),
-            saved.machine,
-            handles,
-            locks,
-            saved.serial,
-        );
+        if let Some(late) = &self.late_journal {
+            self.journal = late.clone();
+        }
+        let mut desk = Desk::restore(self.now, Policy::default(), self.journal.clone());
         for lock in desk.table.iter() {
             self.journal.locks.insert(lock.id, Box::new(lock.clone()));
         }
@@ -328,21 +258,18 @@ impl World {
                 program.holds = Some(surely_held(held, mode, flags));
             }
         }
+        let id = random.random();
+        let (name, flags) = match kind {
+            Kind::Create => (b's', 0),
+            _ => (random.random_range(b'a'..=b'b'), flags.bits()),
+        };
         let call = Call {
-            id: random.random(),
+            id,
             handle: opened.handle,
             secret: opened.secret,
-            name: vec![if kind == Kind::Create {
-                b's'
-            } else {
-                random.random_range(b'a'..=b'b')
-            }],
+            name: vec![name],
             mode: mode as u32,
-            flags: if kind == Kind::Create {
-                0
-            } else {
-                flags.bits()
-            },
+            flags,
             lock: program.lock,
             waits: matches!(kind, Kind::Lock | Kind::Unlock) && program.call.is_none(),
             timeout_ms: 1,
@@ -380,9 +307,9 @@ impl World {
     /// Journals the desk's changes, delivers its replies, queues its requests, and checks the invariants.
     fn finish_turn(&mut self, desk: &mut Desk) {
         let (change, actions) = desk.finish();
-        self.late_journal
-            .iter_mut()
-            .for_each(|late| *late = self.journal.clone());
+        if let Some(late) = &mut self.late_journal {
+            *late = self.journal.clone();
+        }
         for to in &change.replies {
             self.hear(to.call, &to.reply);
         }
@@ -405,13 +332,8 @@ impl World {
     fn check(&self, desk: &Desk) {
         assert_eq!(self.journal.machine, desk.machine);
         assert!(self.journal.handles.values().eq(desk.handles.values()));
-        assert!(
-            self.journal
-                .locks
-                .values()
-                .map(|lock| &**lock)
-                .eq(desk.table.iter())
-        );
+        let journaled = self.journal.locks.values().map(|lock| &**lock);
+        assert!(journaled.eq(desk.table.iter()));
         for lock in desk.table.iter() {
             assert_eq!(desk.table.numbered(lock.space(), lock.number), Some(lock));
             assert!(
