@@ -322,20 +322,16 @@ impl Names {
 
 impl Objects for Names {
     fn sync(&self, name: GlockName) {
-        if let Some(call) = self
-            .hooks(name)
-            .as_ref()
-            .and_then(|hooks| hooks.write_back.as_ref())
+        if let Some(hooks) = self.hooks(name)
+            && let Some(call) = &hooks.write_back
         {
             call();
         }
     }
 
     fn invalidate(&self, name: GlockName, _: State) {
-        if let Some(call) = self
-            .hooks(name)
-            .as_ref()
-            .and_then(|hooks| hooks.forget.as_ref())
+        if let Some(hooks) = self.hooks(name)
+            && let Some(call) = &hooks.forget
         {
             call();
         }

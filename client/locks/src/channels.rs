@@ -4,8 +4,7 @@
 //! stream of lock operations prefers a *plain link*, a lighter connection that carries its frames without gRPC.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, io};
@@ -71,11 +70,7 @@ impl Connection {
             return Ok(None);
         }
         let opened = self.dialer.link().await;
-        if opened
-            .as_ref()
-            .err()
-            .is_none_or(|error| error.kind() != io::ErrorKind::TimedOut)
-        {
+        if !matches!(&opened, Err(error) if error.kind() == io::ErrorKind::TimedOut) {
             self.silent_links.store(0, Ordering::Relaxed);
         }
         opened
@@ -89,18 +84,13 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    pub(crate) fn new(tls: Option<Tls>) -> Self {
+    /// `lease_us` is the lease that each `Join` asks for, or 0 for the default.
+    pub(crate) fn new(tls: Option<Tls>, lease_us: u64) -> Self {
         Self {
             tls,
-            lease_us: 0,
+            lease_us,
             kept: HashMap::new(),
         }
-    }
-
-    /// Sets the lease that each `Join` asks for.
-    pub(crate) const fn wanting(mut self, lease_us: u64) -> Self {
-        self.lease_us = lease_us;
-        self
     }
 
     /// Returns the connection to a server. An unreachable server shows only when the connection is used.
@@ -295,7 +285,7 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_connection_is_replaced_once() {
-        let (mut channels, endpoint) = (Channels::new(None), Endpoint::lossy("127.0.0.1:1"));
+        let (mut channels, endpoint) = (Channels::new(None, 0), Endpoint::lossy("127.0.0.1:1"));
         let mut last = channels.to(&endpoint).unwrap();
         channels.called(Tick(0), &endpoint, &Ok(()));
         for late in 0..9 {
@@ -312,7 +302,7 @@ mod tests {
 
     #[tokio::test]
     async fn kept_connections_are_limited() {
-        let mut channels = Channels::new(None);
+        let mut channels = Channels::new(None, 0);
         for port in 1..=3 * CHANNELS_MAX {
             let endpoint = Endpoint::lossy(&format!("127.0.0.1:{port}"));
             assert!(channels.to(&endpoint).is_ok());

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::alone::{LocalLock, LocalTable};
 use crate::channels::Channels;
-use crate::clock::{self, Alarm};
+use crate::clock::{self, Alarm, micros};
 use crate::command::{Command, Report};
 use crate::driver::{Driver, DriverParts};
 use crate::endpoints::Servers;
@@ -103,10 +103,6 @@ pub async fn was_evicted(client: &Client) -> Option<bool> {
     }
 }
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
 /// Returns the secret with which another session can vouch for this one.
 #[must_use]
 pub const fn attestation(client: &Client) -> Attest {
@@ -175,7 +171,7 @@ impl Client {
         let (session, mailbox) = Session::new(servers.to_string());
         let (caller, mut joined) = oneshot::channel();
         let lease_us = terms.lease.map_or(0, micros);
-        let channels = Channels::new(servers.tls().cloned()).wanting(lease_us);
+        let channels = Channels::new(servers.tls().cloned(), lease_us);
         let nonce = match &beginning {
             Beginning::Join(_) => drawn.nonce,
             Beginning::Resume(saved) => saved.identity.nonce,

@@ -30,6 +30,11 @@ pub(crate) fn boot_time(at: Tick) -> Duration {
     Duration::from_micros(at.0.saturating_sub(glockwork_clock::holder_paused_us()))
 }
 
+/// Converts a duration to microseconds, saturating.
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
 /// A timer on the session's clock. Tokio's timers stop during suspend, so they would report an expired lease late.
 #[derive(Debug)]
 pub(crate) struct Alarm {
@@ -85,10 +90,7 @@ fn once(at: Tick) -> Itimerspec {
     // Zero would disarm the timer.
     let at = boot_time(at).max(Duration::from_micros(1));
     Itimerspec {
-        it_interval: Timespec {
-            tv_sec: 0,
-            tv_nsec: 0,
-        },
+        it_interval: Timespec::default(),
         it_value: Timespec {
             tv_sec: i64::try_from(at.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: at.subsec_nanos().into(),

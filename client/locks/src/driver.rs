@@ -466,8 +466,7 @@ impl Driver {
 
     fn close(&mut self) {
         if self.close_by.is_none() {
-            let max_us = u64::try_from(UNLOCKS_MAX.as_micros()).unwrap_or(u64::MAX);
-            self.close_by = Some(clock::now().plus(max_us));
+            self.close_by = Some(clock::now().plus(clock::micros(UNLOCKS_MAX)));
         }
     }
 

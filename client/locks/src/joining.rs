@@ -6,6 +6,7 @@ use std::io;
 use dlm_core::cluster::{CommandRefusal, Endpoint};
 use dlm_core::{SessionId, Tick};
 use glock_core::session::call::CallAnswer;
+use rustix::io::retry_on_intr;
 use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::sync::oneshot;
 
@@ -138,23 +139,13 @@ pub struct Drawn {
 pub fn draw() -> io::Result<Drawn> {
     let mut nonce = [0; 16];
     let mut seed = [0; 8];
-    fill(&mut nonce)?;
-    fill(&mut seed)?;
+    // Reads of this size are never short.
+    retry_on_intr(|| getrandom(&mut nonce, GetRandomFlags::empty()))?;
+    retry_on_intr(|| getrandom(&mut seed, GetRandomFlags::empty()))?;
     Ok(Drawn {
         nonce: u128::from_le_bytes(nonce),
         seed: u64::from_le_bytes(seed),
     })
-}
-
-fn fill(bytes: &mut [u8]) -> io::Result<()> {
-    loop {
-        match getrandom(&mut *bytes, GetRandomFlags::empty()) {
-            // Reads of this size are never short.
-            Ok(_) => return Ok(()),
-            Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -190,17 +190,12 @@ impl RawLock {
         if !matches!(done.status, Status::Refused(_)) {
             state.flags = done.flags;
         }
-        match done.status {
-            Status::Granted => {
-                state.token = done.token;
-                state.value = value;
-            }
-            Status::Adopted => {
-                state.lock = done.lock;
-                state.token = done.token;
-                state.value = value;
-            }
-            _ => {}
+        if done.status == Status::Adopted {
+            state.lock = done.lock;
+        }
+        if matches!(done.status, Status::Granted | Status::Adopted) {
+            state.token = done.token;
+            state.value = value;
         }
         if let Some(answer) = state.answer.take() {
             // If the future was dropped, the guard is either dropped too or reads the state later.

@@ -53,7 +53,7 @@ fn driver() -> (Driver, CallId, Session) {
         machine,
         timing,
         alarm: Alarm::new().unwrap(),
-        channels: Channels::new(None),
+        channels: Channels::new(None, 0),
         mailbox,
         joining: Joining::new(servers, Tick(u64::MAX), oneshot::channel().0),
     });
@@ -145,7 +145,7 @@ async fn long_command_queue_is_submitted_in_pieces() {
     let count = 4 * STEPS_AT_ONCE_MAX;
     for lock in 1..=count as u64 {
         session.send(Command::Submit {
-            request: Request::Lock(unlock(lock)),
+            request: Request::Lock(unlock(lock, false)),
             reply_to: ReplyTo::Ignore,
         });
     }
@@ -159,12 +159,12 @@ async fn long_command_queue_is_submitted_in_pieces() {
     assert!(driver.taken.commands.is_empty());
 }
 
-const fn unlock(lock: u64) -> OperationKind {
+const fn unlock(lock: u64, quiet: bool) -> OperationKind {
     OperationKind::Unlock {
         lock: LockId(lock),
         flags: dlm_core::RequestFlags::empty(),
         value: None,
-        quiet: false,
+        quiet,
     }
 }
 
@@ -223,12 +223,7 @@ async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
             op: OpId(1),
             slot: dlm_core::SlotId::all().next().unwrap(),
             epoch: dlm_core::Epoch(1),
-            kind: OperationKind::Unlock {
-                lock: LockId(1),
-                flags: dlm_core::RequestFlags::empty(),
-                value: None,
-                quiet,
-            },
+            kind: unlock(1, quiet),
         };
         driver.act(Action::Send { stream, message }).unwrap();
     };

@@ -141,11 +141,8 @@ impl Driver {
             self.mailbox.take(wants, &mut self.taken);
             return Poll::Ready(());
         }
-        if self
-            .mailbox
-            .poll_take(context, wants, &mut self.taken)
-            .is_ready()
-        {
+        let polled = self.mailbox.poll_take(context, wants, &mut self.taken);
+        if polled.is_ready() {
             return Poll::Ready(());
         }
         if let Err(error) = ready!(self.alarm.poll_rings(context)) {

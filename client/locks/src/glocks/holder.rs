@@ -107,7 +107,7 @@ impl Holder {
     /// Keeps the glock on this node for `pause` from now, for the next operation of a series. Call it just before the
     /// release. However long the series is, it delays another node by `turn` at most.
     pub fn linger(&self, pause: Duration, turn: Duration) {
-        let [pause, turn] = [pause, turn].map(|it| it.as_micros().try_into().unwrap_or(u64::MAX));
+        let [pause, turn] = [pause, turn].map(clock::micros);
         let linger = |glock: &mut Glock| glock.linger(clock::now(), pause, turn);
         self.inner.adjust(self.name, &linger);
     }

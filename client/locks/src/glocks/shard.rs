@@ -120,15 +120,19 @@ impl Shard {
         entry.is_some_and(|entry| entry.glock.let_go_at_once(id) && entry.take_slot(id).is_some())
     }
 
+    pub(super) fn slot_mut(&mut self, name: GlockName, id: HolderId) -> Option<&mut HolderSlot> {
+        let slots = &mut self.glocks.get_mut(&name)?.slots;
+        slots.iter_mut().find(|slot| slot.id == id)
+    }
+
     pub(super) fn wait_for(
         &mut self,
         name: GlockName,
         id: HolderId,
     ) -> oneshot::Receiver<GrantResult> {
         let (sender, receiver) = oneshot::channel();
-        let slots = self.glocks.get_mut(&name).map(|entry| &mut entry.slots);
         // Without a slot the sender is dropped, and the receiver gets an error.
-        if let Some(slot) = slots.and_then(|slots| slots.iter_mut().find(|slot| slot.id == id)) {
+        if let Some(slot) = self.slot_mut(name, id) {
             slot.waiting = Some(sender);
         }
         receiver
@@ -163,11 +167,8 @@ impl Entry {
     }
 
     pub(super) fn waiting(&mut self, id: HolderId) -> Option<oneshot::Sender<GrantResult>> {
-        self.slots
-            .iter_mut()
-            .find(|slot| slot.id == id)?
-            .waiting
-            .take()
+        let slot = self.slots.iter_mut().find(|slot| slot.id == id)?;
+        slot.waiting.take()
     }
 }
 

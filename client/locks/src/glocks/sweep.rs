@@ -37,7 +37,7 @@ impl GlockTable {
             oldest.select_nth_unstable(count);
         }
         for (_, name) in oldest.into_iter().take(count) {
-            self.step_locked(shard, name, Input::Free, None, effects);
+            self.step_locked(shard, name, Input::Free, effects);
         }
     }
 
@@ -80,7 +80,7 @@ impl GlockTable {
             .get(&name)
             .map(|entry| waits_of(&entry.glock, false));
         for input in waits.into_iter().flatten() {
-            self.step_locked(&mut shard, name, input, None, &mut effects);
+            self.step_locked(&mut shard, name, input, &mut effects);
         }
         drop(shard);
         self.finish(effects);
@@ -94,7 +94,7 @@ impl GlockTable {
             for name in names {
                 let inputs = shard.glocks.get(&name).map(|entry| inputs(&entry.glock));
                 for input in inputs.into_iter().flatten() {
-                    self.step_locked(&mut shard, name, input, None, &mut effects);
+                    self.step_locked(&mut shard, name, input, &mut effects);
                 }
             }
             drop(shard);

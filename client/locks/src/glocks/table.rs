@@ -84,15 +84,13 @@ pub(crate) struct GlockTable {
 
 impl GlockListener for GlockTable {
     fn done(self: Arc<Self>, name: GlockName, done: Completion) {
-        self.step(
-            name,
-            Input::Reply {
-                status: done.status,
-                mode: done.mode,
-                token: done.token,
-                value: done.value.and_then(|block| glock_value(&block, done.flags)),
-            },
-        );
+        let reply = Input::Reply {
+            status: done.status,
+            mode: done.mode,
+            token: done.token,
+            value: done.value.and_then(|block| glock_value(&block, done.flags)),
+        };
+        self.step(name, reply);
     }
 
     fn blocking(self: Arc<Self>, name: GlockName, wanted: Mode) {
@@ -102,7 +100,7 @@ impl GlockListener for GlockTable {
         let entry = shard.glocks.get(&name);
         let is_in_the_way = entry.is_some_and(|e| !e.glock.state().mode().compatible(wanted));
         let input = Input::Callback { wanted };
-        self.step_locked(&mut shard, name, input, None, &mut effects);
+        self.step_locked(&mut shard, name, input, &mut effects);
         drop(shard);
         if is_in_the_way {
             self.call_wanted(name, State::demote_for(wanted));
@@ -187,7 +185,7 @@ impl GlockTable {
     /// Steps one glock. Does nothing if it is not in the table.
     pub(super) fn step(self: &Arc<Self>, name: GlockName, input: Input) {
         let mut effects = Effects::default();
-        self.step_locked(&mut self.shard(name), name, input, None, &mut effects);
+        self.step_locked(&mut self.shard(name), name, input, &mut effects);
         self.finish(effects);
     }
 
@@ -199,7 +197,7 @@ impl GlockTable {
         if let Some(entry) = shard.glocks.get_mut(&name) {
             change(&mut entry.glock);
         }
-        self.step_locked(&mut shard, name, Input::Timer, None, &mut effects);
+        self.step_locked(&mut shard, name, Input::Timer, &mut effects);
         drop(shard);
         self.finish(effects);
     }
@@ -265,7 +263,7 @@ impl GlockTable {
         let interruptible = !flags.contains(HolderFlags::FAULT);
         if effects.own.is_none() && interruptible && self.interrupted() {
             let input = Input::CancelWait { holder: id };
-            self.step_locked(&mut shard, name, input, None, &mut effects);
+            self.step_locked(&mut shard, name, input, &mut effects);
         }
         let enqueued = match effects.own.take() {
             Some(answer) => {
@@ -275,11 +273,8 @@ impl GlockTable {
             }
             None => {
                 shard.counters.waits += 1;
-                if shard
-                    .glocks
-                    .get(&name)
-                    .is_some_and(|entry| !entry.glock.state().covers(state))
-                {
+                let entry = shard.glocks.get(&name);
+                if entry.is_some_and(|entry| !entry.glock.state().covers(state)) {
                     shard.round_trips += round_trips;
                 }
                 Enqueued::Waits(shard.wait_for(name, id))
@@ -299,16 +294,14 @@ impl GlockTable {
         }
         let mut effects = Effects::default();
         let input = Input::Dequeue { holder, release };
-        self.step_locked(&mut shard, name, input, None, &mut effects);
+        self.step_locked(&mut shard, name, input, &mut effects);
         drop(shard);
         self.finish(effects);
     }
 
     /// Attaches `label` to a holder. The lock graph then reads the holder's role and its count of pinned pages there.
     pub(super) fn label(&self, name: GlockName, id: HolderId, label: Arc<HolderLabel>) {
-        let mut shard = self.shard(name);
-        let slots = shard.glocks.get_mut(&name).map(|entry| &mut entry.slots);
-        if let Some(slot) = slots.and_then(|slots| slots.iter_mut().find(|slot| slot.id == id)) {
+        if let Some(slot) = self.shard(name).slot_mut(name, id) {
             slot.label = Some(label);
         }
     }
@@ -336,13 +329,13 @@ impl GlockTable {
         shard: &mut Shard,
         name: GlockName,
         input: Input,
-        io: Option<&str>,
         effects: &mut Effects,
     ) {
-        self.step_at(clock::now(), shard, name, input, io, effects);
+        self.step_at(clock::now(), shard, name, input, None, effects);
     }
 
     /// Like [`Self::step_locked`]. `now` must have been read after locking, so that a machine's time never goes back.
+    /// `io` is the error of a failed instantiate hook.
     fn step_at(
         self: &Arc<Self>,
         now: Tick,
@@ -528,13 +521,9 @@ impl GlockTable {
         let run_and_step = || {
             let (input, error) = run();
             let mut effects = Effects::default();
-            self.step_locked(
-                &mut self.shard(name),
-                name,
-                input,
-                error.as_deref(),
-                &mut effects,
-            );
+            let (mut shard, io) = (self.shard(name), error.as_deref());
+            self.step_at(clock::now(), &mut shard, name, input, io, &mut effects);
+            drop(shard);
             let next = effects.hooks.pop();
             self.finish(effects);
             next

@@ -1,6 +1,5 @@
 //! Blocking waits for glocks, with a timeout.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -91,17 +90,14 @@ impl Glocks {
         let until = Instant::now().checked_add(within);
         let mut round_trips = u64::from(!within.is_zero());
         let ask = |&request: &HolderRequest| {
-            let (name, (id, enqueued)) = (
-                request.name,
-                self.inner.enqueue_counting(request, round_trips),
-            );
+            let name = request.name;
+            let (id, enqueued) = self.inner.enqueue_counting(request, round_trips);
             round_trips *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
             // If the caller does not wait for a try, dequeue it: its reply needs no waiter, and a waiter would be in
             // the way of the next try.
             if !(is_try && within.is_zero())
-                && let Some(entry) = self.inner.shard(name).glocks.get_mut(&name)
-                && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == id)
+                && let Some(slot) = self.inner.shard(name).slot_mut(name, id)
                 && slot.waiting.is_some()
             {
                 (slot.is_timed, slot.is_passing) = (true, true);
@@ -120,10 +116,10 @@ impl Glocks {
 
     /// Queues a holder, and records for the lock graph whether its wait has a timeout.
     fn enqueue_until(&self, request: HolderRequest, until: Option<Instant>) -> (Holder, Enqueued) {
+        let name = request.name;
         let (holder, enqueued) = self.enqueue(request);
         if matches!(enqueued, Enqueued::Waits(_))
-            && let Some(entry) = self.inner.shard(holder.name).glocks.get_mut(&holder.name)
-            && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == holder.id)
+            && let Some(slot) = self.inner.shard(name).slot_mut(name, holder.id)
         {
             slot.is_timed = until.is_some();
         }

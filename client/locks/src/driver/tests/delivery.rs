@@ -7,7 +7,7 @@ use dlm_core::link::{
 };
 use dlm_core::{
     Epoch, Incarnation, LockspaceId, Owner, RequestFlags, ResourceName, ServerId, SlotId, Status,
-    StatusFlags, Token,
+    Token,
 };
 
 use super::*;
@@ -100,16 +100,8 @@ impl Stage {
     }
 
     fn done(&mut self, op: OpId, lock: LockId, status: Status) {
-        self.event(Event::Done(Done {
-            op,
-            lock,
-            status,
-            mode: Some(Mode::Ex),
-            token: Token(1),
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: 0,
-        }));
+        let held = Some((Mode::Ex, Token(1)));
+        self.event(Event::Done(Done::plain(op, lock, status, held)));
     }
 
     fn request(&mut self, lock: LockId, flags: RequestFlags) -> (OpId, Arc<RawLock>) {
