@@ -49,14 +49,10 @@ pub async fn require(servers: &Servers, right: Right, lockspace: &str) -> Result
         return Ok(());
     }
     match ask(servers, &[], question(right, lockspace, &[])).await {
-        Ok((
+        Ok((endpoint, reply)) if !reply.granted => Err(InspectError::Refused {
             endpoint,
-            CheckRightReply {
-                granted: false,
-                denial: why,
-                ..
-            },
-        )) => Err(InspectError::Refused { endpoint, why }),
+            why: reply.denial,
+        }),
         _ => Ok(()),
     }
 }
@@ -248,12 +244,8 @@ fn are_older(failures: &[(String, Status)]) -> bool {
 }
 
 fn unanswered(failures: &[(String, Status)]) -> String {
-    let tried = Tried(
-        failures
-            .iter()
-            .map(|(at, status)| (at.clone(), rpc_failure(status)))
-            .collect(),
-    );
+    let describe = |(at, status): &(String, Status)| (at.clone(), rpc_failure(status));
+    let tried = Tried(failures.iter().map(describe).collect());
     // The advice comes first, since a server keeps only the start of its fence command's output.
     let advice = if are_older(failures) {
         "upgrade the lock servers"

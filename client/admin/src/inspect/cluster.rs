@@ -170,15 +170,14 @@ where
     let mut there = servers.clone();
     loop {
         // The named leader may be gone. In that case the other servers know its successor.
-        let reached = match channel(&there).await {
+        let (endpoint, channel) = match channel(&there).await {
             Err(_) if Instant::now() < until => {
                 there = servers.clone();
                 sleep(ASK_AGAIN).await;
                 continue;
             }
-            reached => reached,
+            reached => reached?,
         };
-        let (endpoint, channel) = reached?;
         let reply = answer(&endpoint, ask(ClusterClient::new(channel))).await?;
         let reply = convert::plain_reply(reply).map_err(|why| unreadable(&endpoint, why))?;
         match reply {

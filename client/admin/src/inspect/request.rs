@@ -166,13 +166,10 @@ pub(super) fn refused(endpoint: String, status: &Status) -> InspectError {
         {
             InspectError::Refused { endpoint, why }
         }
-        code => InspectError::Unknown {
+        code if why.is_empty() => InspectError::Unknown {
             endpoint,
-            why: if why.is_empty() {
-                code.to_string()
-            } else {
-                why
-            },
+            why: code.to_string(),
         },
+        _ => InspectError::Unknown { endpoint, why },
     }
 }

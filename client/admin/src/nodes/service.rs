@@ -233,7 +233,7 @@ impl OrderHandler {
     }
 }
 
-fn malformed(error: &WireError) -> Status {
+fn malformed(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -288,8 +288,7 @@ impl Node for OrderHandler {
         request: Request<wire::FailStoreRequest>,
     ) -> Result<Response<wire::FailStoreReply>, Status> {
         self.check(&request, Right::Orders).await?;
-        let failure = convert::store_failure(request.into_inner());
-        let failure = failure.map_err(|error| malformed(&error))?;
+        let failure = convert::store_failure(request.into_inner()).map_err(malformed)?;
         self.ask(move |orders| orders.fail_store(failure)).await??;
         Ok(Response::new(wire::FailStoreReply {}))
     }
@@ -320,8 +319,7 @@ impl Node for OrderHandler {
         request: Request<wire::Workload>,
     ) -> Result<Response<wire::PrepareWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
-        let workload = convert::workload(&request.into_inner());
-        let workload = workload.map_err(|error| malformed(&error))?;
+        let workload = convert::workload(&request.into_inner()).map_err(malformed)?;
         let found = self.ask(move |orders| orders.prepare(workload)).await??;
         let found = Some(render::workload_errors(found));
         Ok(Response::new(wire::PrepareWorkloadReply { found }))
@@ -394,7 +392,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::VerifyWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let wire::VerifyWorkloadRequest { run, ledgers } = request.into_inner();
-        let ledgers = convert::ledgers(ledgers).map_err(|error| malformed(&error))?;
+        let ledgers = convert::ledgers(ledgers).map_err(malformed)?;
         let found = self
             .ask(move |orders| orders.verify(run, ledgers))
             .await??;

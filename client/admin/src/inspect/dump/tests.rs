@@ -1,12 +1,10 @@
 //! Tests the lock dumps that imitate fs/dlm's debugfs files. Each dump is compared with a text that was written by hand
 //! from the format's description.
 
-use dlm_core::deadlock::Queue;
-use dlm_core::{Mode, RequestFlags, ResourceName, StatusFlags};
+use dlm_core::{RequestFlags, StatusFlags};
 
 use super::*;
 use crate::graph::Object;
-use crate::inspect::Lock;
 
 fn lock(session: u64, lock: u64, queue: Queue, modes: (Option<Mode>, Option<Mode>)) -> Lock {
     Lock {
