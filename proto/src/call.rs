@@ -19,7 +19,7 @@ pub struct OtherCall;
 impl<T> CallOutcome<T> {
     /// Converts the answers that all methods share, and passes any other to `done`. A failed call becomes "no known
     /// leader", so that the client retries.
-    fn take(
+    fn from_answer(
         answer: CallAnswer,
         done: impl FnOnce(CallAnswer) -> Option<T>,
     ) -> Result<Self, OtherCall> {
@@ -31,7 +31,7 @@ impl<T> CallOutcome<T> {
         }
     }
 
-    fn give(self, done: impl FnOnce(T) -> CallAnswer) -> CallAnswer {
+    fn into_answer(self, done: impl FnOnce(T) -> CallAnswer) -> CallAnswer {
         match self {
             Self::Done(what) => done(what),
             Self::Leader(leader) => CallAnswer::NotLeader(leader),
@@ -44,7 +44,7 @@ impl TryFrom<CallAnswer> for CallOutcome<Joined> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
-        Self::take(answer, |answer| match answer {
+        Self::from_answer(answer, |answer| match answer {
             CallAnswer::Joined {
                 session,
                 joined,
@@ -65,7 +65,7 @@ impl TryFrom<CallAnswer> for CallOutcome<Alive> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
-        Self::take(answer, |answer| match answer {
+        Self::from_answer(answer, |answer| match answer {
             CallAnswer::Alive { map_index, replays } => Some(Alive { map_index, replays }),
             _ => None,
         })
@@ -76,7 +76,7 @@ impl TryFrom<CallAnswer> for CallOutcome<Opened> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
-        Self::take(answer, |answer| match answer {
+        Self::from_answer(answer, |answer| match answer {
             CallAnswer::Opened {
                 lockspace,
                 options,
@@ -95,7 +95,7 @@ impl TryFrom<CallAnswer> for CallOutcome<SlotMap> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
-        Self::take(answer, |answer| match answer {
+        Self::from_answer(answer, |answer| match answer {
             CallAnswer::Map(map) => Some(map),
             _ => None,
         })
@@ -106,13 +106,13 @@ impl TryFrom<CallAnswer> for CallOutcome<()> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
-        Self::take(answer, |answer| (answer == CallAnswer::Done).then_some(()))
+        Self::from_answer(answer, |answer| (answer == CallAnswer::Done).then_some(()))
     }
 }
 
 impl From<CallOutcome<Joined>> for CallAnswer {
     fn from(answer: CallOutcome<Joined>) -> Self {
-        answer.give(|done| Self::Joined {
+        answer.into_answer(|done| Self::Joined {
             session: done.session,
             joined: done.joined,
             version: done.version,
@@ -123,7 +123,7 @@ impl From<CallOutcome<Joined>> for CallAnswer {
 
 impl From<CallOutcome<Alive>> for CallAnswer {
     fn from(answer: CallOutcome<Alive>) -> Self {
-        answer.give(|done| Self::Alive {
+        answer.into_answer(|done| Self::Alive {
             map_index: done.map_index,
             replays: done.replays,
         })
@@ -132,7 +132,7 @@ impl From<CallOutcome<Alive>> for CallAnswer {
 
 impl From<CallOutcome<Opened>> for CallAnswer {
     fn from(answer: CallOutcome<Opened>) -> Self {
-        answer.give(|done| Self::Opened {
+        answer.into_answer(|done| Self::Opened {
             lockspace: done.lockspace,
             options: done.options,
             replays: done.replays,
@@ -142,13 +142,13 @@ impl From<CallOutcome<Opened>> for CallAnswer {
 
 impl From<CallOutcome<SlotMap>> for CallAnswer {
     fn from(answer: CallOutcome<SlotMap>) -> Self {
-        answer.give(Self::Map)
+        answer.into_answer(Self::Map)
     }
 }
 
 impl From<CallOutcome<()>> for CallAnswer {
     fn from(answer: CallOutcome<()>) -> Self {
-        answer.give(|()| Self::Done)
+        answer.into_answer(|()| Self::Done)
     }
 }
 

@@ -142,7 +142,7 @@ where
             return Err(Status::unavailable("the other end does not answer a ping"));
         }
         if pings {
-            self.put(PING, |_| {});
+            self.push_record(PING, |_| {});
         }
         let wait = if pings {
             self.probes.answer
@@ -207,7 +207,7 @@ where
         Poll::Ready(Ok(free.filled().len()))
     }
 
-    fn put(&mut self, kind: u8, payload: impl FnOnce(&mut Vec<u8>)) {
+    fn push_record(&mut self, kind: u8, payload: impl FnOnce(&mut Vec<u8>)) {
         self.output.extend([kind, 0, 0, 0, 0]);
         let start = self.output.len();
         payload(&mut self.output);
@@ -246,7 +246,7 @@ where
     /// Fills the output, and returns whether the outgoing stream has nothing more.
     fn take_outgoing(&mut self, context: &mut Context<'_>) -> bool {
         if std::mem::take(&mut self.owes_pong) {
-            self.put(PONG, |_| {});
+            self.push_record(PONG, |_| {});
         }
         while self.output.len() < BUFFER_BYTES_KEPT {
             let next = self
@@ -254,10 +254,12 @@ where
                 .as_mut()
                 .map(|stream| Pin::new(stream).poll_next(context));
             match next {
-                Some(Poll::Ready(Some(Ok(frame)))) => self.put(FRAME, |output| frame.write(output)),
+                Some(Poll::Ready(Some(Ok(frame)))) => {
+                    self.push_record(FRAME, |output| frame.write(output))
+                }
                 Some(Poll::Ready(Some(Err(status)))) => {
                     self.outgoing = None;
-                    self.put(END, |output| {
+                    self.push_record(END, |output| {
                         output.push(status.code() as u8);
                         output.extend(status.message().as_bytes());
                     });

@@ -235,7 +235,7 @@ impl Dialer {
         }
         let handshake = TlsConnector::from(config).connect(name.clone(), Socket::new(io, ()));
         let secured = handshake.into_fallible().await;
-        let secured = secured.map_err(|(error, plain)| why(&error, &plain, Protocol::Tls))?;
+        let secured = secured.map_err(|(error, plain)| explain(&error, &plain, Protocol::Tls))?;
         if is_link && secured.get_ref().1.alpn_protocol() != Some(LINK_ALPN) {
             return Err("it does not support the plain link".into());
         }
@@ -248,7 +248,7 @@ impl Dialer {
         let _ = socket.write_all(&greeting::opening(self.from_server)).await;
         let _ = socket.flush().await;
         let frames = until_acknowledged(&mut socket).await;
-        socket.read_ahead = frames.map_err(|error| why(&error, &socket, Protocol::Http2))?;
+        socket.read_ahead = frames.map_err(|error| explain(&error, &socket, Protocol::Http2))?;
         socket.written_ahead = PREFACE.len();
         Ok(socket)
     }
@@ -292,7 +292,7 @@ async fn until_acknowledged(socket: &mut Socket) -> io::Result<Vec<u8>> {
 }
 
 /// Explains why the protocol `wanted` failed on `socket`, and what to do.
-fn why(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
+fn explain(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
     let spoken = Protocol::of(&socket.first);
     if socket.first.is_empty() || spoken == wanted {
         return cause::for_dialer(error);

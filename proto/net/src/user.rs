@@ -58,16 +58,16 @@ pub fn is_trusted(user: u32) -> bool {
 /// blocks: if the kernel or a sandbox does not allow a direct query, it reads the list of all sockets.
 #[must_use]
 pub fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    let listed = || {
+    let search_tables = || {
         let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
         tables.iter().find_map(|table| search(table, remote, local))
     };
-    find_quickly(local, remote).or_else(listed)
+    find_quickly(local, remote).or_else(search_tables)
 }
 
 /// Finds the user with a single netlink query, which takes microseconds.
 pub(crate) fn find_quickly(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    ask(remote, local)?.user()
+    query_socket(remote, local)?.user()
 }
 
 /// Returns whether the kernel answers such queries, by asking about our own listener. A kernel without the module
@@ -75,11 +75,11 @@ pub(crate) fn find_quickly(local: SocketAddr, remote: SocketAddr) -> Option<u32>
 pub(crate) fn can_find_quickly(listener: SocketAddr) -> bool {
     let mut nobody = listener;
     nobody.set_port(0);
-    ask(listener, nobody).is_some()
+    query_socket(listener, nobody).is_some()
 }
 
 /// Asks the kernel over netlink about the socket that is bound to `own` and connected to `peer`.
-fn ask(own: SocketAddr, peer: SocketAddr) -> Option<Entry> {
+fn query_socket(own: SocketAddr, peer: SocketAddr) -> Option<Entry> {
     let (family, interface) = match own {
         SocketAddr::V6(own) if own.ip().to_ipv4_mapped().is_none() => {
             (AddressFamily::INET6, own.scope_id())
@@ -143,12 +143,14 @@ fn search(table: &str, own: SocketAddr, peer: SocketAddr) -> Option<u32> {
             user: user.parse().ok()?,
             inode: inode.parse().ok()?,
         };
-        entry.user().filter(|_| [own, peer].map(listed) == wanted)
+        entry
+            .user()
+            .filter(|_| [own, peer].map(parse_address) == wanted)
     })
 }
 
 /// Parses `0100007F:1C02`: the address is printed as words in the machine's byte order.
-fn listed(end: &str) -> Option<(IpAddr, u16)> {
+fn parse_address(end: &str) -> Option<(IpAddr, u16)> {
     let (words, port) = end.split_once(':')?;
     let mut bytes = Vec::new();
     for at in (0..words.len()).step_by(8) {

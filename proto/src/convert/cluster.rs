@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
 use super::fields::{
-    all, identity, lockspace_name, nonce, options, required, server, slot_id, slot_map, text,
+    identity, lockspace_name, nonce, options, repeated, required, server, slot_id, slot_map, text,
     unknown, versions,
 };
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
@@ -216,7 +216,7 @@ fn refusal(wire: wire::ClusterRefusal) -> Result<CommandRefusal, WireError> {
     })
 }
 
-fn answer<T>(
+fn outcome<T>(
     head: Option<wire::ReplyHead>,
     done: impl FnOnce() -> Result<T, WireError>,
 ) -> Result<CallOutcome<T>, WireError> {
@@ -264,15 +264,15 @@ pub fn join_reply(wire: wire::JoinReply) -> Result<CallOutcome<Joined>, WireErro
         version: wire.version,
         lease_us: wire.lease_us,
     };
-    answer(wire.head, || Ok(done))
+    outcome(wire.head, || Ok(done))
 }
 
 /// Decodes the reply to a keepalive.
 pub fn keepalive_reply(wire: wire::KeepAliveReply) -> Result<CallOutcome<Alive>, WireError> {
-    answer(wire.head, || {
+    outcome(wire.head, || {
         Ok(Alive {
             map_index: LogIndex(wire.map_index),
-            replays: all(wire.replays, replay_order)?,
+            replays: repeated(wire.replays, replay_order)?,
         })
     })
 }
@@ -287,14 +287,14 @@ fn replay_order(wire: wire::ReplayOrder) -> Result<ReplayOrder, WireError> {
 
 /// Decodes a reply that has no payload.
 pub fn plain_reply(wire: wire::PlainReply) -> Result<CallOutcome<()>, WireError> {
-    answer(wire.head, || Ok(()))
+    outcome(wire.head, || Ok(()))
 }
 
 /// Decodes the reply to a request to open a lockspace.
 pub fn open_lockspace_reply(
     wire: wire::OpenLockspaceReply,
 ) -> Result<CallOutcome<Opened>, WireError> {
-    answer(wire.head, || {
+    outcome(wire.head, || {
         Ok(Opened {
             lockspace: LockspaceId(wire.lockspace),
             options: options(wire.options.unwrap_or_default())?,
@@ -308,7 +308,7 @@ pub fn open_lockspace_reply(
 /// # Errors
 /// [`WireError::Missing`] unless the map lists all slots in order, or the error of an invalid field.
 pub fn map_reply(wire: wire::MapReply) -> Result<CallOutcome<SlotMap>, WireError> {
-    answer(wire.head, || {
+    outcome(wire.head, || {
         let map = slot_map(wire.map.unwrap_or_default())?;
         let named = map.slots.iter().map(|place| place.slot);
         if !named.eq(SlotId::all()) {
@@ -348,11 +348,11 @@ pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
 pub fn entry(bytes: &[u8]) -> Result<(Command, Option<u64>), WireError> {
     let what = "entry of the log";
     let entry = wire::LogEntry::decode(bytes).map_err(|_| WireError::Bytes { what })?;
-    let command = logged(required("a command", entry.command)?)?;
+    let command = log_command(required("a command", entry.command)?)?;
     Ok((command, entry.lease_us))
 }
 
-fn logged(command: log_entry::Command) -> Result<Command, WireError> {
+fn log_command(command: log_entry::Command) -> Result<Command, WireError> {
     use log_entry::Command as Wire;
 
     Ok(match command {
@@ -430,7 +430,7 @@ pub(super) fn serving(
     wire: wire::ServingCommand,
 ) -> Result<(Incarnation, Vec<(SlotId, Epoch)>), WireError> {
     let pair = |one: wire::SlotCommand| Ok((slot_id(one.slot)?, Epoch(one.epoch)));
-    Ok((Incarnation(wire.by), all(wire.slots, pair)?))
+    Ok((Incarnation(wire.by), repeated(wire.slots, pair)?))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use dlm_core::cluster::{
 use dlm_core::{Epoch, Incarnation, LockspaceBase, LockspaceId, LogIndex, ServerId, SessionId};
 use prost::Message;
 
-use super::fields::{all, lockspace_name, nonce, options, required, text, unknown};
+use super::fields::{lockspace_name, nonce, options, repeated, required, text, unknown};
 use crate::error::WireError;
 use crate::wire;
 
@@ -150,8 +150,8 @@ fn lockspace_numbers(wire: Option<wire::LockspaceNumbers>) -> Result<LockspaceNu
     Ok(LockspaceNumbers {
         base_next: lockspace_base(wire.base_next)?,
         generation_first: wire.generation_first,
-        generations: all(wire.generations, generation)?,
-        ended: all(wire.ended, ended)?,
+        generations: repeated(wire.generations, generation)?,
+        ended: repeated(wire.ended, ended)?,
     })
 }
 
@@ -161,9 +161,9 @@ pub fn parts(wire: wire::ClusterSnapshot) -> Result<Parts, WireError> {
         applied: LogIndex(wire.applied),
         session_next: SessionId(wire.session_next),
         numbers: lockspace_numbers(wire.lockspace_numbers)?,
-        servers: all(wire.servers, server)?,
-        sessions: all(wire.sessions, session)?,
-        lockspaces: all(wire.lockspaces, lockspace)?,
+        servers: repeated(wire.servers, server)?,
+        sessions: repeated(wire.sessions, session)?,
+        lockspaces: repeated(wire.lockspaces, lockspace)?,
         slots: wire.slots.into_iter().map(slot).collect(),
     })
 }

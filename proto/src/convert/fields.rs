@@ -58,7 +58,7 @@ pub(super) fn required<T>(what: &'static str, field: Option<T>) -> Result<T, Wir
 }
 
 /// Decodes each element of a repeated field.
-pub(super) fn all<W, T, C: FromIterator<T>>(
+pub(super) fn repeated<W, T, C: FromIterator<T>>(
     wire: Vec<W>,
     one: impl FnMut(W) -> Result<T, WireError>,
 ) -> Result<C, WireError> {
@@ -130,15 +130,15 @@ pub(super) fn slot_map(wire: wire::SlotMap) -> Result<SlotMap, WireError> {
             endpoint: text("a server's address", one.endpoint)?,
         })
     };
-    let servers: Vec<MasterPlace> = all(wire.servers, server)?;
-    let slots = wire.slots.iter().map(|one| place(one, &servers));
+    let servers: Vec<MasterPlace> = repeated(wire.servers, server)?;
+    let slots = wire.slots.iter().map(|one| slot_place(one, &servers));
     Ok(SlotMap {
         index: LogIndex(wire.index),
         slots: slots.collect::<Result<_, _>>()?,
     })
 }
 
-fn place(wire: &wire::MapSlot, servers: &[MasterPlace]) -> Result<SlotPlace, WireError> {
+fn slot_place(wire: &wire::MapSlot, servers: &[MasterPlace]) -> Result<SlotPlace, WireError> {
     let master = |index: u32| {
         let found = servers.get(index as usize).cloned();
         found.ok_or(WireError::MapServer {

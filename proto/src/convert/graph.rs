@@ -4,7 +4,7 @@
 use dlm_core::deadlock::{LockView, ResourceView};
 use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId, Tick};
 
-use super::fields::{all, slot_id};
+use super::fields::{repeated, slot_id};
 use super::{mode_or_none, queue, resource_name};
 use crate::coverage::{Coverage, Unreachable};
 use crate::error::WireError;
@@ -19,14 +19,14 @@ pub fn graph_resources(
     now: Tick,
     resources: Vec<wire::GraphResource>,
 ) -> Result<Vec<(Epoch, ResourceView)>, WireError> {
-    all(resources, |one| resource(now, one))
+    repeated(resources, |one| resource(now, one))
 }
 
 fn resource(now: Tick, wire: wire::GraphResource) -> Result<(Epoch, ResourceView), WireError> {
     let resource = ResourceView {
         lockspace: LockspaceId(wire.lockspace_id),
         name: resource_name(&wire.name)?,
-        locks: all(wire.locks, |one| lock(now, &one))?,
+        locks: repeated(wire.locks, |one| lock(now, &one))?,
     };
     Ok((Epoch(wire.epoch), resource))
 }
@@ -58,7 +58,7 @@ pub fn coverage(wire: Option<wire::Coverage>) -> Result<Coverage, WireError> {
         (ServerId(one.server), Unreachable { endpoint, why })
     });
     Ok(Coverage {
-        slots: all(wire.slots, slot_id)?,
+        slots: repeated(wire.slots, slot_id)?,
         unreachable: unreachable.collect(),
     })
 }

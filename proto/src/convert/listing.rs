@@ -141,7 +141,7 @@ fn event(kind: EventKind, wire: wire::Event) -> Result<Event, WireError> {
         token: Token(wire.token),
         waited_us: wire.waited_us,
         held_us: wire.held_us,
-        status: why(wire.status, wire.refusal)?,
+        status: status_or_none(wire.status, wire.refusal)?,
         by,
         ended: wire.ended,
         slot: slot_id(wire.slot)?,
@@ -149,7 +149,7 @@ fn event(kind: EventKind, wire: wire::Event) -> Result<Event, WireError> {
     })
 }
 
-fn why(value: i32, refusal: i32) -> Result<Option<Status>, WireError> {
+fn status_or_none(value: i32, refusal: i32) -> Result<Option<Status>, WireError> {
     match value {
         0 => Ok(None),
         value => status(value, refusal).map(Some),

@@ -242,21 +242,21 @@ pub fn ledgers(wire: Vec<wire::WorkloadLedger>) -> Result<Vec<WorkloadLedger>, W
     let mut pages = 0;
     let mut one = |wire: wire::WorkloadLedger| {
         let (node, task) = (wire.node, wire.task);
-        let nonsense = || WireError::Ledger { node, task };
+        let invalid = || WireError::Ledger { node, task };
         if node as usize >= WORKLOAD_NODES_MAX || task as usize >= WORKLOAD_TASKS_MAX {
-            return Err(nonsense());
+            return Err(invalid());
         }
         let mut files = Vec::with_capacity(wire.files.len());
         for file in wire.files {
             pages += file.certain.len();
             let pairs = file.certain.iter().zip(&file.attempted);
-            let sane = file.certain.len() == file.attempted.len()
+            let is_consistent = file.certain.len() == file.attempted.len()
                 && pages <= LEDGER_PAGES_MAX * WORKLOAD_NODES_MAX
                 && pairs
                     .clone()
                     .all(|(certain, attempted)| certain <= attempted);
-            if !sane {
-                return Err(nonsense());
+            if !is_consistent {
+                return Err(invalid());
             }
             let legal = pairs.map(|(&certain, &attempted)| Legal { certain, attempted });
             files.push(legal.collect());

@@ -19,7 +19,7 @@ use dlm_core::{
 
 use super::cluster::{call, call_answer, serving, started};
 use super::cluster_state::death;
-use super::fields::{all, identity, required, server, slot_id, text, unknown, versions};
+use super::fields::{identity, repeated, required, server, slot_id, text, unknown, versions};
 use super::from_server::event;
 use super::{mode, mode_or_none, queue, resource_name, value};
 use crate::error::WireError;
@@ -44,7 +44,7 @@ pub fn introduction(wire: wire::Introduction) -> Result<Introduction, WireError>
         Ok(wire::Standing::Member) => Some(Standing::Member),
         Err(_) => return Err(unknown("a standing", wire.you)),
     };
-    let founders: BTreeMap<_, _> = all(wire.founders, founder)?;
+    let founders: BTreeMap<_, _> = repeated(wire.founders, founder)?;
     Ok(Introduction {
         server: server(wire.server)?,
         identity: identity("a server's identity", &wire.identity)?,
@@ -74,7 +74,7 @@ pub fn peer_frame(frame: wire::PeerFrame) -> Result<PeerFrame, WireError> {
     }
     Ok(PeerFrame {
         hello: frame.hello.map(hello).transpose()?,
-        messages: all(frame.items, message)?,
+        messages: repeated(frame.items, message)?,
     })
 }
 
@@ -178,7 +178,7 @@ fn image(wire: wire::SlotImage) -> Result<PeerMessage, WireError> {
             number: wire.chunk,
             last: wire.last,
             start: wire.start.map(start),
-            entries: all(wire.entries, entry)?,
+            entries: repeated(wire.entries, entry)?,
         },
         ledger: wire.ledger.map(ledger).transpose()?,
     })
@@ -255,11 +255,11 @@ fn bits(what: &'static str, bits: u32) -> Result<u8, WireError> {
 
 fn ledger(wire: wire::HandedLedger) -> Result<HandedLedger, WireError> {
     Ok(HandedLedger {
-        sessions: all(wire.sessions, handed)?,
+        sessions: repeated(wire.sessions, handed_session)?,
     })
 }
 
-fn handed(wire: wire::HandedSession) -> Result<HandedSession, WireError> {
+fn handed_session(wire: wire::HandedSession) -> Result<HandedSession, WireError> {
     let answer = |one: wire::HandedAnswer| {
         let answer = required("an event", one.event)?;
         Ok((OpId(one.op), event(answer.kind)?))
@@ -268,9 +268,9 @@ fn handed(wire: wire::HandedSession) -> Result<HandedSession, WireError> {
     let waiting = waiting.map(|one| (OpId(one.op), LockId(one.lock), one.serial));
     Ok(HandedSession {
         session: SessionId(wire.session),
-        answered: all(wire.answered, answer)?,
+        answered: repeated(wire.answered, answer)?,
         waiting: waiting.collect(),
-        notices: all(wire.notices, |one| event(one.kind))?,
+        notices: repeated(wire.notices, |one| event(one.kind))?,
     })
 }
 

@@ -4,7 +4,7 @@
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use dlm_core::{LockspaceId, Owner, SessionId};
 
-use super::fields::all;
+use super::fields::repeated;
 use super::{mode, mode_or_none, resource_name, role};
 use crate::caches::{Cache, CacheCounters, Caches, SessionCache};
 use crate::error::WireError;
@@ -67,7 +67,7 @@ fn glock(wire: wire::Glock) -> Result<Glock, WireError> {
         flags: wire.flags,
         references: wire.references,
         hold_ms: wire.hold_ms,
-        holders: all(wire.holders, holder)?,
+        holders: repeated(wire.holders, holder)?,
         holders_left_out: wire.holders_left_out,
         object: ObjectLines::lossy(&wire.object),
     })
@@ -94,8 +94,8 @@ pub(super) fn holders_report(wire: wire::HoldersReport) -> Result<HoldersReport,
     let task = |task: wire::TaskName| Ok((Owner(task.owner), Name::new(task.name)?));
     Ok(HoldersReport {
         query: QueryId(wire.query),
-        tasks: all(wire.tasks, task)?,
-        glocks: all(wire.glocks, glock_holders)?,
+        tasks: repeated(wire.tasks, task)?,
+        glocks: repeated(wire.glocks, glock_holders)?,
     })
 }
 
@@ -103,7 +103,7 @@ fn glock_holders(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
     Ok(GlockReport {
         lockspace: LockspaceId(wire.lockspace),
         name: resource_name(&wire.name)?,
-        holders: all(wire.holders, local_holder)?,
+        holders: repeated(wire.holders, local_holder)?,
     })
 }
 

@@ -11,7 +11,7 @@ use dlm_core::{
 };
 use prost::bytes::Bytes;
 
-use super::fields::{all, nonce, required, slot_id};
+use super::fields::{nonce, repeated, required, slot_id};
 use super::reports::{glocks_report, holders_report};
 use super::{mode, mode_or_none, resource_name, value};
 use crate::error::WireError;
@@ -102,7 +102,7 @@ fn item(wire: wire::ToServerItem) -> Result<ToServer, WireError> {
             number,
             slot: slot_id(wire.slot)?,
             epoch: Epoch(wire.epoch),
-            claims: all(wire.claims, claim)?,
+            claims: repeated(wire.claims, claim)?,
             done: wire.done,
         }),
     }
@@ -142,9 +142,9 @@ fn operation(number: u64, wire: wire::SlotOperation) -> Result<ToServer, WireErr
 }
 
 /// A decoded operation, or the reason to refuse it. Unlike a `WireError`, a refusal does not end the stream.
-type InVain<T> = Result<T, Refusal>;
+type Refusable<T> = Result<T, Refusal>;
 
-fn request(wire: &wire::Request) -> Result<InVain<OperationKind>, WireError> {
+fn request(wire: &wire::Request) -> Result<Refusable<OperationKind>, WireError> {
     let mode = mode(wire.mode)?;
     let name = ResourceName::new(&wire.name);
     Ok(name.map(|name| OperationKind::Request {
@@ -157,7 +157,7 @@ fn request(wire: &wire::Request) -> Result<InVain<OperationKind>, WireError> {
     }))
 }
 
-fn convert(wire: wire::Convert) -> Result<InVain<OperationKind>, WireError> {
+fn convert(wire: wire::Convert) -> Result<Refusable<OperationKind>, WireError> {
     let mode = mode(wire.mode)?;
     Ok(given_value(wire.value).map(|value| OperationKind::Convert {
         lock: LockId(wire.lock),
@@ -168,7 +168,7 @@ fn convert(wire: wire::Convert) -> Result<InVain<OperationKind>, WireError> {
     }))
 }
 
-fn unlock(wire: wire::Unlock) -> InVain<OperationKind> {
+fn unlock(wire: wire::Unlock) -> Refusable<OperationKind> {
     Ok(OperationKind::Unlock {
         lock: LockId(wire.lock),
         flags: RequestFlags::from_bits_retain(wire.flags),
@@ -177,7 +177,7 @@ fn unlock(wire: wire::Unlock) -> InVain<OperationKind> {
     })
 }
 
-fn given_value(bytes: Option<Bytes>) -> InVain<Option<ValueBlock>> {
+fn given_value(bytes: Option<Bytes>) -> Refusable<Option<ValueBlock>> {
     bytes.map(|bytes| ValueBlock::new(&bytes)).transpose()
 }
 

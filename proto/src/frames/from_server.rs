@@ -103,12 +103,12 @@ pub(super) fn read(bytes: &[u8]) -> Option<FromServerFrame> {
     let room = (bytes.len() / EVENT_BYTES + 1).min(OPERATIONS_PER_FRAME_MAX);
     let mut messages = spare::take(room);
     while let Some(mut item) = frame.message(2)? {
-        let mut of = item.message(1)??;
+        let mut body = item.message(1)??;
         item.end()?;
         // Order matters: each read consumes the next field.
-        let sequence = of.number(1)?;
-        let slot = of.optional(2)?;
-        let epoch = Epoch(of.small(3)?);
+        let sequence = body.number(1)?;
+        let slot = body.optional(2)?;
+        let epoch = Epoch(body.number_u32(3)?);
         let slot = match slot {
             Some(number) => Some((SlotId::new(number.try_into().ok()?)?, epoch)),
             None => None,
@@ -116,7 +116,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<FromServerFrame> {
         messages.push(FromServer::Event {
             sequence,
             slot,
-            event: read_event(of)?,
+            event: read_event(body)?,
         });
     }
     frame.end()?;
@@ -127,36 +127,36 @@ pub(super) fn read(bytes: &[u8]) -> Option<FromServerFrame> {
 }
 
 fn read_event(mut event: Reader<'_>) -> Option<Event> {
-    let field = event.next()?;
-    let mut of = event.message(field)??;
+    let field = event.peek_field()?;
+    let mut body = event.message(field)??;
     event.end()?;
     // Order matters: each read consumes the next field.
     let read = match field {
-        4 => Event::Done(read_done(&mut of)?),
+        4 => Event::Done(read_done(&mut body)?),
         5 => Event::Queued {
-            op: OpId(of.number(1)?),
-            lock: LockId(of.number(2)?),
-            serial: of.number(3)?,
+            op: OpId(body.number(1)?),
+            lock: LockId(body.number(2)?),
+            serial: body.number(3)?,
         },
         6 => Event::Blocking {
-            lock: LockId(of.number(1)?),
-            mode: convert::mode(word(of.small(2)?)?).ok()?,
+            lock: LockId(body.number(1)?),
+            mode: convert::mode(to_i32(body.number_u32(2)?)?).ok()?,
         },
         _ => return None,
     };
-    of.end()?;
+    body.end()?;
     Some(read)
 }
 
-fn read_done(of: &mut Reader<'_>) -> Option<Done> {
-    let (op, lock) = (OpId(of.number(1)?), LockId(of.number(2)?));
-    let (status, refusal) = (word(of.small(3)?)?, word(of.small(4)?)?);
-    let mode = convert::mode_or_none(word(of.small(5)?)?).ok()?;
-    let token = Token(of.number(6)?);
+fn read_done(body: &mut Reader<'_>) -> Option<Done> {
+    let (op, lock) = (OpId(body.number(1)?), LockId(body.number(2)?));
+    let (status, refusal) = (to_i32(body.number_u32(3)?)?, to_i32(body.number_u32(4)?)?);
+    let mode = convert::mode_or_none(to_i32(body.number_u32(5)?)?).ok()?;
+    let token = Token(body.number(6)?);
     // Ignore unknown bits: they come from a newer server.
-    let flags = StatusFlags::from_bits_truncate(of.small(7)? as u8);
-    let value = of.bytes(8)?.map(ValueBlock::new).transpose().ok()?;
-    let value_number = of.number(9)?;
+    let flags = StatusFlags::from_bits_truncate(body.number_u32(7)? as u8);
+    let value = body.bytes(8)?.map(ValueBlock::new).transpose().ok()?;
+    let value_number = body.number(9)?;
     Some(Done {
         op,
         lock,
@@ -165,10 +165,10 @@ fn read_done(of: &mut Reader<'_>) -> Option<Done> {
         token,
         flags,
         value: value.map(|value| (value_number, value)),
-        value_sequence: of.number(10)?,
+        value_sequence: body.number(10)?,
     })
 }
 
-fn word(number: u32) -> Option<i32> {
+fn to_i32(number: u32) -> Option<i32> {
     number.try_into().ok()
 }

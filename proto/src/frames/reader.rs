@@ -24,7 +24,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the next field's number, if that field has a length prefix.
-    pub(super) fn next(&self) -> Option<u8> {
+    pub(super) fn peek_field(&self) -> Option<u8> {
         let &key = self.0.first()?;
         (key & 0x87 == LENGTH).then_some(key >> 3)
     }
@@ -35,13 +35,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a 32-bit number, which is 0 if the field is absent.
-    pub(super) fn small(&mut self, field: u8) -> Option<u32> {
+    pub(super) fn number_u32(&mut self, field: u8) -> Option<u32> {
         self.number(field)?.try_into().ok()
     }
 
     /// Reads an optional number.
     pub(super) fn optional(&mut self, field: u8) -> Option<Option<u64>> {
-        match self.is(field << 3 | VARINT) {
+        match self.skip_key(field << 3 | VARINT) {
             true => self.varint().map(Some),
             false => Some(None),
         }
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
 
     /// Reads optional bytes.
     pub(super) fn bytes(&mut self, field: u8) -> Option<Option<&'a [u8]>> {
-        if !self.is(field << 3 | LENGTH) {
+        if !self.skip_key(field << 3 | LENGTH) {
             return Some(None);
         }
         let length = usize::try_from(self.varint()?).ok()?;
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         Some(self.bytes(field)?.map(Self))
     }
 
-    fn is(&mut self, key: u8) -> bool {
+    fn skip_key(&mut self, key: u8) -> bool {
         match self.0 {
             [first, rest @ ..] if *first == key => {
                 self.0 = rest;
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
             self.0 = rest;
             return Some(first.into());
         }
-        let (value, length) = long(self.0);
+        let (value, length) = long_varint(self.0);
         self.0 = self.0.get(length..).filter(|_| length > 0)?;
         Some(value)
     }
@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
 
 /// Decodes a varint, and returns it with its length. The length is 0 if the varint is truncated or too large.
 /// This is not a method: passing the reader's address would force it out of registers for every field.
-fn long(bytes: &[u8]) -> (u64, usize) {
+fn long_varint(bytes: &[u8]) -> (u64, usize) {
     let mut value = 0;
     for (at, &byte) in bytes.iter().take(LONGEST).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * at);

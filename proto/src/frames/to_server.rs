@@ -143,15 +143,15 @@ pub(super) fn read(bytes: &[u8]) -> Option<ToServerFrame> {
             return None;
         }
         let number = item.number(1)?;
-        let mut of = item.message(2)??;
+        let mut body = item.message(2)??;
         item.end()?;
         // Order matters: each read consumes the next field.
         messages.push(ToServer::Operation {
             number,
-            op: OpId(of.number(1)?),
-            slot: SlotId::new(of.small(2)?)?,
-            epoch: Epoch(of.small(3)?),
-            kind: read_kind(of)?,
+            op: OpId(body.number(1)?),
+            slot: SlotId::new(body.number_u32(2)?)?,
+            epoch: Epoch(body.number_u32(3)?),
+            kind: read_kind(body)?,
         });
     }
     let acknowledged = frame.optional(3)?;
@@ -164,38 +164,38 @@ pub(super) fn read(bytes: &[u8]) -> Option<ToServerFrame> {
 }
 
 fn read_kind(mut operation: Reader<'_>) -> Option<OperationKind> {
-    let field = operation.next()?;
-    let mut of = operation.message(field)??;
+    let field = operation.peek_field()?;
+    let mut body = operation.message(field)??;
     operation.end()?;
     // Order matters: each read consumes the next field.
     let kind = match field {
         4 => OperationKind::Request {
-            lockspace: LockspaceId(of.small(1)?),
-            lock: LockId(of.number(2)?),
-            name: ResourceName::new(of.bytes(3)?.unwrap_or_default()).ok()?,
-            mode: mode(of.small(4)?)?,
-            flags: RequestFlags::from_bits_retain(of.small(5)?),
-            owner: Owner(of.number(6)?),
+            lockspace: LockspaceId(body.number_u32(1)?),
+            lock: LockId(body.number(2)?),
+            name: ResourceName::new(body.bytes(3)?.unwrap_or_default()).ok()?,
+            mode: mode(body.number_u32(4)?)?,
+            flags: RequestFlags::from_bits_retain(body.number_u32(5)?),
+            owner: Owner(body.number(6)?),
         },
         5 => OperationKind::Convert {
-            lock: LockId(of.number(1)?),
-            mode: mode(of.small(2)?)?,
-            flags: RequestFlags::from_bits_retain(of.small(3)?),
-            owner: Owner(of.number(4)?),
-            value: value(of.bytes(5)?)?,
+            lock: LockId(body.number(1)?),
+            mode: mode(body.number_u32(2)?)?,
+            flags: RequestFlags::from_bits_retain(body.number_u32(3)?),
+            owner: Owner(body.number(4)?),
+            value: value(body.bytes(5)?)?,
         },
         6 => OperationKind::Unlock {
-            lock: LockId(of.number(1)?),
-            flags: RequestFlags::from_bits_retain(of.small(2)?),
-            value: value(of.bytes(3)?)?,
-            quiet: of.number(4)? != 0,
+            lock: LockId(body.number(1)?),
+            flags: RequestFlags::from_bits_retain(body.number_u32(2)?),
+            value: value(body.bytes(3)?)?,
+            quiet: body.number(4)? != 0,
         },
         7 => OperationKind::Cancel {
-            lock: LockId(of.number(1)?),
+            lock: LockId(body.number(1)?),
         },
         _ => return None,
     };
-    of.end()?;
+    body.end()?;
     Some(kind)
 }
 

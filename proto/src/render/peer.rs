@@ -230,15 +230,15 @@ fn lock(image: &ImageLock) -> wire::ImageLock {
 
 fn handed_ledger(ledger: HandedLedger) -> wire::HandedLedger {
     wire::HandedLedger {
-        sessions: ledger.sessions.into_iter().map(handed).collect(),
+        sessions: ledger.sessions.into_iter().map(handed_session).collect(),
     }
 }
 
-fn handed(part: HandedSession) -> wire::HandedSession {
+fn handed_session(part: HandedSession) -> wire::HandedSession {
     let answered = part.answered.into_iter();
     let answered = answered.map(|(op, answer)| wire::HandedAnswer {
         op: op.0,
-        event: Some(told(answer)),
+        event: Some(stream_event(answer)),
     });
     let waiting = part.waiting.into_iter();
     let waiting = waiting.map(|(op, lock, serial)| wire::Queued {
@@ -250,11 +250,11 @@ fn handed(part: HandedSession) -> wire::HandedSession {
         session: part.session.0,
         answered: answered.collect(),
         waiting: waiting.collect(),
-        notices: part.notices.into_iter().map(told).collect(),
+        notices: part.notices.into_iter().map(stream_event).collect(),
     }
 }
 
-fn told(what: Event) -> wire::StreamEvent {
+fn stream_event(what: Event) -> wire::StreamEvent {
     wire::StreamEvent {
         kind: Some(event(what)),
         ..wire::StreamEvent::default()

@@ -32,7 +32,7 @@ pub(crate) fn slot() -> impl Strategy<Value = SlotId> {
     (0u32..256).prop_map(|number| SlotId::new(number).expect("a slot"))
 }
 
-pub(crate) fn at() -> impl Strategy<Value = (SlotId, Epoch)> {
+pub(crate) fn slot_and_epoch() -> impl Strategy<Value = (SlotId, Epoch)> {
     (slot(), any::<u32>().prop_map(Epoch))
 }
 
@@ -155,15 +155,15 @@ fn claim() -> impl Strategy<Value = Claim> {
 }
 
 fn operation() -> impl Strategy<Value = ToServer> {
-    (any::<u64>(), op(), at(), operation_kind()).prop_map(|(number, op, (slot, epoch), kind)| {
-        ToServer::Operation {
+    (any::<u64>(), op(), slot_and_epoch(), operation_kind()).prop_map(
+        |(number, op, (slot, epoch), kind)| ToServer::Operation {
             number,
             op,
             slot,
             epoch,
             kind,
-        }
-    })
+        },
+    )
 }
 
 /// Generates lock operations, which make up most frames of sessions.
@@ -177,7 +177,7 @@ fn numbered() -> impl Strategy<Value = ToServer> {
         operation(),
         (any::<u64>(), op(), everywhere_kind())
             .prop_map(|(number, op, kind)| ToServer::Everywhere { number, op, kind }),
-        (any::<(u64, bool)>(), at(), vec(claim(), 0..4)).prop_map(
+        (any::<(u64, bool)>(), slot_and_epoch(), vec(claim(), 0..4)).prop_map(
             |((number, done), (slot, epoch), claims)| ToServer::Claims {
                 number,
                 slot,
@@ -196,7 +196,7 @@ fn trace() -> impl Strategy<Value = (OpId, TraceContext)> {
     })
 }
 
-fn of_messages() -> impl Strategy<Value = ToServerFrame> {
+fn frame_of_messages() -> impl Strategy<Value = ToServerFrame> {
     let acknowledge = any::<u64>().prop_map(|sequence| ToServer::Acknowledge { sequence });
     (
         vec(numbered(), 0..8),
@@ -222,7 +222,7 @@ pub(crate) fn to_server_frame() -> impl Strategy<Value = ToServerFrame> {
         messages: vec![ToServer::Hello(Box::new(hello))],
         ..ToServerFrame::default()
     });
-    prop_oneof![1 => hello, 8 => of_messages()]
+    prop_oneof![1 => hello, 8 => frame_of_messages()]
 }
 
 fn status() -> impl Strategy<Value = Status> {
@@ -267,9 +267,9 @@ pub(crate) fn event() -> impl Strategy<Value = Event> {
             .prop_map(|(lock, owner)| Event::Orphaned { lock, owner }),
         1 => lock().prop_map(|lock| Event::OrphanPurged { lock }),
         1 => (op(), any::<u32>()).prop_map(|(op, locks)| Event::Purged { op, locks }),
-        1 => (option::of(op()), at())
+        1 => (option::of(op()), slot_and_epoch())
             .prop_map(|(op, (slot, epoch))| Event::NotMaster { op, slot, epoch }),
-        1 => at().prop_map(|(slot, epoch)| Event::ClaimsTaken { slot, epoch }),
+        1 => slot_and_epoch().prop_map(|(slot, epoch)| Event::ClaimsTaken { slot, epoch }),
     ]
 }
 
@@ -285,7 +285,7 @@ fn master() -> impl Strategy<Value = MasterPlace> {
 pub(crate) fn slot_map() -> impl Strategy<Value = SlotMap> {
     let place = (
         any::<(u64, bool, bool)>(),
-        at(),
+        slot_and_epoch(),
         option::of(any::<prop::sample::Index>()),
     );
     (any::<u64>(), vec(master(), 1..4), vec(place, 0..12)).prop_map(|(index, masters, places)| {
@@ -337,7 +337,7 @@ pub(crate) fn from_server_frame() -> impl Strategy<Value = FromServerFrame> {
         },
     );
     let message = prop_oneof![
-        4 => (any::<u64>(), option::of(at()), event()).prop_map(|(sequence, slot, event)| {
+        4 => (any::<u64>(), option::of(slot_and_epoch()), event()).prop_map(|(sequence, slot, event)| {
             FromServer::Event {
                 sequence,
                 slot,

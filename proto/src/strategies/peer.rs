@@ -20,7 +20,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::link::{at, event, slot_map};
+use super::link::{event, slot_and_epoch, slot_map};
 use super::{flags, mode, options, resource_name, value};
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::version::VersionRange;
@@ -101,7 +101,7 @@ pub(crate) fn call() -> impl Strategy<Value = Call> {
 
 /// Generates a map that covers every slot (shard of the resources), by repeating the entries of a partial map.
 fn whole_map() -> impl Strategy<Value = SlotMap> {
-    (slot_map(), at()).prop_map(|(map, (_, epoch))| {
+    (slot_map(), slot_and_epoch()).prop_map(|(map, (_, epoch))| {
         let place = |slot: SlotId| {
             let found = map
                 .slots
@@ -188,13 +188,13 @@ fn proposal() -> impl Strategy<Value = Proposal> {
                 versions,
             })
         }),
-        (any::<u64>(), vec(at(), 0..20)).prop_map(|(by, slots)| Proposal::Serving {
+        (any::<u64>(), vec(slot_and_epoch(), 0..20)).prop_map(|(by, slots)| Proposal::Serving {
             by: Incarnation(by),
             slots,
         }),
         (session(), why).prop_map(|(session, why)| Proposal::Evict { session, why }),
-        at().prop_map(|(slot, epoch)| Proposal::EpochExhausted { slot, epoch }),
-        at().prop_map(|(slot, epoch)| Proposal::Recover { slot, epoch }),
+        slot_and_epoch().prop_map(|(slot, epoch)| Proposal::EpochExhausted { slot, epoch }),
+        slot_and_epoch().prop_map(|(slot, epoch)| Proposal::Recover { slot, epoch }),
     ]
 }
 
@@ -308,12 +308,12 @@ pub(crate) fn message() -> impl Strategy<Value = PeerMessage> {
         3 => (id(), call_answer())
             .prop_map(|(call, answer)| PeerMessage::Relayed { call, answer }),
         3 => proposal().prop_map(PeerMessage::Propose),
-        1 => (at(), any::<u32>()).prop_map(|((slot, epoch), chunk)| PeerMessage::ImageWanted {
+        1 => (slot_and_epoch(), any::<u32>()).prop_map(|((slot, epoch), chunk)| PeerMessage::ImageWanted {
             slot,
             epoch,
             chunk,
         }),
-        4 => (at(), image_chunk(), option::of(ledger())).prop_map(
+        4 => (slot_and_epoch(), image_chunk(), option::of(ledger())).prop_map(
             |((slot, epoch), chunk, ledger)| PeerMessage::Image {
                 slot,
                 epoch,

@@ -101,20 +101,20 @@ impl fmt::Display for Blocked {
             Self::NoLease { server, slots } => write!(
                 f,
                 "{} of server {server} wait for its lease: it does not reach the leader, or has just restarted without --data",
-                these(*slots)
+                slot_count(*slots)
             ),
             Self::NoMaster { slots } => write!(
                 f,
                 "{} wait for a master: start a server that may take them",
-                these(*slots)
+                slot_count(*slots)
             ),
             Self::Reassert { session, slots } => write!(
                 f,
                 "{} wait for {session} to report its locks; it is evicted if it does not",
-                these(*slots)
+                slot_count(*slots)
             ),
             Self::Handover { server, slots } => {
-                write!(f, "{} are moving from server {server}", these(*slots))
+                write!(f, "{} are moving from server {server}", slot_count(*slots))
             }
             Self::Fence {
                 session,
@@ -145,13 +145,13 @@ impl fmt::Display for Blocked {
             } => write!(
                 f,
                 "{lockspace} is closed in {} until {session} is fenced: its locks there are unknown",
-                these(*slots)
+                slot_count(*slots)
             ),
         }
     }
 }
 
-fn these(slots: u32) -> String {
+fn slot_count(slots: u32) -> String {
     match slots {
         1 => "1 slot".into(),
         slots => format!("{slots} slots"),

@@ -24,7 +24,7 @@ fn versions() -> impl Strategy<Value = Versions> {
     (0_u32..3, 0_u32..3).prop_map(|(min, max)| Versions { min, max })
 }
 
-fn of_servers() -> impl Strategy<Value = Command> {
+fn server_command() -> impl Strategy<Value = Command> {
     let server = || (1_u64..4).prop_map(ServerId);
     let role = select(vec![Role::Learner, Role::Voter, Role::Leaving]);
     prop_oneof![
@@ -54,7 +54,7 @@ fn of_servers() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn of_sessions() -> impl Strategy<Value = Command> {
+fn session_command() -> impl Strategy<Value = Command> {
     let session = || (0_u64..6).prop_map(SessionId);
     // A lockspace's id is a reusable number (here 0 to 3) and a generation (here the first).
     let lockspace = || (0_u32..4).prop_map(|base| LockspaceId(base << GENERATION_BITS | 1));
@@ -106,7 +106,7 @@ fn of_sessions() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn of_slots() -> impl Strategy<Value = Command> {
+fn slot_command() -> impl Strategy<Value = Command> {
     let slot = || any::<u8>().prop_map(|number| SlotId::new(number.into()).unwrap());
     let epoch = || (0_u32..4).prop_map(Epoch);
     let to = || (1_u64..4).prop_map(ServerId);
@@ -129,7 +129,7 @@ fn of_slots() -> impl Strategy<Value = Command> {
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
-    prop_oneof![2 => of_servers(), 4 => of_sessions(), 2 => of_slots()]
+    prop_oneof![2 => server_command(), 4 => session_command(), 2 => slot_command()]
 }
 
 fn state(commands: Vec<Command>) -> ClusterState {
@@ -305,7 +305,7 @@ fn a_status_omits_nonces() {
     assert!(processes.clone().count() == 1 && processes.clone().all(|one| one.nonce.is_empty()));
 }
 
-fn join_of(change: impl FnOnce(&mut wire::JoinRequest)) -> Result<Call, WireError> {
+fn join_with(change: impl FnOnce(&mut wire::JoinRequest)) -> Result<Call, WireError> {
     let mut request = wire::JoinRequest {
         nonce: Bytes::from_static(&[1; 16]),
         name: "node 1".to_owned(),
@@ -320,15 +320,15 @@ fn join_of(change: impl FnOnce(&mut wire::JoinRequest)) -> Result<Call, WireErro
 
 #[test]
 fn a_join_has_a_nonce_a_name_and_versions() {
-    assert!(join_of(|_| {}).is_ok());
-    let nonce = join_of(|join| join.nonce = Bytes::from_static(&[1; 15]));
+    assert!(join_with(|_| {}).is_ok());
+    let nonce = join_with(|join| join.nonce = Bytes::from_static(&[1; 15]));
     assert_eq!(nonce, Err(WireError::NonceLength { bytes: 15 }));
-    let nonce = join_of(|join| join.attests = Some(wire::Attest::default()));
+    let nonce = join_with(|join| join.attests = Some(wire::Attest::default()));
     assert_eq!(nonce, Err(WireError::NonceLength { bytes: 0 }));
-    let versions = join_of(|join| join.version_min = 2);
+    let versions = join_with(|join| join.version_min = 2);
     assert_eq!(versions, Err(WireError::VersionRange { min: 2, max: 1 }));
     for name in [String::new(), "a\n".to_owned(), "x".repeat(65)] {
-        let refused = join_of(|join| join.name = name);
+        let refused = join_with(|join| join.name = name);
         assert!(
             matches!(refused, Err(WireError::Text { .. })),
             "{refused:?}"

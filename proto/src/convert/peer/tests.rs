@@ -62,13 +62,13 @@ proptest! {
     ) {
         let bytes = render::peer_frame(frame).encode_to_vec();
         let mut bytes = strategies::damaged(bytes, &damage);
-        read_again(&bytes)?;
+        check_round_trip(&bytes)?;
         bytes.truncate(keep.index(bytes.len() + 1));
-        read_again(&bytes)?;
+        check_round_trip(&bytes)?;
     }
 }
 
-fn read_again(bytes: &[u8]) -> Result<(), TestCaseError> {
+fn check_round_trip(bytes: &[u8]) -> Result<(), TestCaseError> {
     let Ok(decoded) = wire::PeerFrame::decode(bytes) else {
         return Ok(());
     };
@@ -81,7 +81,7 @@ fn read_again(bytes: &[u8]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn hello_of(change: impl FnOnce(&mut wire::PeerFrame)) -> Result<PeerFrame, WireError> {
+fn hello_with(change: impl FnOnce(&mut wire::PeerFrame)) -> Result<PeerFrame, WireError> {
     let mut frame = wire::PeerFrame {
         hello: Some(wire::PeerHello {
             cluster: Bytes::from_static(&[1; 16]),
@@ -100,12 +100,12 @@ fn hello_of(change: impl FnOnce(&mut wire::PeerFrame)) -> Result<PeerFrame, Wire
 #[test]
 fn a_hello_must_be_alone_and_identify_its_server() {
     let hello = |change: fn(&mut wire::PeerHello)| {
-        hello_of(|frame| change(frame.hello.as_mut().expect("a hello")))
+        hello_with(|frame| change(frame.hello.as_mut().expect("a hello")))
     };
-    let whole = hello_of(|_| {}).unwrap();
+    let whole = hello_with(|_| {}).unwrap();
     assert_eq!(whole.hello.map(|hello| hello.server), Some(ServerId(3)));
     let item = wire::PeerItem { kind: None };
-    let crowded = hello_of(|frame| frame.items.push(item));
+    let crowded = hello_with(|frame| frame.items.push(item));
     assert_eq!(crowded, Err(WireError::HelloNotAlone));
     let what = "a server's number";
     let missing = Err(WireError::Missing { what });

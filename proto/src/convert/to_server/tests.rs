@@ -21,9 +21,9 @@ proptest! {
     ) {
         let bytes = render::to_server_frame(frame).encode_to_vec();
         let mut bytes = strategies::damaged(bytes, &damage);
-        read_again(&bytes)?;
+        check_round_trip(&bytes)?;
         bytes.truncate(keep.index(bytes.len() + 1));
-        read_again(&bytes)?;
+        check_round_trip(&bytes)?;
     }
 
     #[test]
@@ -34,7 +34,7 @@ proptest! {
     }
 }
 
-fn read_again(bytes: &[u8]) -> Result<(), TestCaseError> {
+fn check_round_trip(bytes: &[u8]) -> Result<(), TestCaseError> {
     let Ok(decoded) = wire::ToServerFrame::decode(bytes) else {
         return Ok(());
     };

@@ -90,12 +90,12 @@ impl<'a> Picture<'a> {
         if let Some(&there) = self.tasks.get(task) {
             return there;
         }
-        let look = if self.red_tasks.contains(task) {
-            look(RED, PALE_RED, 2)
+        let appearance = if self.red_tasks.contains(task) {
+            style_of(RED, PALE_RED, 2)
         } else {
-            look(GREY, PALE, 1)
+            style_of(GREY, PALE, 1)
         };
-        let node = self.graph.add_node(boxed(&task.to_string(), look));
+        let node = self.graph.add_node(boxed(&task.to_string(), appearance));
         self.tasks.insert(task, node);
         node
     }
@@ -107,13 +107,13 @@ impl<'a> Picture<'a> {
         let red = self.in_cycle.contains(&index);
         let (color, width) = if red { (RED, 2) } else { (GREY, 1) };
         let waiter = self.task(&edge.waiter);
-        let label = boxed(&label(edge), look(color, TRANSPARENT, 0));
+        let label = boxed(&label(edge), style_of(color, TRANSPARENT, 0));
         let label = self.graph.add_node(label);
         let holder = self.task(&edge.holder);
         let line = |end| {
-            let look = look(color, TRANSPARENT, width);
+            let appearance = style_of(color, TRANSPARENT, width);
             let style = LineStyleKind::Normal;
-            Arrow::new(LineEndKind::None, end, style, "", &look, &None, &None)
+            Arrow::new(LineEndKind::None, end, style, "", &appearance, &None, &None)
         };
         self.graph.add_edge(line(LineEndKind::None), waiter, label);
         self.graph.add_edge(line(LineEndKind::Arrow), label, holder);
@@ -126,18 +126,18 @@ fn label(edge: &Edge) -> String {
     format!("{object}\nwants {wants}, {waited}\n{}", edge.obstacle())
 }
 
-fn look(color: u32, fill: u32, line_width: usize) -> StyleAttr {
+fn style_of(color: u32, fill: u32, line_width: usize) -> StyleAttr {
     let fill = Some(Color::new(fill));
     StyleAttr::new(Color::new(color), line_width, fill, 6, canvas::FONT_SIZE)
 }
 
-fn boxed(text: &str, look: StyleAttr) -> Element {
+fn boxed(text: &str, appearance: StyleAttr) -> Element {
     let columns = text.lines().map(|line| line.chars().count()).max();
     let size = Point::new(
         columns.unwrap_or(0) as f64 * canvas::COLUMN_WIDTH + 16.,
         text.lines().count() as f64 * canvas::LINE_HEIGHT + 12.,
     );
-    Element::create(ShapeKind::new_box(text), look, TOP_DOWN, size)
+    Element::create(ShapeKind::new_box(text), appearance, TOP_DOWN, size)
 }
 
 #[cfg(test)]

@@ -73,12 +73,12 @@ impl Canvas {
         self.to = Point::new(self.to.x.max(point.x), self.to.y.max(point.y));
     }
 
-    fn put(&mut self, element: std::fmt::Arguments<'_>) {
+    fn write_element(&mut self, element: std::fmt::Arguments<'_>) {
         writeln!(self.content, "{element}").expect("writing to a string");
     }
 
     fn line_of_text(&mut self, at: Point, anchor: &str, color: Color, text: &str) {
-        let (x, y, color, text) = (at.x, at.y, web(color), escaped(text));
+        let (x, y, color, text) = (at.x, at.y, hex_color(color), escaped(text));
         let texts = &mut self.texts;
         writeln!(
             texts,
@@ -90,10 +90,10 @@ impl Canvas {
 }
 
 /// Formats a color as `#rrggbb`, without the opacity.
-fn web(color: Color) -> String {
-    let mut web = color.to_web_color();
-    web.truncate(7);
-    web
+fn hex_color(color: Color) -> String {
+    let mut text = color.to_web_color();
+    text.truncate(7);
+    text
 }
 
 fn escaped(text: &str) -> String {
@@ -117,7 +117,7 @@ impl RenderBackend for Canvas {
         let (true, Some(fill)) = (look.line_width > 0, look.fill_color) else {
             return;
         };
-        self.put(format_args!(
+        self.write_element(format_args!(
             "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"{:.1}\" height=\"{:.1}\" rx=\"{}\" \
              fill=\"{}\" stroke=\"{}\" stroke-width=\"{}\"/>",
             xy.x,
@@ -125,8 +125,8 @@ impl RenderBackend for Canvas {
             size.x,
             size.y,
             look.rounded,
-            web(fill),
-            web(look.line_color),
+            hex_color(fill),
+            hex_color(look.line_color),
             look.line_width,
         ));
     }
@@ -179,8 +179,8 @@ impl RenderBackend for Canvas {
         } else {
             ""
         };
-        let (color, width) = (web(look.line_color), look.line_width);
-        self.put(format_args!(
+        let (color, width) = (hex_color(look.line_color), look.line_width);
+        self.write_element(format_args!(
             "<path d=\"{way}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"{width}\"{start}{end}/>"
         ));
     }
