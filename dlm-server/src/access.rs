@@ -85,12 +85,12 @@ impl From<AccessError> for Status {
     }
 }
 
-/// A caller's identity and rights.
+/// A caller's identity and rights. Without TLS it is empty, and has all rights.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Caller(Option<Known>);
+pub struct Caller(Option<Certified>);
 
 #[derive(Clone, Debug, PartialEq)]
-struct Known {
+struct Certified {
     name: String,
     names: Vec<String>,
     grants: Grants,
@@ -136,16 +136,18 @@ impl Access {
         let Self::ByCertificate { rules, servers } = self else {
             return Caller(None);
         };
-        let is = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
-        let of_it = || rules.iter().filter(|rule| is(&rule.name));
+        let matches = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
+        let matching_rules = || rules.iter().filter(|rule| matches(&rule.name));
         let shown = names.first().map_or("(no name)", String::as_str);
-        Caller(Some(Known {
+        Caller(Some(Certified {
             name: Text::<NAME_SHOWN_BYTES_MAX>::lossy(shown).as_str().into(),
-            lockspaces: of_it().flat_map(|rule| rule.lockspaces.clone()).collect(),
+            lockspaces: matching_rules()
+                .flat_map(|rule| rule.lockspaces.clone())
+                .collect(),
             names: names.to_vec(),
-            grants: Grants::sum(of_it().map(Rule::grants)),
-            admin: of_it().any(|rule| rule.admin),
-            server: servers.iter().any(is),
+            grants: Grants::sum(matching_rules().map(Rule::grants)),
+            admin: matching_rules().any(|rule| rule.admin),
+            server: servers.iter().any(matches),
         }))
     }
 }
@@ -193,10 +195,10 @@ impl Caller {
         let Some(known) = &self.0 else {
             return nonce;
         };
-        let mut said = NONCE_OF_NAME.to_vec();
-        said.extend(nonce.to_be_bytes());
-        said.extend(known.name.as_bytes());
-        let digest = digest(&SHA256, &said);
+        let mut input = NONCE_OF_NAME.to_vec();
+        input.extend(nonce.to_be_bytes());
+        input.extend(known.name.as_bytes());
+        let digest = digest(&SHA256, &input);
         let bytes = digest.as_ref().iter().take(size_of::<u128>());
         bytes.fold(0, |sum, &byte| sum << 8 | u128::from(byte))
     }
@@ -233,10 +235,10 @@ impl Caller {
 }
 
 /// Filesystem nodes open extra lockspaces, named after their volume's lockspace plus one of these suffixes.
-const BESIDE_A_VOLUME: [&str; 2] = [".nodes", ".ranges"];
+const VOLUME_SUFFIXES: [&str; 2] = [".nodes", ".ranges"];
 
 fn volume_of(lockspace: &str) -> Option<&str> {
-    let mut ends = BESIDE_A_VOLUME.iter();
+    let mut ends = VOLUME_SUFFIXES.iter();
     ends.find_map(|end| lockspace.strip_suffix(end))
 }
 

@@ -76,7 +76,7 @@ fn run_limited(
     let result = runtime.block_on(async {
         let mut interrupted = signal(SignalKind::interrupt()).map_err(ServeError::Runtime)?;
         let mut terminated = signal(SignalKind::terminate()).map_err(ServeError::Runtime)?;
-        let mut told = pin!(async {
+        let mut stop_signal = pin!(async {
             tokio::select! {
                 _ = interrupted.recv() => info!("interrupted"),
                 _ = terminated.recv() => info!("terminated"),
@@ -90,7 +90,7 @@ fn run_limited(
         );
         let mut server = tokio::select! {
             started = Server::start_limited(settings, lease_us_max) => started?,
-            () = &mut told => return Ok(()),
+            () = &mut stop_signal => return Ok(()),
         };
         if let Some(stalled) = stalled {
             let running = server.running();
@@ -107,7 +107,7 @@ fn run_limited(
         loop {
             let announced = server.announcement();
             tokio::select! {
-                () = &mut told => {}
+                () = &mut stop_signal => {}
                 failure = vital.failure() => return Err(failure),
                 ended = server.ended() => return ended,
                 () = announced, if ready.is_some() => {

@@ -2,8 +2,8 @@
 //!
 //! Clients call `cluster` (sessions, leases and membership), `link` (the stream of lock operations), `rights` and
 //! `fault_injection`. Other servers call `peer`. `context` is the state that the services share, and `admission`
-//! checks a session's calls. `agreement` compares the servers' settings. `looking` gives the inspection service access
-//! to the running server, and `fencing` tells the leader about the voters before it fences a host.
+//! checks a session's calls. `agreement` compares the servers' settings. `inspection` gives the `Inspect` service
+//! access to the running server, and `fencing` tells the leader about the voters before it fences a host.
 
 mod admission;
 mod agreement;
@@ -11,8 +11,8 @@ mod cluster;
 mod context;
 mod fault_injection;
 mod fencing;
+mod inspection;
 mod link;
-mod looking;
 mod peer;
 mod rights;
 

@@ -3,11 +3,11 @@
 
 use tonic::Status;
 
-use super::{Caller, Known, Pattern, SESSIONS_DEFAULT, any_matches, covers};
+use super::{Caller, Certified, Pattern, SESSIONS_DEFAULT, any_matches, covers};
 
 impl Caller {
     /// Checks that the caller may have a session.
-    pub(crate) fn join(&self) -> Result<(), Status> {
+    pub(crate) fn check_join(&self) -> Result<(), Status> {
         if self.has(|known| known.admin || !known.lockspaces.is_empty()) {
             return Ok(());
         }
@@ -15,7 +15,7 @@ impl Caller {
     }
 
     /// Checks that the caller may give orders to the nodes of a volume, or of at least one if the name is empty.
-    pub(crate) fn orders(&self, volume: &str) -> Result<(), Status> {
+    pub(crate) fn check_orders(&self, volume: &str) -> Result<(), Status> {
         let named = |orders: &[Pattern]| match volume {
             "" => !orders.is_empty(),
             _ => any_matches(orders, volume),
@@ -34,7 +34,7 @@ impl Caller {
 
     /// Checks that the caller may order a fence. A lone server needs no setting `servers`, so the names in the server's
     /// `own` certificate count, too.
-    pub(crate) fn fence(&self, own: &[String]) -> Result<(), Status> {
+    pub(crate) fn check_fence(&self, own: &[String]) -> Result<(), Status> {
         if self.has(|known| !own.is_empty() && known.names == own) {
             return Ok(());
         }
@@ -44,12 +44,12 @@ impl Caller {
     }
 
     pub(crate) fn sessions_max(&self) -> usize {
-        let said = self.0.as_ref().and_then(|known| known.grants.sessions_max);
-        said.unwrap_or(SESSIONS_DEFAULT)
+        let max = self.0.as_ref().and_then(|known| known.grants.sessions_max);
+        max.unwrap_or(SESSIONS_DEFAULT)
     }
 
     /// Tests a right. Without TLS, every caller has all rights.
-    pub(super) fn has(&self, right: impl FnOnce(&Known) -> bool) -> bool {
+    pub(super) fn has(&self, right: impl FnOnce(&Certified) -> bool) -> bool {
         self.0.as_ref().is_none_or(right)
     }
 
@@ -62,7 +62,7 @@ impl Caller {
     }
 
     /// Checks that the caller may see the servers, the sessions, and the names and counts of lockspaces.
-    pub(crate) fn look(&self) -> Result<(), Status> {
+    pub(crate) fn check_look(&self) -> Result<(), Status> {
         if self.sees_all() || self.has(|known| visible(known).any(|list| !list.is_empty())) {
             return Ok(());
         }
@@ -70,9 +70,9 @@ impl Caller {
     }
 
     /// Checks a request for one lockspace. An empty name asks for all that the caller [`sees`](Self::sees).
-    pub(crate) fn look_at(&self, lockspace: &str) -> Result<(), Status> {
+    pub(crate) fn check_look_at(&self, lockspace: &str) -> Result<(), Status> {
         match lockspace {
-            "" => self.look(),
+            "" => self.check_look(),
             _ if self.sees(lockspace) => Ok(()),
             _ => Err(self.denial(
                 &format!("look at lockspace {lockspace:?}"),
@@ -97,6 +97,6 @@ impl Caller {
     }
 }
 
-fn visible(known: &Known) -> impl Iterator<Item = &Vec<Pattern>> {
+fn visible(known: &Certified) -> impl Iterator<Item = &Vec<Pattern>> {
     [&known.lockspaces, &known.grants.look, &known.grants.orders].into_iter()
 }

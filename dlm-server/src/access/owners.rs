@@ -26,7 +26,7 @@ pub(crate) struct Owners {
 
 /// Whether a certificate's limit leaves room for another session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum Reservation {
     Reserved,
     Full,
     /// The answer depends on sessions whose owners are not known yet.
@@ -64,21 +64,21 @@ impl Owners {
         self.unknown.keys().copied().collect()
     }
 
-    /// Reserves a place for a join, unless its owner has `max` sessions. Dead sessions count until they are purged. A
-    /// reservation lasts for `patience_us`. A session with an unknown owner might be this owner's, so it can make the
+    /// Counts a join against the limit, unless its owner has `max` sessions. Dead sessions count until they are purged.
+    /// A reservation lasts for `patience_us`. A session with an unknown owner might be this owner's, so it can make the
     /// answer `InDoubt`, but only for `patience_us` after it was first seen.
     pub(crate) fn reserve(
         &mut self,
         (nonce, owner, max): (u128, &str, usize),
         sessions: &Sessions,
         (now, patience_us): (Tick, u64),
-    ) -> Room {
+    ) -> Reservation {
         // Counting is unnecessary while the whole cluster has fewer than `max` sessions.
         if sessions.len() + self.joining.len() >= max && !self.joining.contains_key(&nonce) {
             self.reconcile(sessions, now);
             if self.known.contains_key(&nonce) || self.unknown.contains_key(&nonce) {
                 // A repeated join creates no new session.
-                return Room::Reserved;
+                return Reservation::Reserved;
             }
             let joining = self.joining.values().map(|(owner, _)| owner);
             let own = joining
@@ -90,15 +90,15 @@ impl Owners {
                 .values()
                 .filter(|&&since| now.since(since) < patience_us);
             if own >= max {
-                return Room::Full;
+                return Reservation::Full;
             }
             if own + awaited.count() >= max {
-                return Room::InDoubt;
+                return Reservation::InDoubt;
             }
         }
         self.joining
             .insert(nonce, (owner.into(), now.plus(patience_us)));
-        Room::Reserved
+        Reservation::Reserved
     }
 }
 
@@ -107,10 +107,16 @@ mod tests {
     use dlm_core::LogIndex;
     use dlm_core::cluster::{Name, Phase};
 
+    use super::Reservation::{Full, InDoubt, Reserved};
     use super::*;
 
-    /// Tries to reserve a place with a limit of two, while the sessions in `there` exist.
-    fn ask(owners: &mut Owners, (nonce, owner): (u128, &str), there: &[u128], now: u64) -> Room {
+    /// Tries to join with a limit of two, while the sessions in `existing` exist.
+    fn join(
+        owners: &mut Owners,
+        (nonce, owner): (u128, &str),
+        existing: &[u128],
+        now: u64,
+    ) -> Reservation {
         let session = |&nonce| Session {
             nonce,
             name: Name::lossy("a"),
@@ -120,7 +126,7 @@ mod tests {
         };
         let sessions = (1..)
             .map(SessionId)
-            .zip(there.iter().map(session))
+            .zip(existing.iter().map(session))
             .collect();
         owners.reserve((nonce, owner, 2), &sessions, (Tick(now), 10))
     }
@@ -128,24 +134,24 @@ mod tests {
     #[test]
     fn a_join_counts_from_admission_until_its_session_is_gone() {
         let owners = &mut Owners::default();
-        assert_eq!(ask(owners, (1, "a"), &[], 0), Room::Reserved);
-        assert_eq!(ask(owners, (2, "a"), &[], 0), Room::Reserved);
-        assert_eq!(ask(owners, (3, "a"), &[], 0), Room::Full);
-        assert_eq!(ask(owners, (2, "a"), &[], 0), Room::Reserved);
-        assert_eq!(ask(owners, (4, "b"), &[], 0), Room::Reserved);
-        assert_eq!(ask(owners, (3, "a"), &[1, 2], 99), Room::Full);
-        assert_eq!(ask(owners, (2, "a"), &[1, 2], 99), Room::Reserved);
-        assert_eq!(ask(owners, (3, "a"), &[2], 99), Room::Reserved);
+        assert_eq!(join(owners, (1, "a"), &[], 0), Reserved);
+        assert_eq!(join(owners, (2, "a"), &[], 0), Reserved);
+        assert_eq!(join(owners, (3, "a"), &[], 0), Full);
+        assert_eq!(join(owners, (2, "a"), &[], 0), Reserved);
+        assert_eq!(join(owners, (4, "b"), &[], 0), Reserved);
+        assert_eq!(join(owners, (3, "a"), &[1, 2], 99), Full);
+        assert_eq!(join(owners, (2, "a"), &[1, 2], 99), Reserved);
+        assert_eq!(join(owners, (3, "a"), &[2], 99), Reserved);
     }
 
     #[test]
     fn a_new_leader_waits_for_the_owners_but_not_for_ever() {
         let owners = &mut Owners::default();
-        assert_eq!(ask(owners, (9, "a"), &[1, 2, 3, 4], 0), Room::InDoubt);
+        assert_eq!(join(owners, (9, "a"), &[1, 2, 3, 4], 0), InDoubt);
         owners.learn(1, "a");
         owners.learn(2, "a");
-        assert_eq!(ask(owners, (9, "a"), &[1, 2, 3, 4], 1), Room::Full);
-        assert_eq!(ask(owners, (8, "b"), &[1, 2, 3, 4], 9), Room::InDoubt);
-        assert_eq!(ask(owners, (8, "b"), &[1, 2, 3, 4], 10), Room::Reserved);
+        assert_eq!(join(owners, (9, "a"), &[1, 2, 3, 4], 1), Full);
+        assert_eq!(join(owners, (8, "b"), &[1, 2, 3, 4], 9), InDoubt);
+        assert_eq!(join(owners, (8, "b"), &[1, 2, 3, 4], 10), Reserved);
     }
 }

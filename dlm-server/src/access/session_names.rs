@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use dlm_core::cluster::Name;
 use tonic::Status;
 
-use super::{Access, Caller, Known, Pattern, any_matches};
+use super::{Access, Caller, Certified, Pattern, any_matches};
 
 /// The maximum length of the certificate's name in the prefix. This leaves half of a session name's bytes for the
 /// requested name.
@@ -31,7 +31,7 @@ impl Access {
         // list there, its own names, and those with or without a domain unless that form is reserved.
         let is_reserved = |name: &str| {
             let mut given = rules.iter().flat_map(|rule| &rule.grants().sessions);
-            given.any(|one| singles_out(&one.text(), name))
+            given.any(|one| names_specifically(&one.text(), name))
         };
         let is_own = |name: &str| {
             let mut names = known.names.iter();
@@ -44,10 +44,11 @@ impl Access {
         } else if let Some(host) = host_of_process(name) {
             // A fence command may strip the process id and stop the host, so prefix another machine's known name.
             let mut named = rules.iter().map(|rule| &rule.name).chain(servers);
-            let is_named = named.any(|one| singles_out(short(&one.text()), short(host)));
-            is_own(host) || !(is_named || is_reserved(host) || is_reserved(short(host)))
+            let is_named = named
+                .any(|one| names_specifically(without_domain(&one.text()), without_domain(host)));
+            is_own(host) || !(is_named || is_reserved(host) || is_reserved(without_domain(host)))
         } else if is_reserved(name) || !known.grants.sessions.is_empty() {
-            return Err(caller.not_its_name("join", name));
+            return Err(caller.name_denial("join", name));
         } else {
             false
         };
@@ -64,12 +65,12 @@ impl Caller {
     pub(crate) fn can_be_fenced(&self, session: &Name) -> Result<(), Status> {
         let prefix = self.0.as_ref().map(prefix);
         match prefix.and_then(|prefix| session.as_str().strip_prefix(&prefix)) {
-            Some(wanted) => Err(self.not_its_name("mount a volume or be fenced", wanted)),
+            Some(wanted) => Err(self.name_denial("mount a volume or be fenced", wanted)),
             None => Ok(()),
         }
     }
 
-    fn not_its_name(&self, what: &str, name: &str) -> Status {
+    fn name_denial(&self, what: &str, name: &str) -> Status {
         self.denial(
             &format!("{what} as {name:?}"),
             &format!("sessions = [{name:?}]"),
@@ -77,7 +78,7 @@ impl Caller {
     }
 }
 
-fn prefix(known: &Known) -> String {
+fn prefix(known: &Certified) -> String {
     let mut name = one_word(&known.name);
     name.truncate(PREFIX_CHARS_MAX);
     name + "~"
@@ -85,29 +86,29 @@ fn prefix(known: &Known) -> String {
 
 /// Replaces characters that a script might treat as separators between names.
 fn one_word(name: &str) -> String {
-    name.replace(|c| !is_of_host(c) && c != ':' && c != '@', "_")
+    name.replace(|c| !is_host_char(c) && c != ':' && c != '@', "_")
 }
 
-const fn is_of_host(c: char) -> bool {
+const fn is_host_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
 }
 
 /// Returns whether a pattern other than `*` matches the name. Ignores case, as host names do.
-fn singles_out(pattern: &str, name: &str) -> bool {
+fn names_specifically(pattern: &str, name: &str) -> bool {
     pattern != "*" && Pattern::new(&pattern.to_lowercase()).matches(&name.to_lowercase())
 }
 
 /// Strips the domain.
-fn short(host: &str) -> &str {
+fn without_domain(host: &str) -> &str {
     host.split_once('.').map_or(host, |(first, _)| first)
 }
 
 fn is_host(name: &str) -> bool {
-    !name.starts_with('-') && name.chars().all(is_of_host) && name.parse::<IpAddr>().is_err()
+    !name.starts_with('-') && name.chars().all(is_host_char) && name.parse::<IpAddr>().is_err()
 }
 
 fn is_same_host(one: &str, other: &str) -> bool {
-    is_host(one) && is_host(other) && (short(one) == other || one == short(other))
+    is_host(one) && is_host(other) && (without_domain(one) == other || one == without_domain(other))
 }
 
 /// Returns the host of `HOST:PID`, the form in which `dlm lock` names its sessions.

@@ -426,7 +426,7 @@ mod tests {
 
     use super::*;
     use crate::fence::TIME_LIMIT;
-    use crate::fence::servers::Sighting;
+    use crate::fence::servers::VoterStatus;
     use crate::machine::SessionAge;
 
     /// A lone server on a machine without a table.
@@ -439,9 +439,9 @@ mod tests {
             Ok(ServerId(1))
         }
 
-        async fn voters(&self) -> Result<Vec<Sighting>, String> {
+        async fn voters(&self) -> Result<Vec<VoterStatus>, String> {
             let (server, runs, hosts) = (ServerId(1), true, vec!["elsewhere".into()]);
-            Ok(vec![Sighting {
+            Ok(vec![VoterStatus {
                 server,
                 runs,
                 hosts,

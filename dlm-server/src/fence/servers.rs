@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use dlm_core::{ServerId, SessionId};
 
-/// A voting server, as the leader has just seen it.
+/// A voting server, and whether it has just answered the leader.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct VoterStatus {
     pub(crate) server: ServerId,
     pub(crate) runs: bool,
     /// The host in its address, and its machine's host name if it has reported one.
@@ -21,7 +21,7 @@ pub(crate) trait Servers: fmt::Debug + Send + Sync {
     async fn leader_for(&self, session: SessionId) -> Result<ServerId, String>;
 
     /// Asks all voters whether they run, and returns them in order.
-    async fn voters(&self) -> Result<Vec<Sighting>, String>;
+    async fn voters(&self) -> Result<Vec<VoterStatus>, String>;
 
     /// Offers the lead to another voter, and returns whether this server has lost it.
     async fn hand_over(&self, to: ServerId) -> bool;

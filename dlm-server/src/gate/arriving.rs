@@ -10,7 +10,7 @@ use tokio::time::{Sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
-use super::late::Late;
+use super::delay_queue::DelayQueue;
 use super::link::Link;
 use super::table::{Faults, Passage};
 
@@ -18,12 +18,12 @@ use super::table::{Faults, Passage};
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// How many chunks are dropped before the task yields.
-const THROWN_AWAY_PER_TURN: usize = 16;
+const DROPS_PER_POLL: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Arriving {
     changes: WatchStream<Faults>,
-    late: Late,
+    delayed: DelayQueue,
     /// The socket's end of file or error, which is delivered after the delayed bytes.
     end: Option<io::Result<()>>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -33,7 +33,7 @@ impl Arriving {
     pub(super) fn new(link: &Link) -> Self {
         Self {
             changes: link.changes(),
-            late: Late::default(),
+            delayed: DelayQueue::default(),
             end: None,
             timer: None,
         }
@@ -53,52 +53,52 @@ impl Arriving {
         }
         match link.arriving() {
             Passage::Stalled | Passage::Cut => Poll::Pending,
-            Passage::Lost => self.throw_away(link, socket, context),
-            Passage::Free if self.late.is_empty() && self.end.is_none() => {
+            Passage::Lost => self.drop_bytes(link, socket, context),
+            Passage::Free if self.delayed.is_empty() && self.end.is_none() => {
                 Pin::new(&mut socket).poll_read(context, buffer)
             }
-            passage => self.read_late(passage, socket, context, buffer),
+            passage => self.read_delayed(passage, socket, context, buffer),
         }
     }
 
-    fn throw_away(
+    fn drop_bytes(
         &mut self,
         link: &Link,
         mut socket: impl AsyncRead + Unpin,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.late.lose() || self.end.is_some() {
-            link.lose();
+        if self.delayed.discard() || self.end.is_some() {
+            link.mark_lost();
         }
-        for _ in 0..THROWN_AWAY_PER_TURN {
+        for _ in 0..DROPS_PER_POLL {
             // The socket has ended, so only a change of the faults can wake the reader.
             if self.end.is_some() {
                 return Poll::Pending;
             }
             let (end, _) = ready!(read(&mut socket, context));
-            link.lose();
+            link.mark_lost();
             self.end = end;
         }
         context.waker().wake_by_ref();
         Poll::Pending
     }
 
-    fn read_late(
+    fn read_delayed(
         &mut self,
         passage: Passage,
         mut socket: impl AsyncRead + Unpin,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.end.is_none() && self.late.room() >= CHUNK_BYTES {
+        while self.end.is_none() && self.delayed.room() >= CHUNK_BYTES {
             let Poll::Ready((end, bytes)) = read(&mut socket, context) else {
                 break;
             };
-            self.late.push(&bytes, passage);
+            self.delayed.push(&bytes, passage);
             self.end = end;
         }
         loop {
-            let Some((due, bytes)) = self.late.front() else {
+            let Some((due, bytes)) = self.delayed.front() else {
                 return match self.end.take() {
                     None => Poll::Pending,
                     Some(Ok(())) => {
@@ -115,7 +115,7 @@ impl Arriving {
             ready!(timer.as_mut().poll(context));
             let count = bytes.len().min(buffer.remaining());
             buffer.put_slice(&bytes[..count]);
-            self.late.advance(count);
+            self.delayed.advance(count);
             if count > 0 || buffer.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }

@@ -70,7 +70,7 @@ impl Caller {
         let Some(link) = &self.link else {
             return Ok(());
         };
-        link.is(member);
+        link.set_peer(member);
         self.arrived().await
     }
 
@@ -86,7 +86,7 @@ impl Caller {
         if link.arriving() != Passage::Lost {
             return Ok(());
         }
-        link.lose();
+        link.mark_lost();
         link.until(Link::is_broken).await;
         Err(CallerLost)
     }

@@ -28,11 +28,11 @@ pub struct Gated<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(Kind<S>);
 enum Kind<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
     /// Fault injection is disabled.
     Plain(S),
-    Behind(Box<Behind<S>>),
+    Gate(Box<Gate<S>>),
 }
 
 #[derive(Debug)]
-struct Behind<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
+struct Gate<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
     link: Arc<Link>,
     read: ReadHalf<S>,
     arriving: Arriving,
@@ -46,7 +46,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Gated<S> {
             return Self(Kind::Plain(socket));
         };
         let (read, write) = split(socket);
-        Self(Kind::Behind(Box::new(Behind {
+        Self(Kind::Gate(Box::new(Gate {
             read,
             arriving: Arriving::new(&link),
             outgoing: Arc::new(Mutex::new(Outgoing::new(write, Arc::clone(&link)))),
@@ -56,7 +56,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Gated<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Behind<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Gate<S> {
     /// Runs `act` on the write side, then starts the pump if needed.
     fn outgoing<T>(&self, act: impl FnOnce(&mut Outgoing<S>) -> T) -> T {
         let mut outgoing = lock(&self.outgoing);
@@ -68,11 +68,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Behind<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Behind<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Gate<S> {
     fn drop(&mut self) {
         // Without a runtime the pump cannot start, so the close is not deferred.
         if tokio::runtime::Handle::try_current().is_ok() {
-            self.outgoing(Outgoing::leave);
+            self.outgoing(Outgoing::on_drop);
         }
     }
 }
@@ -85,13 +85,13 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Gated<S> 
     ) -> Poll<io::Result<()>> {
         match &mut self.0 {
             Kind::Plain(socket) => Pin::new(socket).poll_read(context, buffer),
-            Kind::Behind(behind) => {
-                let Behind {
+            Kind::Gate(gate) => {
+                let Gate {
                     link,
                     read,
                     arriving,
                     ..
-                } = &mut **behind;
+                } = &mut **gate;
                 arriving.poll_read(link, read, context, buffer)
             }
         }
@@ -106,7 +106,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Gated<S>
     ) -> Poll<io::Result<usize>> {
         match &mut self.0 {
             Kind::Plain(socket) => Pin::new(socket).poll_write(context, bytes),
-            Kind::Behind(behind) => behind.outgoing(|outgoing| outgoing.poll_write(context, bytes)),
+            Kind::Gate(gate) => gate.outgoing(|outgoing| outgoing.poll_write(context, bytes)),
         }
     }
 
@@ -117,10 +117,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Gated<S>
     ) -> Poll<io::Result<usize>> {
         match &mut self.0 {
             Kind::Plain(socket) => Pin::new(socket).poll_write_vectored(context, slices),
-            Kind::Behind(behind) => {
+            Kind::Gate(gate) => {
                 let first = slices.iter().find(|slice| !slice.is_empty());
                 let bytes = first.map_or(&[][..], |slice| slice);
-                behind.outgoing(|outgoing| outgoing.poll_write(context, bytes))
+                gate.outgoing(|outgoing| outgoing.poll_write(context, bytes))
             }
         }
     }
@@ -128,21 +128,21 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Gated<S>
     fn is_write_vectored(&self) -> bool {
         match &self.0 {
             Kind::Plain(socket) => socket.is_write_vectored(),
-            Kind::Behind(_) => false,
+            Kind::Gate(_) => false,
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             Kind::Plain(socket) => Pin::new(socket).poll_flush(context),
-            Kind::Behind(behind) => behind.outgoing(|outgoing| outgoing.poll_flush(context)),
+            Kind::Gate(gate) => gate.outgoing(|outgoing| outgoing.poll_flush(context)),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             Kind::Plain(socket) => Pin::new(socket).poll_shutdown(context),
-            Kind::Behind(behind) => behind.outgoing(|outgoing| outgoing.poll_shutdown(context)),
+            Kind::Gate(gate) => gate.outgoing(|outgoing| outgoing.poll_shutdown(context)),
         }
     }
 }
@@ -153,7 +153,7 @@ impl Connected for Gated<TcpStream> {
     fn connect_info(&self) -> Caller {
         match &self.0 {
             Kind::Plain(socket) => Caller::new(None, socket.peer_addr().ok()),
-            Kind::Behind(behind) => Caller::new(Some(Arc::clone(&behind.link)), behind.remote),
+            Kind::Gate(gate) => Caller::new(Some(Arc::clone(&gate.link)), gate.remote),
         }
     }
 }

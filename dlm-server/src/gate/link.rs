@@ -19,8 +19,8 @@ pub(super) struct Link {
     faults: watch::Receiver<Faults>,
     /// Whether bytes were dropped, so that the connection cannot continue.
     lost: AtomicBool,
-    /// The permits for `leave`, shared by all of the server's connections.
-    left: Arc<Semaphore>,
+    /// The permits for `try_linger`, shared by all of the server's connections.
+    linger_permits: Arc<Semaphore>,
 }
 
 impl Link {
@@ -28,19 +28,19 @@ impl Link {
         me: Member,
         peer: Option<Member>,
         faults: watch::Receiver<Faults>,
-        left: Arc<Semaphore>,
+        linger_permits: Arc<Semaphore>,
     ) -> Self {
         Self {
             me,
             peer: peer.map_or_else(OnceLock::new, OnceLock::from),
             faults,
             lost: AtomicBool::new(false),
-            left,
+            linger_permits,
         }
     }
 
     /// Identifies the peer. Only the first call has an effect.
-    pub(super) fn is(&self, peer: Member) {
+    pub(super) fn set_peer(&self, peer: Member) {
         let _ = self.peer.set(peer);
     }
 
@@ -69,7 +69,7 @@ impl Link {
     }
 
     /// Records that a fault has dropped bytes of this connection.
-    pub(super) fn lose(&self) {
+    pub(super) fn mark_lost(&self) {
         self.lost.store(true, Ordering::Relaxed);
     }
 
@@ -85,12 +85,13 @@ impl Link {
         WatchStream::from_changes(self.faults.clone())
     }
 
-    /// Waits until `is_so` holds, rechecking whenever the faults change. Waits forever if the table is dropped first.
-    pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
+    /// Waits until `condition` holds, and rechecks it after each change of the faults. Waits forever if the
+    /// fault table is dropped first.
+    pub(super) async fn until(&self, condition: impl Fn(&Self) -> bool) {
         let mut faults = self.faults.clone();
         loop {
             faults.mark_unchanged();
-            if is_so(self) {
+            if condition(self) {
                 return;
             }
             if faults.changed().await.is_err() {
@@ -101,7 +102,7 @@ impl Link {
 
     /// Tries to get a permit to keep the socket open after the server has dropped it. Closing it during a fault would
     /// tell the peer something that a real cut would hide. The permits limit the number of such sockets.
-    pub(super) fn leave(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.left).try_acquire_owned().ok()
+    pub(super) fn try_linger(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.linger_permits).try_acquire_owned().ok()
     }
 }

@@ -18,8 +18,8 @@
 mod arriving;
 mod caller;
 mod connections;
+mod delay_queue;
 mod gated;
-mod late;
 mod link;
 mod outgoing;
 mod table;
@@ -51,12 +51,12 @@ struct Inner {
     me: Member,
     faults: watch::Sender<Faults>,
     started: Instant,
-    left: Arc<Semaphore>,
+    linger_permits: Arc<Semaphore>,
 }
 
 /// The most connections that linger after this server has dropped them, because a fault must hide the close from the
 /// peer. Any further ones are closed at once.
-const LEFT_MAX: usize = 1024;
+const LINGERING_MAX: usize = 1024;
 
 impl Gates {
     /// Disables fault injection: connections get no gate.
@@ -80,7 +80,7 @@ impl Gates {
             me: Member::Server(me),
             faults: watch::Sender::new(Faults::default()),
             started: Instant::now(),
-            left: Arc::new(Semaphore::new(LEFT_MAX)),
+            linger_permits: Arc::new(Semaphore::new(LINGERING_MAX)),
         });
         let faults = inner.faults.subscribe();
         let timer = end_in_time(Arc::downgrade(&inner), faults, inner.started);
@@ -126,8 +126,8 @@ impl Gates {
     fn link(&self, to: Option<Member>) -> Option<Arc<Link>> {
         let inner = self.0.as_ref()?;
         let (me, faults) = (inner.me.clone(), inner.faults.subscribe());
-        let left = Arc::clone(&inner.left);
-        Some(Arc::new(Link::new(me, to, faults, left)))
+        let linger_permits = Arc::clone(&inner.linger_permits);
+        Some(Arc::new(Link::new(me, to, faults, linger_permits)))
     }
 }
 

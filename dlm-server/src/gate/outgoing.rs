@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
-use super::late::Late;
+use super::delay_queue::DelayQueue;
 use super::link::Link;
 use super::table::{Faults, Passage};
 
@@ -23,25 +23,25 @@ pub(super) struct Outgoing<S> {
     /// Tells how the current faults treat this connection's bytes (a `Passage`).
     link: Arc<Link>,
     /// The queue of bytes that a fault has delayed or blocked.
-    late: Late,
+    delayed: DelayQueue,
     /// Wakes the task that drains the queue, if there is one.
     pump: Option<Waker>,
     pumping: bool,
     /// Wakes the task that waits for room in the queue.
     writer: Option<Waker>,
     /// Whether to shut down the write side once the queue is drained.
-    shut: bool,
+    shutdown_pending: bool,
     failed: Option<io::ErrorKind>,
-    stay: Stay,
+    lifetime: Lifetime,
 }
 
 /// How long the socket stays open.
 #[derive(Debug)]
-enum Stay {
+enum Lifetime {
     /// Until its owner drops it.
     Owned,
     /// Until no fault would hide the close from the peer. The permit limits the number of such sockets.
-    UntilCloseVisible { _leave: OwnedSemaphorePermit },
+    UntilCloseVisible { _permit: OwnedSemaphorePermit },
     /// It can be closed now.
     Done,
 }
@@ -51,13 +51,13 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         Self {
             socket,
             link,
-            late: Late::default(),
+            delayed: DelayQueue::default(),
             pump: None,
             pumping: false,
             writer: None,
-            shut: false,
+            shutdown_pending: false,
             failed: None,
-            stay: Stay::Owned,
+            lifetime: Lifetime::Owned,
         }
     }
 
@@ -71,14 +71,14 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         }
         match self.link.outgoing() {
             Passage::Lost => {
-                self.late.lose();
-                self.link.lose();
+                self.delayed.discard();
+                self.link.mark_lost();
                 Poll::Ready(Ok(bytes.len()))
             }
-            Passage::Free if self.late.is_empty() => {
+            Passage::Free if self.delayed.is_empty() => {
                 Pin::new(&mut self.socket).poll_write(context, bytes)
             }
-            passage => match self.late.push(bytes, passage) {
+            passage => match self.delayed.push(bytes, passage) {
                 0 if !bytes.is_empty() => {
                     self.writer = Some(context.waker().clone());
                     Poll::Pending
@@ -93,7 +93,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         if let Some(kind) = self.failure() {
             return Poll::Ready(Err(kind.into()));
         }
-        if self.late.is_empty() && self.link.outgoing() == Passage::Free {
+        if self.delayed.is_empty() && self.link.outgoing() == Passage::Free {
             return Pin::new(&mut self.socket).poll_flush(context);
         }
         Poll::Ready(Ok(()))
@@ -101,23 +101,27 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
 
     pub(super) fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let passage = self.link.outgoing();
-        if passage == Passage::Free && self.late.is_empty() {
+        if passage == Passage::Free && self.delayed.is_empty() {
             return Pin::new(&mut self.socket).poll_shutdown(context);
         }
         if passage == Passage::Lost {
-            self.link.lose();
+            self.link.mark_lost();
         }
-        self.shut = true;
+        self.shutdown_pending = true;
         Poll::Ready(Ok(()))
     }
 
     /// Records that the owner dropped the socket. It stays open while bytes are queued or a fault blocks the link,
     /// because a real network would not deliver the close either.
-    pub(super) fn leave(&mut self) {
-        let may_close = self.late.is_empty() && self.is_close_visible();
-        let leave = if may_close { None } else { self.link.leave() };
-        self.stay = leave.map_or(Stay::Done, |leave| Stay::UntilCloseVisible {
-            _leave: leave,
+    pub(super) fn on_drop(&mut self) {
+        let may_close = self.delayed.is_empty() && self.is_close_visible();
+        let permit = if may_close {
+            None
+        } else {
+            self.link.try_linger()
+        };
+        self.lifetime = permit.map_or(Lifetime::Done, |permit| Lifetime::UntilCloseVisible {
+            _permit: permit,
         });
         if let Some(pump) = self.pump.take() {
             pump.wake();
@@ -126,8 +130,10 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
 
     /// Returns whether there is work but no pump. If so, the caller must start [`pump`].
     pub(super) fn wants_pump(&mut self) -> bool {
-        let waits = !self.late.is_empty() || self.shut || !matches!(self.stay, Stay::Owned);
-        let wants = waits && !self.pumping && !matches!(self.stay, Stay::Done);
+        let waits = !self.delayed.is_empty()
+            || self.shutdown_pending
+            || !matches!(self.lifetime, Lifetime::Owned);
+        let wants = waits && !self.pumping && !matches!(self.lifetime, Lifetime::Done);
         self.pumping |= wants;
         wants
     }
@@ -150,22 +156,22 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         timer: &mut Option<Pin<Box<Sleep>>>,
     ) -> Poll<()> {
         loop {
-            if matches!(self.stay, Stay::Done) || self.failure().is_some() {
-                self.late.lose();
-                return self.pumped();
+            if matches!(self.lifetime, Lifetime::Done) || self.failure().is_some() {
+                self.delayed.discard();
+                return self.stop_pump();
             }
             match self.link.outgoing() {
                 Passage::Stalled | Passage::Cut => return self.wait(context),
                 Passage::Lost => {
-                    if self.late.lose() || self.shut {
-                        self.link.lose();
+                    if self.delayed.discard() || self.shutdown_pending {
+                        self.link.mark_lost();
                     }
                     self.wake_writer();
                     return self.wait(context);
                 }
                 Passage::Free | Passage::Late { .. } => {}
             }
-            let Some((due, bytes)) = self.late.front() else {
+            let Some((due, bytes)) = self.delayed.front() else {
                 return self.poll_end(context);
             };
             let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
@@ -178,7 +184,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
             match Pin::new(&mut self.socket).poll_write(context, bytes) {
                 Poll::Pending => return self.wait(context),
                 Poll::Ready(Ok(count)) if count > 0 => {
-                    self.late.advance(count);
+                    self.delayed.advance(count);
                     self.wake_writer();
                 }
                 Poll::Ready(Ok(_)) => self.failed = Some(io::ErrorKind::WriteZero),
@@ -189,15 +195,15 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
 
     /// Performs any pending shutdown and stops the pump. The queue must be empty.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.shut
+        if self.shutdown_pending
             && Pin::new(&mut self.socket)
                 .poll_shutdown(context)
                 .is_pending()
         {
             return self.wait(context);
         }
-        self.shut = false;
-        self.pumped()
+        self.shutdown_pending = false;
+        self.stop_pump()
     }
 
     fn wait(&mut self, context: &Context<'_>) -> Poll<()> {
@@ -205,7 +211,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         Poll::Pending
     }
 
-    fn pumped(&mut self) -> Poll<()> {
+    fn stop_pump(&mut self) -> Poll<()> {
         self.pump = None;
         self.pumping = false;
         self.wake_writer();

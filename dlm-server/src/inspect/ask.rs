@@ -161,7 +161,7 @@ impl Other {
         &self,
         asking: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, String> {
-        let falls_silent = async {
+        let until_probe_fails = async {
             loop {
                 sleep(PROBE_EVERY).await;
                 let mut health = HealthClient::new(self.channel.clone());
@@ -173,8 +173,8 @@ impl Other {
         };
         tokio::select! {
             biased;
-            answer = asking => answer.map_err(|status| said(&status)),
-            waited = timeout(WORK_WAIT_MAX, falls_silent) => Err(late(waited.unwrap_or(WORK_WAIT_MAX))),
+            answer = asking => answer.map_err(|status| status_reason(&status)),
+            waited = timeout(WORK_WAIT_MAX, until_probe_fails) => Err(timeout_reason(waited.unwrap_or(WORK_WAIT_MAX))),
         }
     }
 
@@ -186,21 +186,21 @@ impl Other {
 }
 
 /// Waits up to `OTHERS_WAIT_MAX` for another server's answer.
-pub(super) async fn in_time<T>(
+pub(super) async fn with_timeout<T>(
     asking: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, String> {
     match timeout(OTHERS_WAIT_MAX, asking).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(status)) => Err(said(&status)),
-        Err(_) => Err(late(OTHERS_WAIT_MAX)),
+        Ok(Err(status)) => Err(status_reason(&status)),
+        Err(_) => Err(timeout_reason(OTHERS_WAIT_MAX)),
     }
 }
 
-pub(super) fn late(waited: Duration) -> String {
+pub(super) fn timeout_reason(waited: Duration) -> String {
     format!("it did not answer within {} s", waited.as_secs())
 }
 
-fn said(status: &Status) -> String {
+fn status_reason(status: &Status) -> String {
     match status.message() {
         "" => status.code().to_string(),
         message => message.to_owned(),

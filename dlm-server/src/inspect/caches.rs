@@ -24,7 +24,7 @@ pub(super) async fn collect<L: Look>(
     let known = look.look(move |machine, _| (live(machine, &wanted), names(machine)));
     let (live, names) = known.await?;
     let all: Vec<SessionId> = live.keys().copied().collect();
-    let mut answers = sessions(look, &all, ask).await?;
+    let mut answers = sessions(look, &all, fetch).await?;
     let mut caches = Vec::new();
     let mut silent = BTreeMap::new();
     for (session, name) in live {
@@ -41,7 +41,7 @@ pub(super) async fn collect<L: Look>(
         caches.extend(counted.into_iter().map(named));
     }
     if !request.local && !silent.is_empty() {
-        caches.extend(elsewhere(look, &mut silent).await?);
+        caches.extend(query_through_others(look, &mut silent).await?);
     }
     caches.sort_by(|a, b| (a.session, &a.lockspace).cmp(&(b.session, &b.lockspace)));
     Ok(Caches {
@@ -59,7 +59,7 @@ fn live(machine: &ServerMachine, wanted: &BTreeSet<SessionId>) -> BTreeMap<Sessi
         .collect()
 }
 
-async fn ask<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>, LookError> {
+async fn fetch<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>, LookError> {
     let query = GlocksQuery {
         query: QueryId(0),
         lockspace: LockspaceId(0),
@@ -71,7 +71,7 @@ async fn ask<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>,
 }
 
 /// Queries the `silent` sessions through the other servers, and removes those that answer from `silent`.
-async fn elsewhere<L: Look>(
+async fn query_through_others<L: Look>(
     look: &L,
     silent: &mut BTreeMap<SessionId, String>,
 ) -> Result<Vec<SessionCache>, LookError> {

@@ -25,20 +25,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A search shared by all of a server's watchers. It runs only while there is a watcher.
 #[derive(Debug, Default)]
 pub(super) struct Cycles {
-    seen: watch::Sender<Arc<Vec<wire::Cycle>>>,
-    runs: Mutex<bool>,
+    latest: watch::Sender<Arc<Vec<wire::Cycle>>>,
+    is_running: Mutex<bool>,
 }
 
 impl Cycles {
     /// Subscribes a watcher, and starts the search if necessary.
     pub(super) fn watch<L: Look>(self: &Arc<Self>, look: &L) -> CycleReceiver {
-        let mut runs = self.runs();
-        let seen = self.seen.subscribe();
-        if !*runs {
-            *runs = true;
+        let mut is_running = self.is_running();
+        let latest = self.latest.subscribe();
+        if !*is_running {
+            *is_running = true;
             tokio::spawn(Arc::clone(self).search(look.clone()));
         }
-        seen
+        latest
     }
 
     /// Searches repeatedly, with a longer pause after a more expensive search.
@@ -47,31 +47,31 @@ impl Cycles {
             let started = Instant::now();
             match cycles(&look).await {
                 Ok(cycles) => {
-                    let changed = |seen: &mut Arc<Vec<wire::Cycle>>| {
-                        let is_news = !same(seen, &cycles);
-                        if is_news {
-                            *seen = Arc::new(cycles);
+                    let changed = |latest: &mut Arc<Vec<wire::Cycle>>| {
+                        let differs = !same_cycles(latest, &cycles);
+                        if differs {
+                            *latest = Arc::new(cycles);
                         }
-                        is_news
+                        differs
                     };
-                    self.seen.send_if_modified(changed);
+                    self.latest.send_if_modified(changed);
                 }
                 Err(why) => debug!(%why, "cannot take a snapshot of the locks"),
             }
             let waited = SECOND_LOOK_AFTER + 2 * REPORT_WAIT_MAX;
             let cost = started.elapsed().saturating_sub(waited);
             sleep(CYCLES_EVERY.max(cost * SEARCH_PAUSE_FACTOR).min(PAUSE_MAX)).await;
-            let mut runs = self.runs();
-            if self.seen.receiver_count() == 0 {
-                *runs = false;
-                self.seen.send_replace(Arc::default());
+            let mut is_running = self.is_running();
+            if self.latest.receiver_count() == 0 {
+                *is_running = false;
+                self.latest.send_replace(Arc::default());
                 return;
             }
         }
     }
 
-    fn runs(&self) -> MutexGuard<'_, bool> {
-        self.runs.lock().expect("the mutex is not poisoned")
+    fn is_running(&self) -> MutexGuard<'_, bool> {
+        self.is_running.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -79,8 +79,8 @@ async fn cycles<L: Look>(look: &L) -> Result<Vec<wire::Cycle>, Status> {
     if !somebody_waits_somewhere(look, CYCLES_EVERY, true).await? {
         return Ok(Vec::new());
     }
-    let sight = confirmed(look, &Scope::waits("")).await?;
-    Ok(render::cycles(&sight.graph, &sight.reports, &sight.names))
+    let found = confirmed(look, &Scope::waits("")).await?;
+    Ok(render::cycles(&found.graph, &found.reports, &found.names))
 }
 
 /// A task's session and owner.
@@ -104,7 +104,7 @@ fn identity(cycle: &wire::Cycle) -> Identity {
     identity
 }
 
-fn same(a: &[wire::Cycle], b: &[wire::Cycle]) -> bool {
+fn same_cycles(a: &[wire::Cycle], b: &[wire::Cycle]) -> bool {
     a.len() == b.len() && missing(a, b).is_empty()
 }
 
@@ -151,8 +151,8 @@ mod tests {
         let now = cycle(&[(1, 2, 100), (2, 1, 90)]);
         let later = cycle(&[(2, 1, 190), (1, 2, 200)]);
         let other = cycle(&[(1, 3, 100), (3, 1, 90)]);
-        assert!(same(from_ref(&now), from_ref(&later)));
-        assert!(!same(from_ref(&now), from_ref(&other)));
+        assert!(same_cycles(from_ref(&now), from_ref(&later)));
+        assert!(!same_cycles(from_ref(&now), from_ref(&other)));
         assert_eq!(missing(&[later, other.clone()], &[now]), [other]);
     }
 }

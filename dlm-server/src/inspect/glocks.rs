@@ -1,5 +1,6 @@
 //! Implements `Inspect.Glocks`: lists the glocks (cached locks) of filesystem nodes, asking each node's session for a
-//! page only as the client reads. A session that does not answer is reported as *silent*.
+//! page only as the client reads. A session that does not answer is reported as *silent*. `Look` gives access
+//! to this server's state and to its sessions.
 
 use dlm_core::cluster::ClusterState;
 use dlm_core::{LockspaceId, ResourceName, SessionId};
@@ -11,15 +12,15 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Look;
-use super::ask::{Other, in_time};
-use super::room::Reader;
+use super::ask::{Other, with_timeout};
+use super::limiter::PageSender;
 use crate::error::LookError;
 use crate::limits::REPORT_WAIT_MAX;
 use crate::machine::ServerMachine;
 
 /// A session and one of its open lockspaces, whose glocks are dumped.
 #[derive(Clone, Debug)]
-pub(super) struct Whose {
+pub(super) struct Target {
     lockspace: LockspaceId,
     lockspace_name: String,
     session: SessionId,
@@ -27,11 +28,11 @@ pub(super) struct Whose {
 }
 
 /// Returns, for each of `lockspaces`, the requested live sessions that have it open.
-pub(super) fn wanted(
+pub(super) fn targets(
     state: &ClusterState,
     lockspaces: &[LockspaceId],
     request: &wire::GlocksRequest,
-) -> Result<Vec<Whose>, LookError> {
+) -> Result<Vec<Target>, LookError> {
     let mut all = Vec::new();
     for (&lockspace, open) in state.lockspaces() {
         if !lockspaces.contains(&lockspace) {
@@ -42,7 +43,7 @@ pub(super) fn wanted(
             let known = known.filter(|known| known.is_live());
             let wanted = request.session == 0 || request.session == session.0;
             if let (Some(known), true) = (known, wanted) {
-                all.push(Whose {
+                all.push(Target {
                     lockspace,
                     lockspace_name: open.name.as_str().into(),
                     session,
@@ -57,45 +58,43 @@ pub(super) fn wanted(
     Ok(all)
 }
 
-type Pages = Reader<wire::GlocksPage>;
-
-type Flow = Result<(), Status>;
+type Pages = PageSender<wire::GlocksPage>;
 
 /// Fetches the pages at the reader's pace. If a session has no stream here or does not answer, queries it through the
 /// other servers.
-pub(super) async fn collect<L: Look>(look: L, all: Vec<Whose>, others: Vec<Other>, pages: Pages) {
-    for whose in all {
-        let asking = Asking {
+pub(super) async fn collect<L: Look>(look: L, all: Vec<Target>, others: Vec<Other>, pages: Pages) {
+    for target in all {
+        let dump = Dump {
             look: &look,
-            whose: &whose,
+            target: &target,
             pages: &pages,
         };
-        if let Err(why) = asking.collect(&others).await {
+        if let Err(why) = dump.collect(&others).await {
             return pages.end(Err(why)).await;
         }
     }
 }
 
-struct Asking<'a, L> {
+struct Dump<'a, L> {
     look: &'a L,
-    whose: &'a Whose,
+    target: &'a Target,
     pages: &'a Pages,
 }
 
-impl<L: Look> Asking<'_, L> {
-    async fn collect(&self, others: &[Other]) -> Flow {
+impl<L: Look> Dump<'_, L> {
+    async fn collect(&self, others: &[Other]) -> Result<(), Status> {
         let mut after = None;
         loop {
-            let report = match self.ask(after.clone()).await? {
+            let report = match self.fetch(after.clone()).await? {
                 Some(report) => report,
-                None if after.is_none() => return self.collect_elsewhere(others).await,
-                None => return self.silent().await,
+                None if after.is_none() => return self.collect_from_others(others).await,
+                None => return self.report_silent().await,
             };
             let GlocksReport { glocks, more, .. } = report;
             // Names must increase, or the paging might never end.
             let order = after.iter().chain(glocks.iter().map(|glock| &glock.name));
             if !order.is_sorted_by(|a, b| a < b) {
-                return self.silent().await;
+                return self.report_silent().await;
             }
             let Some(last) = glocks.last() else {
                 return Ok(());
@@ -109,50 +108,50 @@ impl<L: Look> Asking<'_, L> {
         }
     }
 
-    async fn ask(&self, after: Option<ResourceName>) -> Result<Option<GlocksReport>, LookError> {
+    async fn fetch(&self, after: Option<ResourceName>) -> Result<Option<GlocksReport>, LookError> {
         let query = GlocksQuery {
             query: QueryId(0),
-            lockspace: self.whose.lockspace,
+            lockspace: self.target.lockspace,
             after,
             caches: false,
         };
-        let asked = self.look.glocks(self.whose.session, query);
+        let asked = self.look.glocks(self.target.session, query);
         timeout(REPORT_WAIT_MAX, asked).await.unwrap_or(Ok(None))
     }
 
     /// Forwards the pages from the first other server that reaches the session.
-    async fn collect_elsewhere(&self, others: &[Other]) -> Flow {
+    async fn collect_from_others(&self, others: &[Other]) -> Result<(), Status> {
         for other in others {
             let request = wire::GlocksRequest {
-                lockspace: self.whose.lockspace_name.clone(),
-                session: self.whose.session.0,
+                lockspace: self.target.lockspace_name.clone(),
+                session: self.target.session.0,
                 local: true,
             };
             let mut client = wire::inspect_client::InspectClient::new(other.channel.clone());
-            let Ok(asked) = in_time(client.glocks(request)).await else {
+            let Ok(asked) = with_timeout(client.glocks(request)).await else {
                 continue;
             };
             let mut theirs = asked.into_inner();
             let mut begun = false;
             loop {
-                match in_time(theirs.message()).await {
+                match with_timeout(theirs.message()).await {
                     Ok(Some(page)) if page.silent && !begun => break,
                     Ok(Some(page)) => {
                         begun = true;
                         self.pages.send(page).await?;
                     }
                     Ok(None) => return Ok(()),
-                    Err(_) if begun => return self.silent().await,
+                    Err(_) if begun => return self.report_silent().await,
                     Err(_) => break,
                 }
             }
         }
-        self.silent().await
+        self.report_silent().await
     }
 
     /// Reports the session as silent, unless it has ended and so has no glocks.
-    async fn silent(&self) -> Flow {
-        let session = self.whose.session;
+    async fn report_silent(&self) -> Result<(), Status> {
+        let session = self.target.session;
         let known = move |machine: &ServerMachine, _| {
             let known = machine.state().sessions().get(&session);
             known.is_some_and(dlm_core::cluster::Session::is_live)
@@ -167,9 +166,9 @@ impl<L: Look> Asking<'_, L> {
 
     fn page(&self, glocks: Vec<Glock>, silent: bool) -> GlocksPage {
         GlocksPage {
-            lockspace: self.whose.lockspace_name.clone(),
-            session: self.whose.session,
-            session_name: self.whose.session_name.clone(),
+            lockspace: self.target.lockspace_name.clone(),
+            session: self.target.session,
+            session_name: self.target.session_name.clone(),
             glocks,
             silent,
         }

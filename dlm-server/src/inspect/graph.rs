@@ -2,9 +2,9 @@
 //! awaits each lock. A filesystem node shares one cached lock (a *glock*) among its tasks, so each session is also
 //! asked which tasks use its locks.
 //!
-//! Servers and sessions answer at different moments, so a cycle counts as a deadlock only if two snapshots (`Sight`)
-//! show it. A graph has a size limit, and `LeftOut` says what it omits: nothing, idle locks, or even waits. `Look`
-//! gives access to this server's state.
+//! Servers and sessions answer at different moments, so a cycle counts as a deadlock only if two snapshots show it. A
+//! graph has a size limit, and `LeftOut` says what it omits: nothing, idle locks, or even waits. `Look` gives access to
+//! this server's state.
 
 use std::collections::BTreeSet;
 
@@ -86,7 +86,7 @@ impl Scope {
     }
 
     /// Fails if the graph omits waits and the caller did not ask for a summary.
-    fn accepts(&self, left_out: LeftOut) -> Result<(), Status> {
+    fn check_left_out(&self, left_out: LeftOut) -> Result<(), Status> {
         if left_out <= LeftOut::Idle || self.summary {
             return Ok(());
         }
@@ -101,7 +101,7 @@ impl Scope {
 pub(crate) type Reply = (wire::GraphReply, LeftOut);
 
 /// Asks another server for its part.
-pub(super) async fn ask(
+pub(super) async fn fetch_part(
     channel: Channel,
     request: Request<wire::GraphRequest>,
 ) -> Result<Response<Reply>, Status> {
@@ -115,20 +115,20 @@ pub(super) async fn ask(
 }
 
 /// Returns this server's part of the graph, for another server.
-pub(super) async fn local<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
+pub(super) async fn of_this_server<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
     let lockspaces = pieces::lockspaces(look, &scope.lockspace, &scope.caller).await?;
-    let (seen, left_out) = pieces::see(
+    let (part, left_out) = pieces::graph_part(
         look,
         &lockspaces,
         scope.waited_for,
         scope.pattern.as_deref(),
     )
     .await?;
-    scope.accepts(left_out)?;
+    scope.check_left_out(left_out)?;
     let (names, now) = look.look(|machine, now| (names(machine), now)).await?;
     let reply = wire::GraphReply {
-        resources: compute(|| render::graph_resources(&seen.resources, &names, now)),
-        coverage: Some(render::coverage(Coverage::of(seen.slots))),
+        resources: compute(|| render::graph_resources(&part.resources, &names, now)),
+        coverage: Some(render::coverage(Coverage::of(part.slots))),
         ..wire::GraphReply::default()
     };
     Ok((reply, left_out))
@@ -136,7 +136,7 @@ pub(super) async fn local<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Sta
 
 /// One snapshot of the cluster's locks.
 #[derive(Debug)]
-pub(super) struct Sight {
+pub(super) struct Snapshot {
     /// The resources and locks of all servers, merged.
     pub(super) joined: Joined,
     pub(super) graph: Graph,
@@ -156,7 +156,7 @@ pub(super) struct Sight {
     pub(super) now: Tick,
 }
 
-impl Sight {
+impl Snapshot {
     /// Builds the graph of these resources, and returns whether it has all their edges.
     pub(super) fn graph_of(&self, resources: &[ResourceView]) -> (Graph, bool) {
         let (graph, is_whole) =
@@ -165,7 +165,7 @@ impl Sight {
     }
 
     /// Builds the graph, after adding the waits that no server sees.
-    fn complete(&mut self) {
+    fn build_graph(&mut self) {
         // A task may wait behind another task of its own node, for a glock that the node has. The server sees no waiter
         // there, and may have omitted the resource as idle, so it is rebuilt from the node's report. That is valid only
         // if nothing but idle resources was omitted: otherwise the node's lock might itself be waiting.
@@ -193,7 +193,7 @@ impl Sight {
 }
 
 /// Takes one snapshot from all servers.
-pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, LookError> {
+pub(super) async fn take_snapshot<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, LookError> {
     let lockspaces = pieces::lockspaces(look, &scope.lockspace, &scope.caller).await?;
     let pattern = scope.pattern.as_deref();
     // Query the nodes first, so that the requests they report have reached the servers by the time of the snapshot.
@@ -201,33 +201,33 @@ pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Loo
     let mut reports: Vec<_> = reports.into_iter().filter_map(node_report).collect();
     let mut others = others(look, false).await?;
     let (theirs, ours) = tokio::join!(
-        others.ask(|channel| ask(channel, scope.request())),
-        pieces::see(look, &lockspaces, scope.waited_for, pattern),
+        others.ask(|channel| fetch_part(channel, scope.request())),
+        pieces::graph_part(look, &lockspaces, scope.waited_for, pattern),
     );
     let (ours, mut left_out) = ours?;
     let known = look.look(|machine, now| (breaking(machine), names(machine), dead(machine), now));
     let (breaking, names, dead, now) = known.await?;
     compute(|| {
         others.coverage.slots.extend(ours.slots);
-        let mut seen = ours.resources;
-        for (reply, lacks) in theirs {
-            seen.extend(convert::graph_resources(now, reply.resources)?);
+        let mut resources = ours.resources;
+        for (reply, omitted) in theirs {
+            resources.extend(convert::graph_resources(now, reply.resources)?);
             others.cover(reply.coverage)?;
-            left_out = left_out.max(lacks);
+            left_out = left_out.max(omitted);
         }
         // Filter again: the other servers answer with a server's rights, and older versions ignore the pattern.
         let lockspaces = BTreeSet::from_iter(lockspaces);
         let is_wanted = |lockspace, name: &ResourceName| {
             lockspaces.contains(&lockspace) && fits(pattern, || name.clone())
         };
-        seen.retain(|(_, one)| is_wanted(one.lockspace, &one.name));
+        resources.retain(|(_, one)| is_wanted(one.lockspace, &one.name));
         for report in &mut reports {
             report
                 .glocks
                 .retain(|one| is_wanted(one.lockspace, &one.name));
         }
-        let mut sight = Sight {
-            joined: merge::join(seen),
+        let mut snapshot = Snapshot {
+            joined: merge::join(resources),
             graph: Graph::default(),
             left_out,
             reports,
@@ -238,8 +238,8 @@ pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Loo
             coverage: others.coverage,
             now,
         };
-        sight.complete();
-        Ok(sight)
+        snapshot.build_graph();
+        Ok(snapshot)
     })
 }
 
@@ -260,44 +260,44 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
 
 /// Returns the graph with only the cycles that two snapshots show. Servers and nodes answer at different moments, so a
 /// single snapshot could show a cycle that never existed.
-pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Status> {
-    let see = || async {
-        let mut seen = sight(look, scope).await?;
-        scope.accepts(seen.left_out)?;
-        compute(|| nesting::add(&mut seen.graph, &seen.reports, &seen.names));
-        Ok::<_, Status>(seen)
+pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, Status> {
+    let take = || async {
+        let mut taken = take_snapshot(look, scope).await?;
+        scope.check_left_out(taken.left_out)?;
+        compute(|| nesting::add(&mut taken.graph, &taken.reports, &taken.names));
+        Ok::<_, Status>(taken)
     };
-    let first = see().await?;
+    let first = take().await?;
     if first.graph.cycles.is_empty() {
         return Ok(first);
     }
     sleep(SECOND_LOOK_AFTER).await;
-    let mut second = see().await?;
+    let mut second = take().await?;
     second.graph = compute(|| deadlock::confirm(&first.graph, &second.graph));
     Ok(second)
 }
 
 /// Answers a client with the graph over all servers.
-pub(super) async fn whole<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
-    let mut sight = confirmed(look, scope).await?;
+pub(super) async fn of_cluster<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
+    let mut snapshot = confirmed(look, scope).await?;
     compute(move || {
-        if scope.summary && summary::cut(&mut sight.joined.resources, &mut sight.graph) {
-            sight.left_out = sight.left_out.max(LeftOut::Waits);
+        if scope.summary && summary::cut(&mut snapshot.joined.resources, &mut snapshot.graph) {
+            snapshot.left_out = snapshot.left_out.max(LeftOut::Waits);
         }
         let mut reply = render::graph_reply(GraphParts {
-            resources: &sight.joined.resources,
-            reports: &sight.reports,
-            graph: &sight.graph,
-            names: &sight.names,
-            silent: &sight.silent,
-            now: sight.now,
-            coverage: &sight.coverage,
+            resources: &snapshot.joined.resources,
+            reports: &snapshot.reports,
+            graph: &snapshot.graph,
+            names: &snapshot.names,
+            silent: &snapshot.silent,
+            now: snapshot.now,
+            coverage: &snapshot.coverage,
         });
-        let notes = Notes::new(&sight.reports);
+        let notes = Notes::new(&snapshot.reports);
         notes.add_programs(&mut reply);
         if scope.paths {
             notes.add_paths(&mut reply);
         }
-        Ok((reply, sight.left_out))
+        Ok((reply, snapshot.left_out))
     })
 }

@@ -1,8 +1,8 @@
 //! Implements the gRPC call `Inspect.Locks`: merges all servers' lock listings, page by page at the client's pace. The
 //! last page's `Coverage` says whether any server's locks are missing. `Look` gives access to this server's state.
 //!
-//! A `Room` limits how many requests run at once. A listing starts in the room for short requests. If it has many
-//! locks, it moves to the room for long ones, so that it does not delay cheap requests.
+//! A `Limiter` limits how many requests run at once. A listing starts under the limiter for short requests. If it
+//! has many locks, it moves to the one for long requests, so that it does not delay cheap requests.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::ask::{Other, others};
-use super::room::{Reader, Room, Rooms};
+use super::limiter::{Limiter, Limiters, PageSender};
 use super::{Look, pieces};
 use crate::access::Caller;
 use crate::error::LookError;
@@ -29,21 +29,20 @@ use crate::view::names_in;
 /// A page is sent at this interval even if it is empty, because readers time out on a silent server.
 const PAGE_EVERY: Duration = Duration::from_millis(250);
 
-/// This server's listing.
-type Ours = Listing<ResourceDetail>;
+type LocalListing = Listing<ResourceDetail>;
 
 /// Another server, and the stream of its listing.
-type Theirs = (Other, Streaming<wire::LocksPage>);
+type RemoteListing = (Other, Streaming<wire::LocksPage>);
 
 /// Starts a listing, and spawns a task to produce its pages.
 pub(super) async fn begin<L: Look>(
     look: L,
     request: wire::LocksRequest,
     caller: Caller,
-    rooms: &Rooms,
+    limiters: &Limiters,
 ) -> Result<ReceiverStream<Result<wire::LocksPage, Status>>, LookError> {
     let (to, pages) = mpsc::channel(1);
-    let reader = Reader::enter(&rooms.short, to).await?;
+    let sender = PageSender::acquire(&limiters.short, to).await?;
     let ours = Listing::of_locks(pieces::lockspaces(&look, &request.lockspace, &caller).await?);
     let mut others = others(&look, request.local).await?;
     let asked = others.ask(|channel| {
@@ -60,8 +59,8 @@ pub(super) async fn begin<L: Look>(
         .look(|machine, now| (now, now.since(machine.started())))
         .await?;
     let mut pager = Pager {
-        reader,
-        long: Some(rooms.long.clone()),
+        sender,
+        long: Some(limiters.long.clone()),
         caller,
         began,
         uptime_us,
@@ -72,16 +71,16 @@ pub(super) async fn begin<L: Look>(
     };
     tokio::spawn(async move {
         let outcome = pager.merge(&look, ours, theirs, others.coverage).await;
-        pager.reader.end(outcome).await;
+        pager.sender.end(outcome).await;
     });
     Ok(ReceiverStream::new(pages))
 }
 
 /// Builds pages from the resources that the caller may see.
 struct Pager {
-    reader: Reader<wire::LocksPage>,
-    /// The room to move to if the listing turns out to be long.
-    long: Option<Room>,
+    sender: PageSender<wire::LocksPage>,
+    /// The limiter to move to if the listing turns out to be long.
+    long: Option<Limiter>,
     caller: Caller,
     began: Tick,
     uptime_us: u64,
@@ -98,8 +97,8 @@ impl Pager {
     async fn merge<L: Look>(
         &mut self,
         look: &L,
-        mut ours: Ours,
-        mut theirs: Vec<Theirs>,
+        mut ours: LocalListing,
+        mut theirs: Vec<RemoteListing>,
         mut coverage: Coverage,
     ) -> Result<(), Status> {
         let mut merge = LocksMerge::new(1 + theirs.len());
@@ -107,16 +106,16 @@ impl Pager {
             if ours.names().max(self.merged) > SHORT_LISTING_LOCKS_MAX
                 && let Some(long) = self.long.take()
             {
-                self.reader.move_to(long).await?;
+                self.sender.move_to(long).await?;
             }
             match source.checked_sub(1) {
                 None if ours.is_done() => merge.end(source),
                 None => {
                     let pages;
-                    (ours, pages) = read_ours(look, ours, self.began).await?;
+                    (ours, pages) = read_local(look, ours, self.began).await?;
                     pages.for_each(|page| merge.page(source, page.resources));
                 }
-                Some(at) => match read_theirs(&mut theirs[at], &mut coverage).await {
+                Some(at) => match read_remote(&mut theirs[at], &mut coverage).await {
                     Some(page) => merge.page(source, page.resources),
                     None => merge.end(source),
                 },
@@ -155,17 +154,17 @@ impl Pager {
             uptime_us: self.uptime_us,
             coverage,
         };
-        self.reader.send(page).await?;
+        self.sender.send(page).await?;
         (self.in_page, self.sent) = (0, Instant::now());
         Ok(())
     }
 }
 
-async fn read_ours<L: Look>(
+async fn read_local<L: Look>(
     look: &L,
-    ours: Ours,
+    ours: LocalListing,
     began: Tick,
-) -> Result<(Ours, LocksPages), LookError> {
+) -> Result<(LocalListing, LocksPages), LookError> {
     let stepped = pieces::step(look, ours, |ours, machine, _| {
         ours.step(machine);
         (names_in(machine, ours.found()), machine.server())
@@ -185,8 +184,8 @@ async fn read_ours<L: Look>(
 }
 
 /// Reads the next page. Returns `None` at the end, or if the server fails, which `coverage` then records.
-async fn read_theirs(
-    (other, pages): &mut Theirs,
+async fn read_remote(
+    (other, pages): &mut RemoteListing,
     coverage: &mut Coverage,
 ) -> Option<wire::LocksPage> {
     let why = match other.answer(pages.message()).await {

@@ -6,7 +6,7 @@
 //! | file | what |
 //! |---|---|
 //! | `service.rs` | `glockwork.v1.Inspect` |
-//! | `room.rs` | limits on concurrent requests |
+//! | `limiter.rs` | limits on concurrent requests |
 //! | `ask.rs` | queries to all other servers, or all sessions |
 //! | `pieces.rs` | reading this server's state in bounded pieces |
 //! | `locks.rs`, `glocks.rs` | paged listings, which need not fit in memory |
@@ -28,13 +28,13 @@ mod caches;
 mod cycles;
 mod glocks;
 mod graph;
+mod limiter;
 mod locks;
 mod nesting;
 mod operate;
 mod pieces;
 mod programs;
 mod resource;
-mod room;
 mod search;
 mod service;
 mod summary;

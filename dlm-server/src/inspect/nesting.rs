@@ -48,10 +48,10 @@ pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
 /// name contains the outer session's id and name. The outer command may use another cluster, where ids mean something
 /// else, so the name must match too.
 fn outer_of(report: &NodeReport, names: &Names) -> Option<(SessionId, SessionId)> {
-    let [(Owner(0), said)] = &report.tasks[..] else {
+    let [(Owner(0), task_name)] = &report.tasks[..] else {
         return None;
     };
-    let outer = SessionId(nesting::outer(said)?);
+    let outer = SessionId(nesting::outer(task_name)?);
     let expected = nesting::within(outer.0, names.sessions.get(&outer)?.as_str());
-    (Name::lossy(&expected).as_str() == said).then_some((report.session, outer))
+    (Name::lossy(&expected).as_str() == task_name).then_some((report.session, outer))
 }

@@ -8,24 +8,25 @@ use glockwork_proto::coverage::{Coverage, Unreachable};
 use glockwork_proto::{convert, render, wire};
 
 use super::ask::others;
-use super::room::Room;
+use super::limiter::Limiter;
 use super::{Look, pieces};
 use crate::error::LookError;
 use crate::machine::{Input, OrderRefusal, Ordered};
 use crate::view;
 use crate::view::blocked::Awaited;
 
-/// Limits concurrent status requests, which every node makes when it mounts. A `Room` is a semaphore with a queue: the
-/// first is for clients, the second for other servers. A client's request holds its permit while it asks the other
-/// servers, so a shared room could deadlock.
-static STATUS_ROOMS: LazyLock<[Room; 2]> = LazyLock::new(|| [64; 2].map(Room::new));
+/// Limits concurrent status requests, which every node makes when it mounts. The first limiter is for clients, the
+/// second for other servers. A client's request holds its permit while it asks the other servers, so a shared limiter
+/// could deadlock.
+static STATUS_LIMITERS: LazyLock<[Limiter; 2]> = LazyLock::new(|| [64; 2].map(Limiter::new));
 
 /// Implements `Cluster.Status`.
 pub async fn cluster_status<L: Look>(
     look: &L,
     request: wire::ClusterStatusRequest,
 ) -> Result<wire::ClusterStatusReply, LookError> {
-    let _place = STATUS_ROOMS[usize::from(request.local)].enter().await?;
+    let limiter = &STATUS_LIMITERS[usize::from(request.local)];
+    let _permit = limiter.acquire().await?;
     let mut others = others(look, request.local).await?;
     let asked = others.ask(|channel| {
         let mut client = wire::cluster_client::ClusterClient::new(channel);

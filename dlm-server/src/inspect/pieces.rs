@@ -22,8 +22,8 @@ pub(super) async fn step<L: Look, S: Send + 'static, T: Send + 'static>(
     step: impl FnOnce(&mut S, &ServerMachine, Tick) -> T + Send + 'static,
 ) -> Result<(S, T), LookError> {
     let stepped = look.look(move |machine, now| {
-        let said = step(&mut state, machine, now);
-        (state, said)
+        let result = step(&mut state, machine, now);
+        (state, result)
     });
     stepped.await
 }
@@ -93,7 +93,7 @@ pub(super) async fn lockspaces<L: Look>(
 
 /// Reads this server's part of a wait-for graph, and returns it with what was left out. It includes all resources if
 /// they have few locks. If they have many, or `waited_for` is set, it includes only those for which a request waits.
-pub(super) async fn see<L: Look>(
+pub(super) async fn graph_part<L: Look>(
     look: &L,
     lockspaces: &[LockspaceId],
     waited_for: bool,
@@ -102,14 +102,14 @@ pub(super) async fn see<L: Look>(
     let listing =
         |waited_for| Listing::of_graph(lockspaces.to_vec(), waited_for, pattern.map(str::to_owned));
     if !waited_for {
-        let (seen, is_whole) = read(look, listing(false), GRAPH_IDLE_LOCKS_MAX, true).await?;
+        let (collected, is_whole) = read(look, listing(false), GRAPH_IDLE_LOCKS_MAX, true).await?;
         if is_whole {
-            return Ok((seen, LeftOut::Nothing));
+            return Ok((collected, LeftOut::Nothing));
         }
     }
-    let (seen, is_whole) = read(look, listing(true), GRAPH_LOCKS_MAX, false).await?;
+    let (collected, is_whole) = read(look, listing(true), GRAPH_LOCKS_MAX, false).await?;
     Ok((
-        seen,
+        collected,
         if is_whole {
             LeftOut::Idle
         } else {
@@ -126,17 +126,17 @@ async fn read<L: Look>(
     max: usize,
     all_or_nothing: bool,
 ) -> Result<(SlotLocks, bool), LookError> {
-    let (mut seen, mut locks, mut is_whole) = (SlotLocks::default(), 0, true);
+    let (mut collected, mut locks, mut is_whole) = (SlotLocks::default(), 0, true);
     // The current resource's granted locks, counted per mode. They are capped, to leave room for other resources.
     let mut holders = [0; Mode::ALL.len()];
     while !listing.is_done() && locks <= max {
         (listing, _) = step(look, listing, |listing, machine, _| listing.step(machine)).await?;
         for (epoch, mut part) in listing.take() {
-            // A resource with many locks comes in several parts. `begun` is the resource that this part continues.
-            let begun = seen.resources.last_mut().map(|(_, last)| last);
-            let begun =
-                begun.filter(|last| (last.lockspace, &last.name) == (part.lockspace, &part.name));
-            if begun.is_none() {
+            // A resource with many locks comes in several parts. This part may continue the last resource.
+            let continued = collected.resources.last_mut().map(|(_, last)| last);
+            let continued = continued
+                .filter(|last| (last.lockspace, &last.name) == (part.lockspace, &part.name));
+            if continued.is_none() {
                 holders.fill(0);
             }
             part.locks.retain(|lock| {
@@ -150,15 +150,15 @@ async fn read<L: Look>(
                 is_kept
             });
             locks += part.locks.len();
-            match begun {
-                Some(begun) => begun.locks.append(&mut part.locks),
-                None => seen.resources.push((epoch, part)),
+            match continued {
+                Some(continued) => continued.locks.append(&mut part.locks),
+                None => collected.resources.push((epoch, part)),
             }
         }
         if all_or_nothing && listing.names() > max {
             break;
         }
     }
-    seen.slots.clone_from(listing.slots());
-    Ok((seen, is_whole && listing.is_done()))
+    collected.slots.clone_from(listing.slots());
+    Ok((collected, is_whole && listing.is_done()))
 }

@@ -14,8 +14,8 @@ use glockwork_proto::{convert, render, wire};
 use glockwork_views::graph::part::ONE_RESOURCE_KEY;
 use tonic::metadata::MetadataValue;
 
-use super::ask::{in_time, master};
-use super::graph::{Scope, ask};
+use super::ask::{master, with_timeout};
+use super::graph::{Scope, fetch_part};
 use super::{Look, pieces};
 use crate::aside::compute;
 use crate::error::LookError;
@@ -48,7 +48,7 @@ pub(super) async fn history<L: Look>(
         local: true,
         ..request
     };
-    let reply = in_time(client.history(local)).await;
+    let reply = with_timeout(client.history(local)).await;
     let server = server.0;
     let reply = reply.map_err(|why| LookError::NotReached { server, why });
     Ok(reply?.into_inner())
@@ -73,7 +73,7 @@ pub(super) async fn locks<L: Look>(
         let mut request = scope.request();
         let name = MetadataValue::from_bytes(name.as_bytes());
         request.metadata_mut().insert_bin(ONE_RESOURCE_KEY, name);
-        let reply = in_time(ask(master(look, server).await?, request)).await;
+        let reply = with_timeout(fetch_part(master(look, server).await?, request)).await;
         let server = server.0;
         let reply = reply.map_err(|why| LookError::NotReached { server, why });
         return Ok(reply?.into_inner().0);

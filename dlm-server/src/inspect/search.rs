@@ -1,4 +1,4 @@
-//! Breaks deadlocks in the lockspaces that enable it. The Raft leader takes two snapshots (`Sight`) of the cluster's
+//! Breaks deadlocks in the lockspaces that enable it. The Raft leader takes two snapshots of the cluster's
 //! wait-for graph, because the servers answer at different moments and one snapshot can show a cycle that never
 //! existed. For each cycle in both, it ends one wait: the *victim's* request fails. `Look` gives access to this
 //! server's state.
@@ -13,8 +13,8 @@ use glockwork_views::graph::part::LeftOut;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::ask::{in_time, others};
-use super::graph::{Scope, Sight, ask, sight};
+use super::ask::{others, with_timeout};
+use super::graph::{Scope, Snapshot, fetch_part, take_snapshot};
 use super::{Look, pieces};
 use crate::aside::compute;
 use crate::error::LookError;
@@ -77,20 +77,20 @@ pub async fn break_once<L: Look>(look: &L) -> Result<Option<usize>, LookError> {
 }
 
 /// Searches one lockspace, or all if the name is empty. Returns the number of waits ended and the last snapshot.
-async fn break_in<L: Look>(look: &L, lockspace: &str) -> Result<(usize, Sight), LookError> {
+async fn break_in<L: Look>(look: &L, lockspace: &str) -> Result<(usize, Snapshot), LookError> {
     let scope = Scope::waits(lockspace);
-    let first = sight(look, &scope).await?;
+    let first = take_snapshot(look, &scope).await?;
     if first.graph.cycles.is_empty() {
         return Ok((0, first));
     }
     sleep(SECOND_LOOK_AFTER).await;
-    let second = sight(look, &scope).await?;
+    let second = take_snapshot(look, &scope).await?;
     let mut ended = 0;
     for victim in compute(|| victims(&first, &second)) {
         let Some(place) = second.joined.place_of(victim) else {
             continue;
         };
-        ended += usize::from(end(look, victim, place).await?);
+        ended += usize::from(end_wait_of(look, victim, place).await?);
     }
     Ok((ended, second))
 }
@@ -116,7 +116,7 @@ pub(super) async fn somebody_waits_somewhere<L: Look>(
                 anywhere: any,
                 ..request
             });
-        ask(channel, request)
+        fetch_part(channel, request)
     });
     let replies = asked.await;
     Ok(replies.iter().any(|(reply, _)| !reply.resources.is_empty()))
@@ -127,10 +127,10 @@ pub(super) async fn somebody_waits_somewhere<L: Look>(
 /// If several cycles share tasks, a graph lists only one of them. That one may lie in lockspaces without deadlock
 /// breaking, and so hide a cycle that could be broken. So the first search looks only at the lockspaces with breaking.
 /// If it finds nothing, a second looks at all, for cycles that lie only partly in those lockspaces.
-fn victims(first: &Sight, second: &Sight) -> Vec<Victim> {
-    let within = |sight: &Sight| {
-        let resources = sight.within(&second.breaking);
-        sight.graph_of(&resources).0
+fn victims(first: &Snapshot, second: &Snapshot) -> Vec<Victim> {
+    let within = |snapshot: &Snapshot| {
+        let resources = snapshot.within(&second.breaking);
+        snapshot.graph_of(&resources).0
     };
     let confirmed = deadlock::confirm(&within(first), &within(second));
     let mut ended = victims_of(second, &confirmed);
@@ -142,8 +142,8 @@ fn victims(first: &Sight, second: &Sight) -> Vec<Victim> {
 }
 
 /// Chooses one wait per cycle, from the lockspaces with deadlock breaking.
-fn victims_of(sight: &Sight, graph: &Graph) -> Vec<Victim> {
-    let mut may_end = sight.within(&sight.breaking);
+fn victims_of(snapshot: &Snapshot, graph: &Graph) -> Vec<Victim> {
+    let mut may_end = snapshot.within(&snapshot.breaking);
     may_end.retain(|resource| resource.locks.iter().any(|lock| lock.requested.is_some()));
     let cycles = graph.cycles.iter();
     cycles
@@ -153,7 +153,7 @@ fn victims_of(sight: &Sight, graph: &Graph) -> Vec<Victim> {
 }
 
 /// Ends a wait at the server that keeps the lock, if the wait still exists. Returns whether it ended the wait.
-async fn end<L: Look>(
+async fn end_wait_of<L: Look>(
     look: &L,
     victim: Victim,
     (slot, epoch): (SlotId, Epoch),
@@ -175,7 +175,7 @@ async fn end<L: Look>(
         };
         look.order(order).await? == Ordered::WaitEnded
     } else {
-        end_elsewhere(look, server, victim, (slot, epoch)).await?
+        end_remote_wait(look, server, victim, (slot, epoch)).await?
     };
     if ended {
         let (session, lock) = (victim.session.0, victim.lock.0);
@@ -189,7 +189,7 @@ async fn end<L: Look>(
     Ok(ended)
 }
 
-async fn end_elsewhere<L: Look>(
+async fn end_remote_wait<L: Look>(
     look: &L,
     server: ServerId,
     victim: Victim,
@@ -207,7 +207,7 @@ async fn end_elsewhere<L: Look>(
         lock: victim.lock.0,
         serial: victim.serial,
     });
-    match in_time(asked).await {
+    match with_timeout(asked).await {
         Ok(reply) => Ok(reply.into_inner().ended),
         // The deadlock remains, and the next search finds it again.
         Err(why) => {

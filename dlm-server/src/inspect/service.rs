@@ -1,5 +1,6 @@
-//! The gRPC service that shows the cluster's locks, waits and events. A method checks the caller's rights (`look`,
-//! `look_at`), takes a permit (`Rooms`), and merges all servers' answers, unless the request is `local` (from a peer).
+//! The gRPC service that shows the cluster's locks, waits and events. A method checks the caller's rights, takes a
+//! permit that limits concurrent requests, and merges all servers' answers, unless the request is `local` (from another
+//! server). `Look::look` runs a closure on this server's state.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::ask::{others, programs};
 use super::cycles::Cycles;
 use super::graph::Scope;
-use super::room::{Reader, Rooms};
+use super::limiter::{Limiters, PageSender};
 use super::{Look, caches, glocks, graph, locks, pieces, resource, watch};
 use crate::access::{Access, Caller};
 use crate::error::LookError;
@@ -35,9 +36,9 @@ pub struct InspectService<L> {
     look: L,
     /// If set, the identity of all callers, in place of their certificates. Only the web page's service sets it.
     caller: Option<Caller>,
-    clients: Rooms,
-    operators: Rooms,
-    servers: Rooms,
+    clients: Limiters,
+    operators: Limiters,
+    servers: Limiters,
     cycles: Arc<Cycles>,
 }
 
@@ -47,9 +48,9 @@ impl<L: Look> InspectService<L> {
         Self {
             look,
             caller: None,
-            clients: Rooms::new(1),
-            operators: Rooms::new(1),
-            servers: Rooms::new(SERVERS_FACTOR),
+            clients: Limiters::new(1),
+            operators: Limiters::new(1),
+            servers: Limiters::new(SERVERS_FACTOR),
             cycles: Arc::default(),
         }
     }
@@ -65,7 +66,7 @@ impl<L: Look> InspectService<L> {
 
     /// Returns the graph for the web page.
     pub(crate) async fn summary(&self, lockspace: &str) -> Result<graph::Reply, Status> {
-        graph::whole(&self.look, &Scope::summary(lockspace)).await
+        graph::of_cluster(&self.look, &Scope::summary(lockspace)).await
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
@@ -75,7 +76,7 @@ impl<L: Look> InspectService<L> {
         }
     }
 
-    fn rooms(&self, caller: &Caller, local: bool) -> &Rooms {
+    fn limiters(&self, caller: &Caller, local: bool) -> &Limiters {
         if local && caller.server().is_ok() {
             &self.servers
         } else if caller.sees_all() {
@@ -108,8 +109,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
     ) -> Result<Response<wire::GraphReply>, Status> {
         let caller = self.caller(&request)?;
         let (metadata, _, request) = request.into_parts();
-        caller.look_at(&request.lockspace)?;
-        let rooms = self.rooms(&caller, request.local);
+        caller.check_look_at(&request.lockspace)?;
+        let limiters = self.limiters(&caller, request.local);
         let given = metadata.get_bin(RESOURCE_KEY);
         let given = given.map(|given| pattern(given.to_bytes().as_deref().ok()));
         let scope = Scope {
@@ -121,19 +122,19 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
             paths: true,
         };
         if let Some(name) = metadata.get_bin(ONE_RESOURCE_KEY) {
-            let _place = rooms.short.enter().await?;
+            let _permit = limiters.short.acquire().await?;
             let name = convert::resource_name(&name.to_bytes().unwrap_or_default());
             let name = name.map_err(LookError::Wire)?;
             let reply = resource::locks(&self.look, &scope, name, request.local).await?;
             return Ok(Response::new(reply));
         }
-        let _place = rooms.graphs.enter().await?;
+        let _permit = limiters.graphs.acquire().await?;
         let (reply, left_out) = match request.if_waited_us {
-            _ if !request.local => graph::whole(&self.look, &scope).await?,
+            _ if !request.local => graph::of_cluster(&self.look, &scope).await?,
             Some(us) if !pieces::somebody_waits(&self.look, us, request.anywhere).await? => {
                 graph::Reply::default()
             }
-            _ => graph::local(&self.look, &scope).await?,
+            _ => graph::of_this_server(&self.look, &scope).await?,
         };
         let bytes = reply.encoded_len();
         if bytes > GRAPH_BYTES_MAX {
@@ -150,8 +151,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusReply>, Status> {
         let (caller, local) = (self.caller(&request)?, request.get_ref().local);
-        caller.look()?;
-        let _place = self.rooms(&caller, local).short.enter().await?;
+        caller.check_look()?;
+        let _permit = self.limiters(&caller, local).short.acquire().await?;
         let mut others = others(&self.look, local).await?;
         let request = wire::StatusRequest { local: true };
         let asked =
@@ -175,9 +176,9 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::LocksRequest>,
     ) -> Result<Response<Self::LocksStream>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at(&request.lockspace)?;
-        let rooms = self.rooms(&caller, request.local);
-        let pages = locks::begin(self.look.clone(), request, caller, rooms).await?;
+        caller.check_look_at(&request.lockspace)?;
+        let limiters = self.limiters(&caller, request.local);
+        let pages = locks::begin(self.look.clone(), request, caller, limiters).await?;
         Ok(Response::new(pages))
     }
 
@@ -186,15 +187,15 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::GlocksRequest>,
     ) -> Result<Response<Self::GlocksStream>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at(&request.lockspace)?;
+        caller.check_look_at(&request.lockspace)?;
         let (pages, stream) = mpsc::channel(1);
-        let pages = Reader::enter(&self.rooms(&caller, request.local).long, pages).await?;
+        let pages = PageSender::acquire(&self.limiters(&caller, request.local).long, pages).await?;
         let lockspaces = pieces::lockspaces(&self.look, &request.lockspace, &caller).await?;
         let others = others(&self.look, request.local).await?;
         let state = self.look.look(|machine, _| machine.state().clone()).await?;
-        let wanted = glocks::wanted(&state, &lockspaces, &request)?;
+        let targets = glocks::targets(&state, &lockspaces, &request)?;
         let look = self.look.clone();
-        tokio::spawn(glocks::collect(look, wanted, others.all, pages));
+        tokio::spawn(glocks::collect(look, targets, others.all, pages));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -203,8 +204,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::LockspacesRequest>,
     ) -> Result<Response<wire::LockspacesReply>, Status> {
         let (caller, local) = (self.caller(&request)?, request.get_ref().local);
-        caller.look()?;
-        let _place = self.rooms(&caller, local).short.enter().await?;
+        caller.check_look()?;
+        let _permit = self.limiters(&caller, local).short.acquire().await?;
         let mut others = others(&self.look, local).await?;
         let asked = others.ask(|channel| {
             let mut client = InspectClient::new(channel).max_decoding_message_size(GRAPH_BYTES_MAX);
@@ -228,8 +229,9 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::CachesRequest>,
     ) -> Result<Response<wire::CachesReply>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at("")?;
-        let _place = self.rooms(&caller, request.local).graphs.enter().await?;
+        caller.check_look_at("")?;
+        let limiters = self.limiters(&caller, request.local);
+        let _permit = limiters.graphs.acquire().await?;
         let mut caches = caches::collect(&self.look, request).await?;
         caches.caches.retain(|one| caller.sees(&one.lockspace));
         Ok(Response::new(render::caches_reply(caches)))
@@ -240,8 +242,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::ProgramsRequest>,
     ) -> Result<Response<wire::ProgramsReply>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at("")?;
-        let _place = self.rooms(&caller, false).graphs.enter().await?;
+        caller.check_look_at("")?;
+        let _permit = self.limiters(&caller, false).graphs.acquire().await?;
         let programs = programs(&self.look, request.sessions).await?;
         Ok(Response::new(programs))
     }
@@ -251,12 +253,13 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at(&request.lockspace)?;
+        caller.check_look_at(&request.lockspace)?;
         pattern(Some(request.resource.as_bytes()))?;
-        let room = Arc::clone(&self.rooms(&caller, request.local).watches);
-        let room = room.try_acquire_owned().map_err(|_| LookError::Watches)?;
+        let watches = Arc::clone(&self.limiters(&caller, request.local).watches);
+        let permit = watches.try_acquire_owned();
+        let permit = permit.map_err(|_| LookError::Watches)?;
         let cycles = (!request.local).then(|| self.cycles.watch(&self.look));
-        let stream = watch::begin(self.look.clone(), request, caller, cycles, room).await?;
+        let stream = watch::begin(self.look.clone(), request, caller, cycles, permit).await?;
         Ok(Response::new(stream))
     }
 
@@ -265,8 +268,9 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         request: Request<wire::HistoryRequest>,
     ) -> Result<Response<wire::HistoryReply>, Status> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
-        caller.look_at(&request.lockspace)?;
-        let _place = self.rooms(&caller, request.local).short.enter().await?;
+        caller.check_look_at(&request.lockspace)?;
+        let limiters = self.limiters(&caller, request.local);
+        let _permit = limiters.short.acquire().await?;
         let reply = resource::history(&self.look, request).await?;
         Ok(Response::new(reply))
     }

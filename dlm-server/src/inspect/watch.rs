@@ -4,16 +4,17 @@
 //! per other server reads that server's watch stream. The results wait in a queue of a few replies. If the watcher
 //! falls behind, the reading stops, but the histories keep advancing. The watcher then gets a count of the overwritten
 //! events. *Coverage* is the set of slots (lock table shards) whose events are included. A *pulse* is a keepalive.
+//! `Look` gives access to this server's state.
 //!
 //! | file | what |
 //! |---|---|
 //! | `filter.rs` | selects the events that a watcher asked for |
 //! | `others.rs` | reads the other servers |
-//! | `sum.rs` | tracks each server's coverage |
+//! | `coverage.rs` | tracks each server's coverage |
 
+mod coverage;
 mod filter;
 mod others;
-mod sum;
 
 use std::sync::Arc;
 
@@ -25,9 +26,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, tim
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use coverage::CoverageTracker;
 use filter::Filter;
 use others::{Others, Update};
-use sum::Sum;
 
 use super::cycles::{CycleReceiver, missing};
 use super::{Look, OTHERS_WAIT_MAX};
@@ -42,30 +43,30 @@ pub(super) type Replies = mpsc::Sender<Result<wire::WatchReply, Status>>;
 /// The watcher's end of that channel.
 pub(super) type Stream = ReceiverStream<Result<wire::WatchReply, Status>>;
 
-/// Starts a watch of all servers, or only of this one if `cycles` is `None`. Holds the permit `room` meanwhile.
+/// Starts a watch of all servers, or only of this one if `cycles` is `None`. Holds `permit` meanwhile.
 pub(super) async fn begin<L: Look>(
     look: L,
     request: wire::WatchRequest,
     caller: Caller,
     cycles: Option<CycleReceiver>,
-    room: impl Send + 'static,
+    permit: impl Send + 'static,
 ) -> Result<Stream, LookError> {
     let filter = Arc::new(Filter::read(&request)?);
     let begun = look.look(|machine, _| (machine.history().next(), machine.history().watch()));
     let (from, watching) = begun.await?;
     let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
     tokio::spawn(async move {
-        let ours = Ours {
+        let local = LocalWatch {
             look,
             filter,
             caller,
             from,
         };
         let ended = match cycles {
-            None => ours.watch(&replies).await,
+            None => local.watch(&replies).await,
             Some(cycles) => {
-                All::begin(&ours, &request, cycles)
-                    .watch(ours, &replies)
+                ClusterWatch::begin(&local, &request, cycles)
+                    .watch(local, &replies)
                     .await
             }
         };
@@ -73,13 +74,13 @@ pub(super) async fn begin<L: Look>(
             // The watcher may be gone by now.
             let _ = replies.send(Err(why.into())).await;
         }
-        drop((room, watching));
+        drop((permit, watching));
     });
     Ok(ReceiverStream::new(stream))
 }
 
 /// Removes the events and cycles that the caller may not see. Slot events have no lockspace.
-fn hide(caller: &Caller, reply: &mut wire::WatchReply) {
+fn remove_forbidden(caller: &Caller, reply: &mut wire::WatchReply) {
     reply
         .events
         .retain(|event| event.lockspace.is_empty() || caller.sees(&event.lockspace));
@@ -90,7 +91,7 @@ fn hide(caller: &Caller, reply: &mut wire::WatchReply) {
 
 /// Reads this server's history.
 #[derive(Clone)]
-struct Ours<L> {
+struct LocalWatch<L> {
     look: L,
     filter: Arc<Filter>,
     caller: Caller,
@@ -98,21 +99,21 @@ struct Ours<L> {
     from: u64,
 }
 
-impl<L: Look> Ours<L> {
+impl<L: Look> LocalWatch<L> {
     /// Streams only this server's events, until the watcher is gone.
     async fn watch(mut self, to: &Replies) -> Result<(), LookError> {
         let mut coverage = None;
-        let mut said = Instant::now();
+        let mut last_sent = Instant::now();
         loop {
             let (mut reply, more) = self.read().await?;
-            hide(&self.caller, &mut reply);
+            remove_forbidden(&self.caller, &mut reply);
             let covered = self.slots().await?;
             if coverage.as_ref() != Some(&covered) {
                 reply.coverage = Some(render::coverage(Coverage::of(covered.iter().copied())));
                 coverage = Some(covered);
             }
-            if reply != wire::WatchReply::default() || said.elapsed() >= WATCH_PULSE {
-                said = Instant::now();
+            if reply != wire::WatchReply::default() || last_sent.elapsed() >= WATCH_PULSE {
+                last_sent = Instant::now();
                 if to.send(Ok(reply)).await.is_err() {
                     return Ok(());
                 }
@@ -162,40 +163,40 @@ impl<L: Look> Ours<L> {
 }
 
 /// A watch of all servers, and of deadlocks.
-struct All<L> {
+struct ClusterWatch<L> {
     others: Others<L>,
     updates: mpsc::Receiver<Update>,
-    sum: Sum,
+    coverage: CoverageTracker,
     cycles: CycleReceiver,
     shown: Arc<Vec<wire::Cycle>>,
 }
 
-impl<L: Look> All<L> {
-    fn begin(ours: &Ours<L>, request: &wire::WatchRequest, cycles: CycleReceiver) -> Self {
-        let (others, updates) = Others::new(ours.look.clone(), request);
+impl<L: Look> ClusterWatch<L> {
+    fn begin(local: &LocalWatch<L>, request: &wire::WatchRequest, cycles: CycleReceiver) -> Self {
+        let (others, updates) = Others::new(local.look.clone(), request);
         Self {
             others,
             updates,
-            sum: Sum::default(),
+            coverage: CoverageTracker::default(),
             cycles,
             shown: Arc::default(),
         }
     }
 
-    async fn watch(mut self, mut ours: Ours<L>, to: &Replies) -> Result<(), LookError> {
+    async fn watch(mut self, mut local: LocalWatch<L>, to: &Replies) -> Result<(), LookError> {
         self.others.follow_all().await?;
-        let mut reply = self.first().await;
+        let mut reply = self.first_reply().await;
         let mut pulse = interval_at(Instant::now() + WATCH_PULSE, WATCH_PULSE);
         let mut every = interval(WATCH_EVERY);
         for ticks in [&mut pulse, &mut every] {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
-        self.sum.ours(ours.slots().await?);
-        self.news(&mut reply);
+        self.coverage.set_local(local.slots().await?);
+        self.add_changes(&mut reply);
         // Send a reply even if it is empty: once at the start, and then at each pulse.
         let mut due = true;
         loop {
-            hide(&ours.caller, &mut reply);
+            remove_forbidden(&local.caller, &mut reply);
             if due || reply != wire::WatchReply::default() {
                 due = false;
                 if to.send(Ok(std::mem::take(&mut reply))).await.is_err() {
@@ -209,55 +210,55 @@ impl<L: Look> All<L> {
                 _ = self.cycles.changed() => {}
                 _ = every.tick() => {
                     let more;
-                    (reply, more) = ours.read().await?;
+                    (reply, more) = local.read().await?;
                     if more {
                         every.reset_immediately();
                     }
                 }
                 _ = pulse.tick() => {
                     self.others.follow_all().await?;
-                    self.sum.ours(ours.slots().await?);
+                    self.coverage.set_local(local.slots().await?);
                     due = true;
                 }
             }
-            self.news(&mut reply);
+            self.add_changes(&mut reply);
         }
     }
 
     /// Waits until every other server has reported its coverage, the reply is full, or the timeout expires.
-    async fn first(&mut self) -> wire::WatchReply {
+    async fn first_reply(&mut self) -> wire::WatchReply {
         let mut reply = wire::WatchReply::default();
         let until = Instant::now() + OTHERS_WAIT_MAX;
-        while !self.sum.has_all(self.others.followed())
+        while !self.coverage.has_all(self.others.followed())
             && reply.events.len() < EVENTS_PER_REPLY_MAX
             && let Ok(Some(update)) = timeout_at(until, self.updates.recv()).await
         {
             self.on_update(update, &mut reply);
         }
-        self.sum.late(self.others.followed());
+        self.coverage.time_out(self.others.followed());
         reply
     }
 
     fn on_update(&mut self, update: Update, reply: &mut wire::WatchReply) {
         match update {
-            Update::Reply(server, said) => {
-                reply.events.extend(said.events);
-                reply.missed.extend(said.missed);
-                if let Some(coverage) = said.coverage {
-                    self.sum.theirs(server, coverage);
+            Update::Reply(server, remote) => {
+                reply.events.extend(remote.events);
+                reply.missed.extend(remote.missed);
+                if let Some(coverage) = remote.coverage {
+                    self.coverage.set_remote(server, coverage);
                 }
             }
-            Update::Lost(server, why) => self.sum.lost(server, why),
+            Update::Lost(server, why) => self.coverage.mark_unreachable(server, why),
             Update::Removed(server) => {
                 self.others.removed(server);
-                self.sum.removed(server);
+                self.coverage.removed(server);
             }
         }
     }
 
     /// Adds changes in coverage and deadlock cycles to the reply.
-    fn news(&mut self, reply: &mut wire::WatchReply) {
-        reply.coverage = self.sum.news().map(render::coverage);
+    fn add_changes(&mut self, reply: &mut wire::WatchReply) {
+        reply.coverage = self.coverage.take_change().map(render::coverage);
         let now = Arc::clone(&self.cycles.borrow_and_update());
         if !Arc::ptr_eq(&now, &self.shown) {
             reply.appeared = missing(&now, &self.shown);

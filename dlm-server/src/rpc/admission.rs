@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::context::{Running, ServiceContext};
 use crate::access::Caller;
-use crate::access::owners::Room;
+use crate::access::owners::Reservation;
 use crate::settings::SESSION_LEASE_MS_MAX;
 
 /// How often a server looks for sessions whose owners it does not know, and how long the other servers have to answer.
@@ -85,7 +85,7 @@ impl ServiceContext {
             return Ok(handle.call(asked, lease_us).await?);
         };
         let mut asked = caller.of_its_own(asked);
-        let mut shown = None;
+        let mut presented_nonce = None;
         match &mut asked {
             Call::Join { nonce, name, .. } => {
                 let has_command = handle
@@ -93,14 +93,14 @@ impl ServiceContext {
                     .await?;
                 *name = self.access.session_name(caller, name, has_command)?;
                 self.reserve(caller, *nonce).await?;
-                shown = Some(*nonce);
+                presented_nonce = Some(*nonce);
             }
-            Call::KeepAlive { nonce, .. } => shown = Some(*nonce),
+            Call::KeepAlive { nonce, .. } => presented_nonce = Some(*nonce),
             _ => {}
         }
         let is_join = matches!(asked, Call::Join { .. });
         let answer = handle.call(asked, lease_us).await?;
-        if let Some(nonce) = shown {
+        if let Some(nonce) = presented_nonce {
             let mut owners = self.owners();
             if matches!(answer, CallAnswer::Joined { .. } | CallAnswer::Alive { .. }) {
                 owners.learn(nonce, owner);
@@ -157,20 +157,20 @@ impl ServiceContext {
                 Arc::clone(self),
                 caller.name().unwrap_or_default().to_owned(),
             );
-            let room = handle.look(move |machine, now| {
+            let reservation = handle.look(move |machine, now| {
                 // A follower's state may be stale, and it redirects the client to the leader anyway.
                 if machine.leader() != Some(machine.server()) {
-                    return Room::Reserved;
+                    return Reservation::Reserved;
                 }
                 let time = (now, machine.state().longest_lease_us(machine.timing()));
                 context
                     .owners()
                     .reserve((nonce, &owner, max), machine.state().sessions(), time)
             });
-            match room.await? {
-                Room::Reserved => return Ok(()),
-                Room::InDoubt => sleep(DOUBT_PAUSE).await,
-                Room::Full => {
+            match reservation.await? {
+                Reservation::Reserved => return Ok(()),
+                Reservation::InDoubt => sleep(DOUBT_PAUSE).await,
+                Reservation::Full => {
                     let what = format!("have more sessions than {max}, dead ones included");
                     return Err(caller.denial(&what, "a higher sessions-max"));
                 }
@@ -210,8 +210,8 @@ impl ServiceContext {
         }
         while let Some(asked) = asking.join_next().await {
             let Ok(Some(reply)) = asked else { continue };
-            let told = unknown.iter().zip(reply.into_inner().owners);
-            for (&nonce, owner) in told.filter(|(_, owner)| !owner.is_empty()) {
+            let owners = unknown.iter().zip(reply.into_inner().owners);
+            for (&nonce, owner) in owners.filter(|(_, owner)| !owner.is_empty()) {
                 self.owners().learn(nonce, &owner);
             }
         }

@@ -22,7 +22,7 @@ use tokio_stream::{Stream, StreamExt, once};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::context::{Running, ServiceContext, garbled};
+use super::context::{Running, ServiceContext, invalid_argument};
 use crate::access::Caller;
 use crate::gate;
 use crate::inspect::purge;
@@ -54,11 +54,11 @@ impl ClusterService {
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
-        self.call_wanting(caller, asked, 0).await
+        self.call_with_lease(caller, asked, 0).await
     }
 
     /// Makes a call. `lease_us` is the lease that a `Join` asks for, or 0.
-    async fn call_wanting<T>(
+    async fn call_with_lease<T>(
         &self,
         caller: &Caller,
         asked: Result<Call, WireError>,
@@ -67,7 +67,7 @@ impl ClusterService {
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
-        let asked = asked.map_err(garbled)?;
+        let asked = asked.map_err(invalid_argument)?;
         let call = pin!(self.context.call_as(caller, asked, lease_us));
         let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
@@ -87,7 +87,7 @@ impl ClusterService {
     }
 
     /// Tells fault injection which session uses this connection.
-    async fn tie<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
+    async fn identify<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
         let sender = gate::Caller::of(request);
         self.context
             .tie_to_session(&sender, SessionId(session))
@@ -148,14 +148,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinReply>, Status> {
-        let caller = self.context.member(&request)?;
+        let caller = self.context.session_caller(&request)?;
         if let Ok(name) = Name::new(request.get_ref().name.as_str()) {
             let sender = gate::Caller::of(&request);
             sender.is(Member::Session(name)).await?;
         }
         let lease_us = request.get_ref().lease_us;
         let asked = convert::call_join(request.into_inner());
-        let answer = self.call_wanting(&caller, asked, lease_us).await?;
+        let answer = self.call_with_lease(&caller, asked, lease_us).await?;
         Ok(Response::new(render::join_reply(answer)))
     }
 
@@ -163,8 +163,8 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::KeepAliveRequest>,
     ) -> Result<Response<wire::KeepAliveReply>, Status> {
-        let caller = self.context.member(&request)?;
-        self.tie(&request, request.get_ref().session).await?;
+        let caller = self.context.session_caller(&request)?;
+        self.identify(&request, request.get_ref().session).await?;
         let asked = convert::call_keep_alive(request.into_inner());
         let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::keepalive_reply(answer)))
@@ -174,8 +174,8 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::GoodbyeRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.context.member(&request)?;
-        self.tie(&request, request.get_ref().session).await?;
+        let caller = self.context.session_caller(&request)?;
+        self.identify(&request, request.get_ref().session).await?;
         let asked = convert::call_goodbye(request.into_inner());
         self.plain_call(&caller, asked).await
     }
@@ -186,7 +186,7 @@ impl wire::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<wire::OpenLockspaceReply>, Status> {
         let caller = self.context.caller(&request)?;
         caller.lockspace(&request.get_ref().name)?;
-        self.tie(&request, request.get_ref().session).await?;
+        self.identify(&request, request.get_ref().session).await?;
         let asked = convert::call_open_lockspace(request.into_inner());
         let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::open_lockspace_reply(answer)))
@@ -196,8 +196,8 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::LeaveLockspaceRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.context.member(&request)?;
-        self.tie(&request, request.get_ref().session).await?;
+        let caller = self.context.session_caller(&request)?;
+        self.identify(&request, request.get_ref().session).await?;
         let asked = convert::call_leave_lockspace(request.into_inner());
         self.plain_call(&caller, asked).await
     }
@@ -207,7 +207,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         request: Request<wire::MapRequest>,
     ) -> Result<Response<wire::MapReply>, Status> {
         let caller = self.context.caller(&request)?;
-        caller.look()?;
+        caller.check_look()?;
         let answer = self.call(&caller, Ok(Call::Map)).await?;
         Ok(Response::new(render::map_reply(answer)))
     }
@@ -217,7 +217,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         request: Request<wire::ClusterStatusRequest>,
     ) -> Result<Response<wire::ClusterStatusReply>, Status> {
         let caller = self.context.caller(&request)?;
-        caller.look()?;
+        caller.check_look()?;
         let request = request.into_inner();
         let mut reply = self.context.status(request).await?;
         if !caller.sees_all() {
@@ -241,7 +241,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         caller.operator("add a server")?;
         let mut request = request.into_inner();
         let at = convert::endpoint("a server's address", request.peer_endpoint.clone());
-        let at = at.map_err(garbled)?;
+        let at = at.map_err(invalid_argument)?;
         let running = self.context.running()?;
         let server = ServerId(request.server);
         let identity = self.identity_of(&running, server, &at).await?;
@@ -274,7 +274,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::ReplayedRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.context.member(&request)?;
+        let caller = self.context.session_caller(&request)?;
         let asked = convert::call_replayed(request.into_inner());
         self.plain_call(&caller, asked).await
     }
@@ -296,12 +296,12 @@ impl wire::eviction_server::Eviction for ClusterService {
         &self,
         request: Request<wire::CheckEvictionRequest>,
     ) -> Result<Response<wire::CheckEvictionReply>, Status> {
-        let caller = self.context.member(&request)?;
+        let caller = self.context.session_caller(&request)?;
         // Send a keepalive for session 0, which never exists, as a read barrier: the leader refuses it only after a
         // quorum round, and then knows all earlier evictions.
         let (session, nonce) = (0, request.into_inner().nonce);
         let round = convert::call_keep_alive(wire::KeepAliveRequest { session, nonce });
-        let round = round.map_err(garbled)?;
+        let round = round.map_err(invalid_argument)?;
         let Call::KeepAlive { nonce, .. } = caller.of_its_own(round.clone()) else {
             return Err(Status::internal("a keepalive has become another call"));
         };
@@ -351,7 +351,7 @@ impl wire::lease_server::Lease for LeaseService {
         &self,
         request: Request<Streaming<wire::KeepAliveRequest>>,
     ) -> Result<Response<Paced<Replies>>, Status> {
-        let caller = self.context.member(&request)?;
+        let caller = self.context.session_caller(&request)?;
         let (context, sender) = (Arc::clone(&self.context), gate::Caller::of(&request));
         let shared = Arc::new((context, caller, sender));
         let stopped = WatchStream::new(self.running.clone()).filter_map(|_| None);
@@ -364,7 +364,7 @@ impl wire::lease_server::Lease for LeaseService {
                 context
                     .tie_to_session(sender, SessionId(request.session))
                     .await?;
-                let asked = convert::call_keep_alive(request).map_err(garbled)?;
+                let asked = convert::call_keep_alive(request).map_err(invalid_argument)?;
                 let answer = Answer::try_from(context.call_as(caller, asked, 0).await?);
                 let answer =
                     answer.map_err(|error: OtherCall| Status::internal(error.to_string()))?;

@@ -99,9 +99,9 @@ impl ServiceContext {
     }
 
     /// Returns the caller, if it has the right to open a session.
-    pub(super) fn member<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+    pub(super) fn session_caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let caller = self.caller(request)?;
-        caller.join()?;
+        caller.check_join()?;
         Ok(caller)
     }
 
@@ -128,7 +128,7 @@ impl ServiceContext {
     }
 
     /// Starts the search for the cluster.
-    pub(crate) fn founds(&self, founder: Founder) {
+    pub(crate) fn start_founding(&self, founder: Founder) {
         *self.stage() = Stage::Founding(Box::new(founder));
     }
 
@@ -144,10 +144,10 @@ impl ServiceContext {
     pub(crate) fn record_reply(
         &self,
         asked: ServerId,
-        said: Introduction,
+        theirs: Introduction,
     ) -> Result<(), FoundingError> {
         match &mut *self.stage() {
-            Stage::Founding(founder) => founder.hear(Some(asked), said),
+            Stage::Founding(founder) => founder.hear(Some(asked), theirs),
             _ => Ok(()),
         }
     }
@@ -189,14 +189,13 @@ impl ServiceContext {
         self.introductions.notified().await;
     }
 
-    /// Marks the server as running.
-    pub(crate) fn runs(&self, running: Running) {
+    pub(crate) fn set_running(&self, running: Running) {
         *self.stage() = Stage::Running(running);
     }
 
     /// Handles another server's introduction, and returns the reply.
-    pub(super) async fn greet(&self, said: Introduction) -> Result<Introduction, Status> {
-        let to = (said.server, said.identity);
+    pub(super) async fn greet(&self, theirs: Introduction) -> Result<Introduction, Status> {
+        let to = (theirs.server, theirs.identity);
         let running = match &mut *self.stage() {
             Stage::Starting | Stage::Failed => {
                 return Err(Status::unavailable(
@@ -204,7 +203,7 @@ impl ServiceContext {
                 ));
             }
             Stage::Founding(founder) => {
-                let recorded = founder.hear(None, said);
+                let recorded = founder.hear(None, theirs);
                 self.introductions.notify_one();
                 recorded.map_err(|error| Status::failed_precondition(error.to_string()))?;
                 return Ok(founder.introduction());
@@ -244,7 +243,7 @@ impl ServiceContext {
     }
 }
 
-pub(super) fn garbled(error: WireError) -> Status {
+pub(super) fn invalid_argument(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

@@ -19,9 +19,9 @@ use super::context::ServiceContext;
 use crate::gate::{FaultsFull, Gates};
 use crate::runtime::Channels;
 
-/// The timeout for passing a fault on to a server, which may be stopped or really cut off. Connecting and answering
+/// The timeout for forwarding a fault to a server, which may be stopped or really cut off. Connecting and answering
 /// normally take about 2 ms.
-const PASS_ON_WAIT_MAX: Duration = Duration::from_secs(2);
+const FORWARD_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// `glockwork.v1.Fault`.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl FaultService {
     }
 
     /// Checks the caller's right. For a forwarded request, the first server has checked the original caller.
-    fn permitted<T>(&self, request: &Request<T>) -> Result<(), Status> {
+    fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let caller = self.0.caller(request)?;
         let server = caller.server();
         server.or_else(|_| caller.operator("make faults"))?;
@@ -70,7 +70,7 @@ impl FaultService {
     }
 
     /// Rejects a server that is not in the cluster, because a fault on its link would have no effect.
-    fn known(&self, member: &Member) -> Result<(), FaultError> {
+    fn check_member(&self, member: &Member) -> Result<(), FaultError> {
         let Member::Server(server) = *member else {
             return Ok(());
         };
@@ -86,16 +86,16 @@ impl FaultService {
     }
 
     /// Forwards a request to all other servers at once, and returns the servers that did not accept it.
-    async fn pass_on(&self, order: &Order) -> Vec<Missed> {
+    async fn forward(&self, request: &Forwarded) -> Vec<Missed> {
         let others = self.0.others.borrow().clone();
         let mut asking = JoinSet::new();
         for (server, endpoint) in others {
-            let order = order.clone();
+            let request = request.clone();
             // Use a new connection without a gate, so that no injected fault blocks the request.
             let channels = self.0.channels.clone();
             asking.spawn(async move {
-                let passed = timeout(PASS_ON_WAIT_MAX, order.give(&channels, &endpoint)).await;
-                let late = Err(format!("no answer in {} s", PASS_ON_WAIT_MAX.as_secs()));
+                let passed = timeout(FORWARD_WAIT_MAX, request.send(&channels, &endpoint)).await;
+                let late = Err(format!("no answer in {} s", FORWARD_WAIT_MAX.as_secs()));
                 let why = passed.unwrap_or(late).err()?;
                 Some(Missed { server, why })
             });
@@ -111,21 +111,21 @@ impl FaultService {
 
 /// A request that is forwarded to the other servers.
 #[derive(Clone, Debug)]
-enum Order {
+enum Forwarded {
     Inject(Injection),
     Heal(Healing),
 }
 
-impl Order {
-    async fn give(self, channels: &Channels, to: &Endpoint) -> Result<(), String> {
+impl Forwarded {
+    async fn send(self, channels: &Channels, to: &Endpoint) -> Result<(), String> {
         let channel = channels.connect_to_any(to).await;
         let channel = channel.map_err(|why| format!("cannot reach it: {why}"))?;
         let mut client = FaultClient::new(channel);
-        let given = match self {
+        let reply = match self {
             Self::Inject(injection) => client.inject(render::inject_fault(&injection)).await,
             Self::Heal(healing) => client.heal(render::heal_faults(&healing)).await,
         };
-        given
+        reply
             .map(drop)
             .map_err(|status| status.message().to_owned())
     }
@@ -137,19 +137,19 @@ impl wire::fault_server::Fault for FaultService {
         &self,
         request: Request<wire::InjectFaultRequest>,
     ) -> Result<Response<wire::FaultReply>, Status> {
-        self.permitted(&request)?;
+        self.check_caller(&request)?;
         let gates = self.allowed()?;
         let mut injection =
             convert::inject_fault(request.into_inner()).map_err(FaultError::from)?;
-        let passes_on = !injection.here_only;
-        if passes_on {
-            self.known(&injection.from)?;
-            self.known(&injection.to)?;
+        let forwards = !injection.here_only;
+        if forwards {
+            self.check_member(&injection.from)?;
+            self.check_member(&injection.to)?;
         }
         injection.here_only = true;
         gates.inject(injection.clone()).map_err(FaultError::from)?;
-        let missed = if passes_on {
-            self.pass_on(&Order::Inject(injection)).await
+        let missed = if forwards {
+            self.forward(&Forwarded::Inject(injection)).await
         } else {
             Vec::new()
         };
@@ -160,7 +160,7 @@ impl wire::fault_server::Fault for FaultService {
         &self,
         request: Request<wire::ListFaultsRequest>,
     ) -> Result<Response<wire::ListFaultsReply>, Status> {
-        self.0.caller(&request)?.look()?;
+        self.0.caller(&request)?.check_look()?;
         let gates = self.allowed()?;
         Ok(Response::new(render::active_faults(&gates.list())))
     }
@@ -169,14 +169,14 @@ impl wire::fault_server::Fault for FaultService {
         &self,
         request: Request<wire::HealFaultsRequest>,
     ) -> Result<Response<wire::FaultReply>, Status> {
-        self.permitted(&request)?;
+        self.check_caller(&request)?;
         let gates = self.allowed()?;
         let mut healing = convert::heal_faults(request.into_inner()).map_err(FaultError::from)?;
-        let passes_on = !healing.here_only;
+        let forwards = !healing.here_only;
         healing.here_only = true;
         gates.heal(healing.clone());
-        let missed = if passes_on {
-            self.pass_on(&Order::Heal(healing)).await
+        let missed = if forwards {
+            self.forward(&Forwarded::Heal(healing)).await
         } else {
             Vec::new()
         };

@@ -1,5 +1,6 @@
 //! Implements `Servers`, which the leader uses before it fences (switches off) a dead session's host. That host may
 //! also run a Raft voter, so the leader checks which voters run and where, and can hand over its leadership.
+//! `look` runs a closure on the server's state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +12,30 @@ use tokio::time::sleep;
 
 use super::context::ServiceContext;
 use crate::aside;
-use crate::fence::servers::{Servers, Sighting};
+use crate::fence::servers::{Servers, VoterStatus};
 use crate::inspect::Look;
 
 /// The interval for polling the server's Raft state.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many times a leader checks whether its handover has succeeded. Raft gives up after an election timeout.
-const HAND_OVER_LOOKS: u32 = 10;
+const HAND_OVER_POLLS: u32 = 10;
 
 #[tonic::async_trait]
 impl Servers for Arc<ServiceContext> {
     async fn leader_for(&self, session: SessionId) -> Result<ServerId, String> {
         loop {
-            let seen = self.look(move |machine, _| {
+            let is_current = self.look(move |machine, _| {
                 let mut wanted = machine.state().fences_wanted();
                 let leads = machine.leader() == Some(machine.server());
                 let is_due = leads && wanted.any(|(dead, _)| dead == session);
                 is_due.then(|| machine.replica().knows_all())
             });
-            match seen.await.map_err(|error| error.to_string())? {
+            match is_current.await.map_err(|error| error.to_string())? {
                 Some(true) => return Ok(self.server),
                 // This leader has not yet applied its predecessors' entries, but soon does or steps down. Wait, because
                 // an error would cost this fence its place in the queue of fences.
-                Some(false) => sleep(LOOK_AGAIN).await,
+                Some(false) => sleep(POLL_INTERVAL).await,
                 None => {
                     return Err(
                         "the leader has changed, or the session needs no fence any more".into(),
@@ -44,7 +45,7 @@ impl Servers for Arc<ServiceContext> {
         }
     }
 
-    async fn voters(&self) -> Result<Vec<Sighting>, String> {
+    async fn voters(&self) -> Result<Vec<VoterStatus>, String> {
         let context = Self::clone(self);
         let status =
             aside::run(async move { context.status(wire::ClusterStatusRequest::default()).await });
@@ -55,7 +56,7 @@ impl Servers for Arc<ServiceContext> {
                 .members()
                 .iter()
                 .filter(|(_, one)| one.voter);
-            let sighting = |(server, _): (ServerId, _)| {
+            let voter_status = |(server, _): (ServerId, _)| {
                 let report = reports.iter().find(|report| report.server == server.0);
                 let known = machine.state().servers().get(&server);
                 let peer =
@@ -63,13 +64,13 @@ impl Servers for Arc<ServiceContext> {
                 let own = report.map(|report| report.host.clone());
                 let hosts = peer.into_iter().chain(own).collect();
                 let runs = report.is_some();
-                Sighting {
+                VoterStatus {
                     server,
                     runs,
                     hosts,
                 }
             };
-            voters.map(sighting).collect()
+            voters.map(voter_status).collect()
         });
         voters.await.map_err(|error| error.to_string())
     }
@@ -79,8 +80,8 @@ impl Servers for Arc<ServiceContext> {
             return false;
         };
         handle.hand_over(to).await;
-        for _ in 0..HAND_OVER_LOOKS {
-            sleep(LOOK_AGAIN).await;
+        for _ in 0..HAND_OVER_POLLS {
+            sleep(POLL_INTERVAL).await;
             if handle.look(|machine, _| machine.leader()).await.ok() != Some(Some(self.server)) {
                 return true;
             }

@@ -59,7 +59,7 @@ impl LinkService {
         outbox: Arc<SessionOutbox>,
     ) -> Result<Reader, Status> {
         Ok(Reader {
-            caller: self.context.member(request)?,
+            caller: self.context.session_caller(request)?,
             handle: self.context.handle()?,
             sender: gate::Caller::of(request),
             context: Arc::clone(&self.context),

@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use super::context::{Running, ServiceContext, garbled};
+use super::context::{Running, ServiceContext, invalid_argument};
 use crate::gate;
 use crate::limits::HELLO_WAIT_MAX;
 use crate::runtime::{Handle, reason};
@@ -28,7 +28,7 @@ impl wire::founding_server::Founding for FoundingService {
         request: Request<wire::Introduction>,
     ) -> Result<Response<wire::Introduction>, Status> {
         self.0.caller(&request)?.server()?;
-        let theirs = convert::introduction(request.into_inner()).map_err(garbled)?;
+        let theirs = convert::introduction(request.into_inner()).map_err(invalid_argument)?;
         let ours = self.0.greet(theirs.into()).await?;
         Ok(Response::new(render::introduction(&ours.into())))
     }
@@ -83,7 +83,7 @@ impl wire::peer_server::Peer for PeerService {
         let mut frames = request.into_inner();
         let first = timeout(HELLO_WAIT_MAX, frames.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello came in time"))??;
-        let first = convert::peer_frame(first.unwrap_or_default()).map_err(garbled)?;
+        let first = convert::peer_frame(first.unwrap_or_default()).map_err(invalid_argument)?;
         let hello = first
             .hello
             .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
@@ -115,7 +115,7 @@ async fn read(
     hello: &PeerHello,
 ) -> Result<(), Status> {
     while let Some(frame) = frames.message().await? {
-        let frame = convert::peer_frame(frame).map_err(garbled)?;
+        let frame = convert::peer_frame(frame).map_err(invalid_argument)?;
         handle.peer_messages(hello.server, frame.messages).await?;
     }
     Ok(())

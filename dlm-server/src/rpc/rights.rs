@@ -29,14 +29,14 @@ impl wire::rights_server::Rights for RightsService {
             holder = self.0.access.holder(Some(&asked.certificate))?;
         }
         let checked = match asked.right() {
-            Right::Look => holder.look_at(&asked.lockspace),
-            Right::Lock if asked.lockspace.is_empty() => holder.join(),
+            Right::Look => holder.check_look_at(&asked.lockspace),
+            Right::Lock if asked.lockspace.is_empty() => holder.check_join(),
             Right::Lock => holder.lockspace(&asked.lockspace).map_err(Status::from),
-            Right::Orders => holder.orders(&asked.lockspace),
+            Right::Orders => holder.check_orders(&asked.lockspace),
             Right::Admin => holder.operator("change the cluster").map_err(Status::from),
             Right::Fence => {
                 let own = self.0.channels.tls.as_ref().map(Tls::names);
-                holder.fence(&own.unwrap_or_default())
+                holder.check_fence(&own.unwrap_or_default())
             }
             Right::Unspecified => {
                 return Err(Status::invalid_argument(

@@ -14,24 +14,24 @@ use crate::replica::Role;
 
 /// The metrics, and the state seen at their last update.
 #[derive(Debug)]
-pub(super) struct Counting {
+pub(super) struct MetricsUpdater {
     metrics: Metrics,
     applied: LogIndex,
     proposed: u64,
     /// The phase of each of this server's slots, and when that phase began.
     phases: BTreeMap<(SlotId, Epoch), (PhaseName, Tick)>,
     /// Whether any slot is in a transitional phase, which can end without a log entry.
-    moves: bool,
+    in_transition: bool,
 }
 
-impl Counting {
+impl MetricsUpdater {
     pub(super) fn new(metrics: Metrics) -> Self {
         Self {
             metrics,
             applied: LogIndex(0),
             proposed: 0,
             phases: BTreeMap::new(),
-            moves: false,
+            in_transition: false,
         }
     }
 
@@ -98,7 +98,7 @@ impl Counting {
     pub(super) fn tick(&mut self, machine: &ServerMachine, now: Tick) {
         let log = &self.metrics.log;
         let applied = machine.state().applied();
-        let moves = self.moves || applied != self.applied;
+        let in_transition = self.in_transition || applied != self.applied;
         log.applied.inc_by(applied.0.saturating_sub(self.applied.0));
         self.applied = applied;
         log.proposed.inc_by(machine.proposed() - self.proposed);
@@ -106,18 +106,18 @@ impl Counting {
         let (role, term, _) = machine.replica().role();
         log.leader.set(i64::from(role == Role::Leader));
         log.term.set(i64::try_from(term).unwrap_or(i64::MAX));
-        if moves {
+        if in_transition {
             self.slots(machine, now);
         }
     }
 
     fn slots(&mut self, machine: &ServerMachine, now: Tick) {
-        self.moves = false;
+        self.in_transition = false;
         let mut masters = 0;
         for master in machine.masters() {
             masters += 1;
             let (key, phase) = ((master.slot(), master.epoch()), master.phase());
-            self.moves |= phase != PhaseName::Serving;
+            self.in_transition |= phase != PhaseName::Serving;
             let known = self.phases.entry(key).or_insert((phase, now));
             if known.0 == phase {
                 continue;
@@ -137,11 +137,11 @@ impl Counting {
             }
         }
         if self.phases.len() > masters {
-            let there = machine
+            let current = machine
                 .masters()
                 .map(|master| (master.slot(), master.epoch()));
-            let there: BTreeSet<_> = there.collect();
-            self.phases.retain(|key, _| there.contains(key));
+            let current: BTreeSet<_> = current.collect();
+            self.phases.retain(|key, _| current.contains(key));
         }
     }
 

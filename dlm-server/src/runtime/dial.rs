@@ -80,19 +80,19 @@ pub(super) struct Dial {
 }
 
 /// Keeps a connection to `server`, and tries its addresses in turn. `newest` receives each connection's queue.
-pub(super) async fn keep(
+pub(super) async fn keep_connected(
     dial: Dial,
     server: ServerId,
     mut at: watch::Receiver<Vec<Endpoint>>,
     newest: watch::Sender<Arc<Outbox<PeerQueue>>>,
 ) {
     let mut pause_us = dial.timing.reconnect_us_min;
-    let mut said: BTreeMap<Endpoint, String> = BTreeMap::new();
+    let mut logged: BTreeMap<Endpoint, String> = BTreeMap::new();
     let (mut addresses, mut attempt) = (Vec::new(), 0);
     loop {
         if addresses != *at.borrow() {
             (addresses, attempt) = (at.borrow().clone(), 0);
-            said.retain(|endpoint, _| addresses.contains(endpoint));
+            logged.retain(|endpoint, _| addresses.contains(endpoint));
         }
         let endpoint = addresses[attempt % addresses.len()].clone();
         attempt += 1;
@@ -100,7 +100,7 @@ pub(super) async fn keep(
         // New messages go to this connection's queue, even while it is still connecting.
         let (outbox, frames) = Outbox::new(PeerQueue::new(dial.ours.clone()));
         newest.send_replace(Arc::clone(&outbox));
-        let _ends = Ends(outbox);
+        let _end_on_drop = EndOnDrop(outbox);
         let connected = tokio::select! {
             connected = connect(&dial, server, &endpoint, frames) => connected,
             Ok(_) = at.wait_for(moved) => continue,
@@ -108,7 +108,7 @@ pub(super) async fn keep(
         let why = match connected {
             Ok(mut replies) => {
                 info!(server = server.0, %endpoint, "connected to server");
-                said.clear();
+                logged.clear();
                 attempt = 0;
                 pause_us = dial.timing.reconnect_us_min;
                 tokio::select! {
@@ -122,11 +122,11 @@ pub(super) async fn keep(
             Err(why) => why,
         };
         // Report each reason only once, because the attempts continue for as long as a server is down.
-        if said.get(&endpoint) == Some(&why) {
+        if logged.get(&endpoint) == Some(&why) {
             debug!(server = server.0, %endpoint, "no connection to server: {why}");
         } else {
             warn!(server = server.0, %endpoint, "no connection to server: {why}");
-            said.insert(endpoint, why);
+            logged.insert(endpoint, why);
         }
         sleep(Duration::from_micros(pause_us)).await;
         pause_us = (2 * pause_us).min(RETRY_US_MAX);
@@ -134,9 +134,9 @@ pub(super) async fn keep(
 }
 
 /// Ends an abandoned connection's outgoing stream on drop. Otherwise the transport would keep the connection open.
-struct Ends(Arc<Outbox<PeerQueue>>);
+struct EndOnDrop(Arc<Outbox<PeerQueue>>);
 
-impl Drop for Ends {
+impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -158,9 +158,9 @@ async fn connect(
         let mut client = PeerClient::new(channel)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let said = |status: tonic::Status| status.message().to_owned();
-        let mut replies = client.stream(frames).await.map_err(said)?.into_inner();
-        let first = replies.message().await.map_err(said)?;
+        let reason = |status: tonic::Status| status.message().to_owned();
+        let mut replies = client.stream(frames).await.map_err(reason)?.into_inner();
+        let first = replies.message().await.map_err(reason)?;
         let welcome = first.ok_or_else(|| "it ended the stream at once".to_owned())?;
         let welcome = convert::peer_welcome(&welcome).map_err(|error| error.to_string())?;
         if welcome.server != server {

@@ -14,7 +14,7 @@ use crate::storage::last_run::LastRun;
 use crate::storage::{Storage, StorageError, Stored, Write};
 
 /// A server's storage.
-pub(super) struct Medium {
+pub(super) struct Backend {
     pub(super) storage: Box<dyn Storage + Send>,
     /// Its name in messages: the data directory.
     pub(super) name: String,
@@ -22,9 +22,9 @@ pub(super) struct Medium {
     pub(super) promises: Option<Promises>,
 }
 
-/// An open storage and its contents.
-pub(super) struct Found {
-    pub(super) storage: Medium,
+/// A storage, and the contents that it had when it was opened.
+pub(super) struct OpenedStorage {
+    pub(super) storage: Backend,
     pub(super) stored: Stored,
     /// How long a previous run's clients, unknown to this storage, may still hold locks.
     pub(super) wait_us: u64,
@@ -122,17 +122,17 @@ const SILENT_SECONDS_MAX: u32 = 300;
 impl Disk {
     /// Starts the thread. It closes the storage once this is dropped and all writes are done.
     ///
-    /// `says` gets the number of the last finished write, or a final error. It returns whether the loop still
-    /// runs.
+    /// `on_written` gets the number of the last finished write, or a final error. It returns whether the event loop
+    /// still runs.
     pub(super) fn new(
-        medium: Medium,
-        says: impl Fn(Result<u64, StorageError>) -> bool + Send + 'static,
+        backend: Backend,
+        on_written: impl Fn(Result<u64, StorageError>) -> bool + Send + 'static,
     ) -> io::Result<Self> {
-        let Medium {
+        let Backend {
             mut storage,
             name,
             promises,
-        } = medium;
+        } = backend;
         let (writes, queue) = mpsc::channel::<Write>();
         let disk = Self {
             writes,
@@ -149,7 +149,7 @@ impl Disk {
                 let written = catch_unwind(write)
                     .unwrap_or_else(|_| Err(failure(&name, "the thread that writes it panicked")));
                 let failed = written.is_err();
-                if !says(written) || failed {
+                if !on_written(written) || failed {
                     return;
                 }
             }
@@ -242,15 +242,15 @@ mod tests {
     fn disk(
         storage: impl Storage + Send + 'static,
     ) -> (Disk, mpsc::Receiver<Result<u64, StorageError>>) {
-        let medium = Medium {
+        let backend = Backend {
             storage: Box::new(storage),
             name: "/data".into(),
             promises: None,
         };
-        let (says, heard) = mpsc::channel();
+        let (on_written, results) = mpsc::channel();
         (
-            Disk::new(medium, move |said| says.send(said).is_ok()).unwrap(),
-            heard,
+            Disk::new(backend, move |result| on_written.send(result).is_ok()).unwrap(),
+            results,
         )
     }
 
@@ -262,18 +262,18 @@ mod tests {
                 panic!("a bug")
             }
         }
-        let (mut disk, heard) = disk(Panics);
+        let (mut disk, results) = disk(Panics);
         disk.write(write(1, true));
-        let said = heard.recv().unwrap().unwrap_err().to_string();
+        let error = results.recv().unwrap().unwrap_err().to_string();
         assert!(
-            said.contains("/data") && said.contains("panicked"),
-            "{said}"
+            error.contains("/data") && error.contains("panicked"),
+            "{error}"
         );
     }
 
     #[test]
     fn the_disk_times_out_only_with_a_pending_write() {
-        let (mut disk, _heard) = disk(Written::default());
+        let (mut disk, _results) = disk(Written::default());
         let wait = |disk: &mut Disk| (0..SILENT_SECONDS_MAX).try_for_each(|_| disk.count_second());
         disk.write(write(1, true));
         disk.written(1);

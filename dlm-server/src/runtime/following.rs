@@ -18,12 +18,12 @@ const TARGET: &str = "dlm_server::locks";
 
 /// A cursor into the lock history.
 #[derive(Debug)]
-pub(super) struct Following {
+pub(super) struct HistoryCursor {
     next: u64,
     metrics: LockMetrics,
 }
 
-impl Following {
+impl HistoryCursor {
     pub(super) fn new(metrics: LockMetrics) -> Self {
         Self { next: 1, metrics }
     }
@@ -41,7 +41,7 @@ impl Following {
                 log(machine, entry);
             }
             if spans.are_open() {
-                tell(machine, entry, spans);
+                update_span(machine, entry, spans);
             }
         }
         self.next = history.next();
@@ -96,7 +96,7 @@ fn log(machine: &ServerMachine, entry: &Entry) {
 }
 
 /// Updates or ends the span of the event's operation.
-fn tell(machine: &ServerMachine, entry: &Entry, spans: &mut Spans) {
+fn update_span(machine: &ServerMachine, entry: &Entry, spans: &mut Spans) {
     let Some(op) = entry.op else { return };
     let failed = match entry.kind {
         EventKind::Waits => return spans.waits(entry.session, op),

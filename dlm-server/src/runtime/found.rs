@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::channel::introduce;
-use super::disk::{Found, Medium};
+use super::disk::{Backend, OpenedStorage};
 use super::{in_memory, random};
 use crate::error::ServeError;
 use crate::founding::{Decision, Founder, FoundingError, Plan};
@@ -29,16 +29,16 @@ use crate::storage::{
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
 /// Opens the server's storage. If there is none, founds or joins a cluster first.
-pub(super) async fn storage(
+pub(super) async fn open_storage(
     settings: &Settings,
     bound: SocketAddr,
     context: &ServiceContext,
-) -> Result<Found, ServeError> {
+) -> Result<OpenedStorage, ServeError> {
     let Some(dir) = &settings.data else {
-        return Ok(in_memory::found(settings, bound)?);
+        return Ok(in_memory::create_storage(settings, bound)?);
     };
     if !Identity::is_kept_in(dir) {
-        found(dir, settings, context).await?;
+        found_or_join(dir, settings, context).await?;
     }
     let (storage, stored) = EngineStorage::open(dir)?;
     let of = stored.identity.server;
@@ -49,12 +49,12 @@ pub(super) async fn storage(
             started_as: settings.server,
         });
     }
-    let storage = Medium {
+    let storage = Backend {
         storage: Box::new(storage),
         name: dir.display().to_string(),
         promises: None,
     };
-    Ok(Found {
+    Ok(OpenedStorage {
         storage,
         stored,
         wait_us: 0,
@@ -63,7 +63,7 @@ pub(super) async fn storage(
 }
 
 /// Exchanges introductions until the server has created its storage.
-async fn found(
+async fn found_or_join(
     dir: &Path,
     settings: &Settings,
     context: &ServiceContext,
@@ -74,8 +74,8 @@ async fn found(
         peers: settings.peers.keys().copied().collect(),
         join: settings.join,
     };
-    context.founds(Founder::new(plan, draft.server_identity)?);
-    let (mut said, mut failures) = (None, BTreeMap::new());
+    context.start_founding(Founder::new(plan, draft.server_identity)?);
+    let (mut logged, mut failures) = (None, BTreeMap::new());
     loop {
         if ask_all(settings, context, &mut failures).await? {
             debug!("all peers answered");
@@ -87,9 +87,9 @@ async fn found(
                 info!("server {server} belongs to cluster {cluster:032x}");
                 return Ok(());
             }
-            Decision::Wait(waiting) if said.as_ref() != Some(&waiting) => {
+            Decision::Wait(waiting) if logged.as_ref() != Some(&waiting) => {
                 info!("{waiting}");
-                said = Some(waiting);
+                logged = Some(waiting);
             }
             Decision::Wait(_) => {}
         }

@@ -210,7 +210,7 @@ impl Handle {
             lease_us,
             answer,
         };
-        self.tell(call).await?;
+        self.send(call).await?;
         answered.await.map_err(|_| Stopping)
     }
 
@@ -224,7 +224,7 @@ impl Handle {
             // The caller may have gone.
             let _ = answer.send(look(machine, now));
         });
-        self.tell(Command::Look(look)).await?;
+        self.send(Command::Look(look)).await?;
         answered.await.map_err(|_| Stopping)
     }
 
@@ -251,7 +251,7 @@ impl Handle {
     /// Passes an order to the machine and waits for its outcome.
     pub(crate) async fn order(&self, order: Order) -> Result<Ordered, Stopping> {
         let (answer, answered) = oneshot::channel();
-        self.tell(Command::Order { order, answer }).await?;
+        self.send(Command::Order { order, answer }).await?;
         answered.await.map_err(|_| Stopping)
     }
 
@@ -266,7 +266,7 @@ impl Handle {
             hello,
             outbox,
         };
-        self.tell(opened).await?;
+        self.send(opened).await?;
         Ok(stream)
     }
 
@@ -286,7 +286,7 @@ impl Handle {
     }
 
     pub(crate) async fn closed(&self, stream: StreamId) -> Result<(), Stopping> {
-        self.tell(Command::Closed { stream }).await
+        self.send(Command::Closed { stream }).await
     }
 
     /// Asks a session for the local holders of its locks. Returns `None` if it does not answer.
@@ -295,7 +295,7 @@ impl Handle {
         session: SessionId,
     ) -> Result<Option<HoldersReport>, Stopping> {
         let (answer, answered) = oneshot::channel();
-        self.tell(Command::AskHolders { session, answer }).await?;
+        self.send(Command::AskHolders { session, answer }).await?;
         Ok(answered.await.ok())
     }
 
@@ -311,7 +311,7 @@ impl Handle {
             after,
             answer,
         };
-        self.tell(ask).await?;
+        self.send(ask).await?;
         Ok(answered.await.ok())
     }
 
@@ -331,12 +331,12 @@ impl Handle {
     /// Offers Raft leadership to another voter.
     pub(crate) async fn hand_over(&self, to: ServerId) {
         // A loop that has ended does not lead.
-        let _ = self.tell(Command::HandOver(to)).await;
+        let _ = self.send(Command::HandOver(to)).await;
     }
 
     pub(super) async fn stop(&self) {
         // If it has ended already there is nothing to stop.
-        let _ = self.tell(Command::Stop).await;
+        let _ = self.send(Command::Stop).await;
     }
 
     /// Reports the result of a write. Returns false if the loop has ended.
@@ -345,7 +345,7 @@ impl Handle {
         self.0.cell.put(written, push).is_ok()
     }
 
-    pub(super) async fn tell(&self, command: Command) -> Result<(), Stopping> {
+    pub(super) async fn send(&self, command: Command) -> Result<(), Stopping> {
         let push = |queues: &mut LoopQueues, it| queues.commands.push_back(it);
         let sent = self.0.cell.send(COMMANDS, command, push).await;
         sent.map_err(|_| Stopping)

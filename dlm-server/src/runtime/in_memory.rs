@@ -13,7 +13,7 @@ use dlm_core::cluster::SessionLease;
 use glockwork_proto::render;
 use tracing::{info, warn};
 
-use super::disk::{Found, Medium, Promises};
+use super::disk::{Backend, OpenedStorage, Promises};
 use super::random;
 use crate::members::ServerIdentity;
 use crate::settings::Settings;
@@ -22,7 +22,10 @@ use crate::storage::last_run::{self, Former, LastRun};
 use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, StorageError};
 
 /// Founds a cluster of one, which starts granting once the leases of a previous run's clients have expired.
-pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, StorageError> {
+pub(super) fn create_storage(
+    settings: &Settings,
+    bound: SocketAddr,
+) -> Result<OpenedStorage, StorageError> {
     let dirs = last_run::directories();
     // With port 0 the kernel picks the port, so this run succeeds no earlier one.
     let (guarded, taken_over) = match settings.listen.port() {
@@ -69,13 +72,13 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
     let mut storage = MemoryStorage::create(identity, Founding::First);
     let mut stored = storage.open()?;
     stored.snapshot.data = render::snapshot(&state);
-    let storage = Medium {
+    let storage = Backend {
         storage: Box::new(storage),
         name: "memory".into(),
         promises: run
             .map(|run| Promises::new(run, guarded, settings.timing, settings.fence.is_some())),
     };
-    Ok(Found {
+    Ok(OpenedStorage {
         storage,
         stored,
         wait_us: former.wait_us,

@@ -65,7 +65,7 @@ impl Peers {
         let identity = ServerIdentity(hello.identity);
         self.addresses
             .greeted(hello.server, identity, hello.endpoint);
-        self.look_for(hello.server, machine);
+        self.refresh(hello.server, machine);
     }
 
     /// Updates the connections from the state. A removed server is disconnected until a message is sent to it.
@@ -83,7 +83,7 @@ impl Peers {
         });
         let members: BTreeSet<ServerId> = machine.state().servers().keys().copied().collect();
         for &server in &members {
-            self.look_for(server, machine);
+            self.refresh(server, machine);
         }
         for removed in self.members.difference(&members) {
             self.peers.remove(removed);
@@ -92,7 +92,7 @@ impl Peers {
     }
 
     /// Connects to a server, or updates the addresses that its task tries.
-    fn look_for(&mut self, server: ServerId, machine: &ServerMachine) {
+    fn refresh(&mut self, server: ServerId, machine: &ServerMachine) {
         let members = machine.replica().members();
         self.connect(server, self.addresses.of(server, members, machine.state()));
     }
@@ -111,7 +111,7 @@ impl Peers {
         let (addresses, at) = watch::channel(addresses);
         let (first, _) = Outbox::new(PeerQueue::default());
         let (newest, outbox) = watch::channel(first);
-        let task = tokio::spawn(dial::keep(self.dial.clone(), server, at, newest));
+        let task = tokio::spawn(dial::keep_connected(self.dial.clone(), server, at, newest));
         self.peers.insert(
             server,
             Peer {
@@ -125,7 +125,7 @@ impl Peers {
     /// Sends a message to a server; it is lost if the server cannot be reached.
     pub(super) fn send(&mut self, to: ServerId, message: PeerMessage, machine: &ServerMachine) {
         if !self.peers.contains_key(&to) {
-            self.look_for(to, machine);
+            self.refresh(to, machine);
         }
         if let Some(peer) = self.peers.get(&to) {
             peer.outbox.borrow().put(|queue| queue.push(message));

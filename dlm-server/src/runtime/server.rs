@@ -31,10 +31,10 @@ use tracing::warn;
 
 use super::channel::Channels;
 use super::dial::Dial;
-use super::disk::{Disk, Found};
+use super::disk::{Disk, OpenedStorage};
 use super::handle::Handle;
 use super::peers::Peers;
-use super::server_loop::{Begin, ServerLoop};
+use super::server_loop::{LoopParts, ServerLoop};
 use super::spans::{Export, Spans};
 use super::{clock, http, older, random};
 use crate::aside::{self, Aside};
@@ -62,7 +62,7 @@ pub struct Server {
     running: watch::Receiver<bool>,
     health: HealthReporter,
     stop: oneshot::Sender<()>,
-    living: JoinHandle<Result<(), ServeError>>,
+    finished: JoinHandle<Result<(), ServeError>>,
 }
 
 impl Server {
@@ -121,17 +121,17 @@ impl Server {
         let (incoming, mut links_open) = incoming(listener, settings, &context, links.clone());
         let export = Export::new(settings)?;
         let (announce, mut announced) = watch::channel(false);
-        let (runs, running) = watch::channel(false);
+        let (is_running, running) = watch::channel(false);
         let (health, router) = router(&context, links, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
-        let life = Life {
+        let task = ServerTask {
             bound: addr,
             endpoint: settings.advertised(addr),
             settings: settings.clone(),
             lease_us_max,
             context: Arc::clone(&context),
             announce,
-            runs,
+            is_running,
             health: health.clone(),
             spans: export.as_ref().map(Export::spans).unwrap_or_default(),
         };
@@ -142,10 +142,10 @@ impl Server {
         });
         let mut serving = tokio::spawn(serving);
         let http_addr = http::serve(settings, &context, &mut vital).await?;
-        let mut living = tokio::spawn(async move {
+        let mut finished = tokio::spawn(async move {
             // After a failure, skip the graceful shutdown, so that the other servers take over at once.
             tokio::select! {
-                lived = life.live(stopped, vital) => lived?,
+                ended = task.run(stopped, vital) => ended?,
                 ended = &mut serving => {
                     ended.map_err(|_| ServeError::Broken)??;
                     return Err(ServeError::Broken);
@@ -164,7 +164,7 @@ impl Server {
         });
         if settings.peers.is_empty() {
             tokio::select! {
-                ended = &mut living => {
+                ended = &mut finished => {
                     ended.map_err(|_| ServeError::Broken)??;
                     return Err(ServeError::Broken);
                 }
@@ -178,7 +178,7 @@ impl Server {
             running,
             health,
             stop,
-            living,
+            finished,
         })
     }
 
@@ -211,7 +211,7 @@ impl Server {
 
     /// Waits until the server ends by itself, and returns the reason.
     pub async fn ended(&mut self) -> Result<(), ServeError> {
-        (&mut self.living).await.map_err(|_| ServeError::Broken)?
+        (&mut self.finished).await.map_err(|_| ServeError::Broken)?
     }
 
     /// Stops the server: streams end, then connections close. A connection that is still open after [`STOP_WAIT_MAX`]
@@ -220,7 +220,7 @@ impl Server {
         report(&self.health, ServingStatus::NotServing).await;
         // This fails only if the server has already ended.
         let _ = self.stop.send(());
-        let _ = timeout(2 * STOP_WAIT_MAX, self.living).await;
+        let _ = timeout(2 * STOP_WAIT_MAX, self.finished).await;
     }
 }
 
@@ -353,46 +353,46 @@ fn poll_apart<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll
 }
 
 /// The state of the task that runs a server from startup to shutdown.
-struct Life {
+struct ServerTask {
     settings: Settings,
     lease_us_max: u64,
     bound: SocketAddr,
     endpoint: Endpoint,
     context: Arc<ServiceContext>,
     announce: watch::Sender<bool>,
-    runs: watch::Sender<bool>,
+    is_running: watch::Sender<bool>,
     health: HealthReporter,
     spans: Spans,
 }
 
-impl Life {
+impl ServerTask {
     /// Opens or creates the storage, starts the background tasks, and runs the event loop. Returns when `stopped`
     /// fires, the loop fails, or one of the `vital` tasks (which must run as long as the server) ends.
-    async fn live(
+    async fn run(
         mut self,
         mut stopped: oneshot::Receiver<()>,
         mut vital: Vital,
     ) -> Result<(), ServeError> {
-        let found = tokio::select! {
-            found = super::found::storage(&self.settings, self.bound, &self.context) => found?,
+        let opened = tokio::select! {
+            opened = super::found::open_storage(&self.settings, self.bound, &self.context) => opened?,
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
-        let inherited = older::timing(&self.settings, &found.stored, &self.context.channels).await;
-        let (identity, keeps_fences) = (found.stored.identity, found.keeps_fences);
+        let inherited = older::timing(&self.settings, &opened.stored, &self.context.channels).await;
+        let (identity, keeps_fences) = (opened.stored.identity, opened.keeps_fences);
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
-        let server_loop = self.server_loop(found, inherited, handle.clone(), searches)?;
+        let server_loop = self.server_loop(opened, inherited, handle.clone(), searches)?;
         // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
         let lease_us_max = if keeps_fences { self.lease_us_max } else { 0 };
-        self.context.runs(Running {
+        self.context.set_running(Running {
             identity,
             keeps_fences,
             lease_us_max: lease_us_max.max(self.settings.timing.session_lease_us),
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;
-        self.runs.send_replace(true);
+        self.is_running.send_replace(true);
         let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
         if self.settings.tls.is_some() {
@@ -423,7 +423,7 @@ impl Life {
 
     fn server_loop(
         &mut self,
-        found: Found,
+        opened: OpenedStorage,
         inherited: Option<Timing>,
         handle: Handle,
         searches: watch::Sender<bool>,
@@ -436,7 +436,7 @@ impl Life {
             spans,
             ..
         } = self;
-        let identity = found.stored.identity;
+        let identity = opened.stored.identity;
         let timing = inherited.unwrap_or(settings.timing);
         let ours = PeerHello {
             cluster: identity.cluster.0,
@@ -453,7 +453,7 @@ impl Life {
         let now = clock::now();
         let mut actions = Vec::new();
         let seed = random::number() as u64;
-        let replica = Replica::new(now, Config::of(&timing), found.stored, seed, &mut actions)?;
+        let replica = Replica::new(now, Config::of(&timing), opened.stored, seed, &mut actions)?;
         let config = MachineConfig {
             server: settings.server,
             nonce: random::number(),
@@ -464,19 +464,19 @@ impl Life {
             fence_command: settings.fence.is_some(),
             seed: random::number() as u64,
         };
-        let says = {
+        let on_written = {
             let handle = handle.clone();
             move |written| handle.written(written)
         };
-        let disk = Disk::new(found.storage, says).map_err(ServeError::Runtime)?;
+        let disk = Disk::new(opened.storage, on_written).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
         let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
         if inherited.is_some() {
             machine.inherits_leases();
         }
-        let serves_from = now.plus(found.wait_us);
+        let serves_from = now.plus(opened.wait_us);
         machine.serve_from(serves_from);
-        Ok(ServerLoop::new(Begin {
+        Ok(ServerLoop::new(LoopParts {
             machine,
             first,
             disk,

@@ -31,15 +31,15 @@ use tracing::{info, trace, warn};
 
 use super::batching::Batching;
 use super::clock::{self, Alarm};
-use super::counting::Counting;
-use super::crowding::Crowding;
+use super::counting::MetricsUpdater;
+use super::crowding::LeaseAdvice;
 use super::disk::Disk;
-use super::following::Following;
+use super::following::HistoryCursor;
 use super::handle::{Command, FromPeer, Handle, LoopReceiver, Next};
 use super::peers::{Others, Peers};
 use super::sessions::{Flush, SessionOutbox, Sessions};
 use super::spans::Spans;
-use super::standing::Standing;
+use super::standing::StatusWarnings;
 use crate::error::EngineError;
 use crate::fence::servers::Servers;
 use crate::fence::{DeadSession, Fencer};
@@ -70,17 +70,17 @@ pub(super) struct ServerLoop {
     /// A storage error, which ends the loop at its next tick. Until then the server sends nothing.
     failure: Option<StorageError>,
     /// Warns if the server has no leader or its disk lags.
-    standing: Standing,
+    warnings: StatusWarnings,
     peers: Peers,
     sessions: Sessions,
-    counting: Counting,
+    metrics: MetricsUpdater,
     /// Turns lock events into metrics and log lines.
-    following: Following,
+    history: HistoryCursor,
     spans: Spans,
     calls: BTreeMap<CallId, oneshot::Sender<CallAnswer>>,
-    call: u64,
+    last_call: u64,
     orders: BTreeMap<OrderId, oneshot::Sender<Ordered>>,
-    order: u64,
+    last_order: u64,
     swept: Tick,
     fence: Option<Fencing>,
     /// When the leases that this server granted before its restart have expired. Fence commands wait until then.
@@ -102,8 +102,7 @@ pub(super) struct ServerLoop {
     alarm: Alarm,
     tick_us: u64,
     out: Vec<Output>,
-    /// Warns if the lease is too short for the number of sessions.
-    crowding: Crowding,
+    lease_advice: LeaseAdvice,
     batching: Batching,
     steps: Histogram,
     /// Time worked since the last yield.
@@ -113,7 +112,7 @@ pub(super) struct ServerLoop {
 }
 
 /// The arguments of [`ServerLoop::new`].
-pub(super) struct Begin {
+pub(super) struct LoopParts {
     pub(super) machine: ServerMachine,
     /// The machine's initial outputs.
     pub(super) first: Vec<Output>,
@@ -132,39 +131,39 @@ pub(super) struct Begin {
 }
 
 impl ServerLoop {
-    pub(super) fn new(begin: Begin) -> Self {
+    pub(super) fn new(parts: LoopParts) -> Self {
         Self {
-            tick_us: begin.machine.timing().tick_us,
-            machine: begin.machine,
-            disk: begin.disk,
+            tick_us: parts.machine.timing().tick_us,
+            machine: parts.machine,
+            disk: parts.disk,
             failure: None,
-            standing: Standing::default(),
-            peers: begin.peers,
+            warnings: StatusWarnings::default(),
+            peers: parts.peers,
             sessions: Sessions::default(),
-            following: Following::new(begin.metrics.locks.clone()),
-            steps: begin.metrics.steps.clone(),
-            crowding: Crowding::default(),
+            history: HistoryCursor::new(parts.metrics.locks.clone()),
+            steps: parts.metrics.steps.clone(),
+            lease_advice: LeaseAdvice::default(),
             batching: Batching::new(clock::now()),
             worked_us: 0,
             waker: Waker::noop().clone(),
-            counting: Counting::new(begin.metrics),
-            spans: begin.spans,
+            metrics: MetricsUpdater::new(parts.metrics),
+            spans: parts.spans,
             calls: BTreeMap::new(),
-            call: 0,
+            last_call: 0,
             orders: BTreeMap::new(),
-            order: 0,
+            last_order: 0,
             swept: clock::now(),
-            fence: begin.fence,
-            serves_from: begin.serves_from,
-            cluster: begin.cluster,
-            handle: begin.handle,
+            fence: parts.fence,
+            serves_from: parts.serves_from,
+            cluster: parts.cluster,
+            handle: parts.handle,
             peers_index: LogIndex(0),
-            others: begin.others,
-            announced: begin.announced,
-            searches: begin.searches,
+            others: parts.others,
+            announced: parts.announced,
+            searches: parts.searches,
             searches_at: (LogIndex(0), None),
-            alarm: begin.alarm,
-            out: begin.first,
+            alarm: parts.alarm,
+            out: parts.first,
         }
     }
 
@@ -172,7 +171,7 @@ impl ServerLoop {
     pub(super) async fn run(self: Box<Self>, receiver: LoopReceiver) -> Result<(), EngineError> {
         let cell = receiver.cell();
         let _running = cell.start(self);
-        cell.with(Self::act);
+        cell.with(Self::apply_outputs);
         let ended = loop {
             match poll_fn(|context| cell.with(|this| this.poll_turn(&receiver, context))).await {
                 Some(ended) => break ended,
@@ -192,8 +191,8 @@ impl ServerLoop {
     ) -> Poll<Option<Result<(), EngineError>>> {
         self.waker.clone_from(context.waker());
         self.worked_us = 0;
-        let mut gives_way = false;
-        while !gives_way && let Poll::Ready(next) = self.poll_next(receiver, context) {
+        let mut must_yield = false;
+        while !must_yield && let Poll::Ready(next) = self.poll_next(receiver, context) {
             let began = clock::now();
             match next {
                 Next::Written(number) => {
@@ -207,17 +206,17 @@ impl ServerLoop {
                 Next::Command(command) => self.command(command),
             }
             self.alarm.ring_by(self.tick_due(began));
-            gives_way = self.worked(began);
+            must_yield = self.count_work(began);
         }
         while self.machine.is_behind() {
             let began = clock::now();
             self.machine.resume(began, &mut self.out);
-            self.stepped(began);
-            if self.worked(began) {
+            self.after_step(began);
+            if self.count_work(began) {
                 return Poll::Ready(None);
             }
         }
-        if gives_way {
+        if must_yield {
             Poll::Ready(None)
         } else {
             Poll::Pending
@@ -243,7 +242,7 @@ impl ServerLoop {
     }
 
     /// Adds the duration of a step that ends now to the turn. Returns whether the turn is over.
-    fn worked(&mut self, began: Tick) -> bool {
+    fn count_work(&mut self, began: Tick) -> bool {
         let took_us = clock::now().since(began);
         self.steps.observe(took_us as f64 / 1e6);
         self.worked_us += took_us;
@@ -271,7 +270,7 @@ impl ServerLoop {
         if is_sooner || self.machine.is_behind() && !was_behind {
             self.waker.wake_by_ref();
         }
-        if self.worked(began) {
+        if self.count_work(began) {
             Inline::Yield
         } else {
             Inline::Done
@@ -316,13 +315,13 @@ impl ServerLoop {
                     let _ = answer.send(CallAnswer::NotLeader(None));
                     return;
                 }
-                self.call += 1;
-                let call = CallId(self.call);
+                self.last_call += 1;
+                let call = CallId(self.last_call);
                 self.calls.insert(call, answer);
                 let (now, call) = (clock::now(), Input::Call { call, asked });
                 self.machine
                     .step_wanting(now, call, lease_us, &mut self.out);
-                self.stepped(now);
+                self.after_step(now);
             }
             Command::Opened {
                 stream,
@@ -345,12 +344,12 @@ impl ServerLoop {
             Command::HandOver(to) => {
                 let now = clock::now();
                 self.machine.hand_over(now, to, &mut self.out);
-                self.stepped(now);
+                self.after_step(now);
             }
             Command::Look(look) => look(&self.machine, clock::now()),
             Command::Order { order, answer } => {
-                self.order += 1;
-                let number = OrderId(self.order);
+                self.last_order += 1;
+                let number = OrderId(self.last_order);
                 self.orders.insert(number, answer);
                 self.step(order(number));
             }
@@ -372,15 +371,16 @@ impl ServerLoop {
     }
 
     fn frame(&mut self, stream: StreamId, frame: ToServerFrame) {
-        self.spans.begin(self.sessions.of(stream), &frame.traces);
-        self.counting.frame(&frame.messages);
+        self.spans
+            .begin(self.sessions.session_of(stream), &frame.traces);
+        self.metrics.frame(&frame.messages);
         self.batching.frame(stream);
         self.operations(stream, frame.messages);
         self.sessions.reported(frame.holders, frame.glocks);
     }
 
     fn operations(&mut self, stream: StreamId, mut messages: Vec<ToServer>) {
-        let session = self.sessions.of(stream);
+        let session = self.sessions.session_of(stream);
         let mut inputs = messages.drain(..).map(|message| {
             if let (Some(session), Some(op)) = (session, message.op()) {
                 let request = RequestId { session, op };
@@ -402,10 +402,10 @@ impl ServerLoop {
 
     fn sweep(&mut self) -> Result<(), StorageError> {
         let now = clock::now();
-        self.counting.tick(&self.machine, now);
+        self.metrics.tick(&self.machine, now);
         self.announce(now);
         self.publish_searches();
-        self.standing.report(
+        self.warnings.report(
             now,
             &self.machine,
             self.disk.name(),
@@ -413,11 +413,11 @@ impl ServerLoop {
         );
         if now.since(self.swept) >= SWEEP_US {
             self.swept = now;
-            self.counting.sweep(&self.machine, now);
+            self.metrics.sweep(&self.machine, now);
             let sessions = self.machine.state().sessions();
             self.spans.retain(|session| sessions.contains_key(&session));
             let lease_us = self.machine.timing().session_lease_us;
-            self.crowding.report(sessions.len(), lease_us);
+            self.lease_advice.report(sessions.len(), lease_us);
             self.calls.retain(|_, answer| !answer.is_closed());
             self.peers.update(&self.machine);
             self.disk.count_second()?;
@@ -466,20 +466,20 @@ impl ServerLoop {
     fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
         let now = clock::now();
         self.machine.step_all(now, inputs, &mut self.out);
-        self.stepped(now);
+        self.after_step(now);
     }
 
     /// Records a step of the machine and carries out its outputs.
-    fn stepped(&mut self, now: Tick) {
+    fn after_step(&mut self, now: Tick) {
         if let Err(error) = self.disk.record(now, self.machine.state()) {
             self.failure = Some(error);
         }
         if self.failure.is_some() {
             return self.out.clear();
         }
-        self.following.follow(&self.machine, &mut self.spans);
+        self.history.follow(&self.machine, &mut self.spans);
         self.machine.drop_unwatched_events();
-        self.act();
+        self.apply_outputs();
         if self.machine.state().applied() != self.peers_index {
             self.peers_index = self.machine.state().applied();
             self.peers.update(&self.machine);
@@ -488,9 +488,9 @@ impl ServerLoop {
     }
 
     /// Carries out the machine's outputs in order.
-    fn act(&mut self) {
-        let mut late = Vec::new();
-        self.counting.outputs(&self.out);
+    fn apply_outputs(&mut self) {
+        let mut overflowed = Vec::new();
+        self.metrics.outputs(&self.out);
         let mut lazy = self.machine.lazy_replies().iter().copied().peekable();
         let mut outputs = self.out.drain(..);
         let count = outputs.len();
@@ -508,7 +508,7 @@ impl ServerLoop {
                     let first = count - outputs.len() - 1;
                     // Consecutive messages for one stream lock its outbox only once.
                     let more = iter::from_fn(|| next_for(stream, &mut outputs));
-                    let session = self.sessions.of(stream);
+                    let session = self.sessions.session_of(stream);
                     let messages = iter::once(message).chain(more).zip(first..);
                     let messages = messages.map(|(message, position)| {
                         if let FromServer::Event { event, .. } = &message
@@ -524,7 +524,7 @@ impl ServerLoop {
                         (message, flush)
                     });
                     if !self.sessions.send(stream, messages) {
-                        late.push(stream);
+                        overflowed.push(stream);
                     }
                 }
                 Output::StreamEnd { stream, why } => self.sessions.end(stream, why),
@@ -553,7 +553,7 @@ impl ServerLoop {
             }
         }
         drop(outputs);
-        for stream in late {
+        for stream in overflowed {
             self.close(stream);
         }
     }
@@ -609,7 +609,7 @@ fn fence(
         let outcome =
             attempt.unwrap_or_else(|error| FenceOutcome::Failed(Reason::lossy(&error.to_string())));
         // If the loop has ended, another leader runs the command.
-        let _ = handle.tell(Command::Fenced { session, outcome }).await;
+        let _ = handle.send(Command::Fenced { session, outcome }).await;
     });
 }
 

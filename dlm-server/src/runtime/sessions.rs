@@ -25,7 +25,7 @@ pub(crate) struct SessionQueue {
     holders_queries: VecDeque<QueryId>,
     glocks_queries: VecDeque<GlocksQuery>,
     /// Whether a frame was taken since the last [`SessionQueue::has_waited`].
-    moves: bool,
+    has_progressed: bool,
     /// The status that ends the stream after all messages.
     last: Option<Status>,
     /// Counts the frames sent.
@@ -43,7 +43,7 @@ impl Queue for SessionQueue {
             return self.last.take().map(Err);
         }
         self.sent.inc();
-        self.moves = true;
+        self.has_progressed = true;
         Some(Ok(frame))
     }
 }
@@ -51,7 +51,7 @@ impl Queue for SessionQueue {
 impl SessionQueue {
     /// Returns whether messages are queued and no frame was taken since the last call.
     fn has_waited(&mut self) -> bool {
-        !std::mem::take(&mut self.moves) && !self.messages.is_empty()
+        !std::mem::take(&mut self.has_progressed) && !self.messages.is_empty()
     }
 
     /// Drops all queued messages and ends the stream with this status.
@@ -97,7 +97,7 @@ pub(super) struct Sessions {
     by_session: BTreeSet<(SessionId, StreamId)>,
     /// The streams that have [`Connected::lazy`] set.
     lazy: Vec<StreamId>,
-    questions: u64,
+    last_query: u64,
     holders: BTreeMap<QueryId, oneshot::Sender<HoldersReport>>,
     glocks: BTreeMap<QueryId, oneshot::Sender<GlocksReport>>,
 }
@@ -124,7 +124,7 @@ impl Sessions {
         Some(connected)
     }
 
-    pub(super) fn of(&self, stream: StreamId) -> Option<SessionId> {
+    pub(super) fn session_of(&self, stream: StreamId) -> Option<SessionId> {
         Some(self.streams.get(&stream)?.session)
     }
 
@@ -256,8 +256,8 @@ impl Sessions {
     }
 
     fn next_question(&mut self) -> QueryId {
-        self.questions += 1;
-        QueryId(self.questions)
+        self.last_query += 1;
+        QueryId(self.last_query)
     }
 
     /// Sends a query over the session's newest stream. Returns whether the session has a stream.

@@ -13,13 +13,13 @@ const AGAIN_US: u64 = 60_000_000;
 
 /// Tracks the logged warnings, to limit repeats.
 #[derive(Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct StatusWarnings {
     disk_lags: bool,
     has_served: bool,
     warn_at: Option<Tick>,
 }
 
-impl Standing {
+impl StatusWarnings {
     pub(super) fn report(
         &mut self,
         now: Tick,

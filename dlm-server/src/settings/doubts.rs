@@ -84,8 +84,9 @@ mod tests {
     use super::*;
 
     fn doubts(text: &str) -> Vec<String> {
-        let mut says = file::parse("a.toml", text);
-        let (settings, given) = resolve::resolve(std::mem::take(&mut says.layer), says).unwrap();
+        let mut contents = file::parse("a.toml", text);
+        let (settings, given) =
+            resolve::resolve(std::mem::take(&mut contents.layer), contents).unwrap();
         of_settings(&settings, &given)
     }
 
@@ -117,7 +118,7 @@ mod tests {
                 "{found:?}"
             );
         }
-        let says = file::parse("a.toml", "[[access]]\nname = 'n'\nlockspaces = ['a,b']");
-        assert_eq!(of_rules(&says.rules).len(), 1);
+        let contents = file::parse("a.toml", "[[access]]\nname = 'n'\nlockspaces = ['a,b']");
+        assert_eq!(of_rules(&contents.rules).len(), 1);
     }
 }

@@ -345,18 +345,18 @@ mod tests {
     use super::*;
 
     fn mistakes(text: &str) -> Vec<String> {
-        let says = parse("a.toml", text);
-        says.mistakes.iter().map(ToString::to_string).collect()
+        let contents = parse("a.toml", text);
+        contents.mistakes.iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn values_carry_their_line_numbers() {
-        let says = parse(
+        let contents = parse(
             "a.toml",
             "id = 3\n# a remark\nlisten = \"[::1]:7170\"\njoin = true\npeer = [\"1=a:1\",\n \"2=b:2\"]\n",
         );
-        assert_eq!(says.mistakes, []);
-        let layer = says.layer;
+        assert_eq!(contents.mistakes, []);
+        let layer = contents.layer;
         assert_eq!(layer[&Key::Id].values, ["3"]);
         assert_eq!(layer[&Key::Join].values, ["true"]);
         assert_eq!(layer[&Key::Peer].values, ["1=a:1", "2=b:2"]);
@@ -366,16 +366,16 @@ mod tests {
 
     #[test]
     fn access_rules_are_parsed_with_their_lines() {
-        let says = parse(
+        let contents = parse(
             "a.toml",
             "servers = [\"dlm*\"]\n\n[[access]]\nname = \"node*\"\nlockspaces = [\"vol1\"]\n\
              [[access]]\nname = \"operator\"\nadmin = true\n",
         );
-        assert_eq!(says.mistakes, []);
-        assert_eq!(says.servers, [Pattern::new("dlm*")]);
-        let (first, at) = &says.rules[0];
+        assert_eq!(contents.mistakes, []);
+        assert_eq!(contents.servers, [Pattern::new("dlm*")]);
+        let (first, at) = &contents.rules[0];
         assert_eq!(first.lockspaces, [Pattern::new("vol1")]);
-        assert!(!first.admin && says.rules[1].0.admin);
+        assert!(!first.admin && contents.rules[1].0.admin);
         assert_eq!(at.to_string(), "a.toml:3");
     }
 
@@ -478,8 +478,8 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_reported() {
-        let says = read(Path::new("no/such/file.toml"));
-        let text = says.mistakes[0].to_string();
+        let contents = read(Path::new("no/such/file.toml"));
+        let text = contents.mistakes[0].to_string();
         assert!(text.starts_with("no/such/file.toml: cannot read"), "{text}");
     }
 }

@@ -18,7 +18,7 @@ impl Resolver {
         let missing = "TLS needs a certificate, its key and the CA certificates; set this one too";
         for key in TLS_KEYS {
             if self.has_tls() && !self.is_given(key) {
-                self.wrong(key, missing);
+                self.report(key, missing);
             }
         }
         let (cert, key, ca) = (cert?, key?, ca?);
@@ -29,7 +29,7 @@ impl Resolver {
                 TlsFile::Key => Key::TlsKey,
                 TlsFile::Authority => Key::TlsCa,
             };
-            self.wrong(key, error.to_string());
+            self.report(key, error.to_string());
         }
         tls.ok()
     }
@@ -58,7 +58,7 @@ impl Resolver {
         };
         let credentials = tls.credentials();
         for text in objections(&credentials.current()) {
-            self.wrong(Key::TlsCert, text);
+            self.report(Key::TlsCert, text);
         }
         credentials.require(move |new| objections(new).into_iter().next().map_or(Ok(()), Err));
     }
@@ -70,7 +70,7 @@ impl Resolver {
     pub(super) fn plain_text(&mut self, listen: Option<SocketAddr>, insecure: bool) {
         if self.has_tls() && insecure {
             let text = "this setting allows plain text, but TLS is set up; remove one of them";
-            self.wrong(Key::Insecure, text);
+            self.report(Key::Insecure, text);
         }
         let Some(listen) = listen.filter(|listen| !listen.ip().to_canonical().is_loopback()) else {
             return;
@@ -80,7 +80,7 @@ impl Resolver {
                 "others can reach {listen}, and without TLS any of them has full access; set up TLS with --tls-cert, \
                  --tls-key and --tls-ca, or allow it with --insecure"
             );
-            self.wrong(Key::Listen, text);
+            self.report(Key::Listen, text);
         }
     }
 
@@ -90,14 +90,14 @@ impl Resolver {
             for at in sources.into_iter().chain(contents.servers_at) {
                 let text = "this setting applies to certificates, which need TLS; set up TLS with --tls-cert, --tls-key and \
                      --tls-ca, or remove it";
-                self.wrong_at(at, text);
+                self.report_at(at, text);
             }
             return Access::Everything;
         }
         if rules.is_empty() && self.is_given(Key::TlsCa) {
             let text = "with TLS, clients need a rule [[access]] in the file (--config), and there is none; \
                  docs/dlm-server.toml has examples";
-            self.wrong(Key::TlsCa, text);
+            self.report(Key::TlsCa, text);
         }
         let servers = contents.servers;
         Access::ByCertificate { rules, servers }

@@ -126,7 +126,7 @@ impl Resolver {
         for (number, &(key, at)) in ports.iter().enumerate() {
             let same = ports[..number].iter().find(|(_, other)| *other == at);
             if let (Some((other, _)), Some(at)) = (same, at.filter(|at| at.port() != 0)) {
-                self.wrong(
+                self.report(
                     key,
                     format!("`{other}` has {at} already; give `{key}` a port of its own"),
                 );
@@ -140,11 +140,11 @@ impl Resolver {
         given.is_some_and(|given| !given.values.is_empty())
     }
 
-    pub(super) fn wrong(&mut self, key: Key, text: impl Into<String>) {
-        self.wrong_at(layer::source(&self.given, key), text);
+    pub(super) fn report(&mut self, key: Key, text: impl Into<String>) {
+        self.report_at(layer::source(&self.given, key), text);
     }
 
-    pub(super) fn wrong_at(&mut self, source: Source, text: impl Into<String>) {
+    pub(super) fn report_at(&mut self, source: Source, text: impl Into<String>) {
         let text = text.into();
         self.mistakes.push(Mistake { source, text });
     }
@@ -152,7 +152,7 @@ impl Resolver {
     /// Parses a setting. Returns `None` if it is unset, or invalid, in which case it records a mistake.
     pub(super) fn take<T>(&mut self, key: Key, parse: Parser<T>) -> Option<T> {
         let text = self.given.get(&key)?.values.first()?;
-        parse(text).map_err(|why| self.wrong(key, why)).ok()
+        parse(text).map_err(|why| self.report(key, why)).ok()
     }
 
     /// Parses a setting that has a default. Returns `None` if it is invalid, so that dependent checks are skipped.
@@ -177,12 +177,12 @@ impl Resolver {
         let advertise = self.take(Key::Advertise, value::endpoint);
         if self.is_given(Key::Peer) && !self.is_given(Key::Data) {
             let text = "servers of a cluster keep its state on disk; name a directory with --data";
-            self.wrong(Key::Peer, text);
+            self.report(Key::Peer, text);
         }
         let (server, mut peers) = (server?, peers?);
         if all.join && peers.keys().all(|peer| *peer == server) {
             let text = "joining a cluster needs the address of one of its servers; name one with --peer N=HOST:PORT";
-            self.wrong(Key::Join, text);
+            self.report(Key::Join, text);
         }
         if self.is_given(Key::Advertise) && advertise.is_none() {
             return None;
@@ -210,11 +210,11 @@ impl Resolver {
                         let (number, before, at) = (server.0, before.as_str(), at.as_str());
                         let text =
                             format!("server {number} is at {before} and at {at}; leave one out");
-                        self.wrong(Key::Peer, text);
+                        self.report(Key::Peer, text);
                     }
                 }
                 Err(why) => {
-                    self.wrong(Key::Peer, why);
+                    self.report(Key::Peer, why);
                     all_good = false;
                 }
             }
@@ -225,13 +225,13 @@ impl Resolver {
     fn peers_fit(&mut self, peers: &BTreeMap<ServerId, Endpoint>) {
         if peers.len() > SERVERS_MAX {
             let text = format!("a cluster has at most {SERVERS_MAX} servers; name fewer");
-            self.wrong(Key::Peer, text);
+            self.report(Key::Peer, text);
         }
         let different: BTreeSet<&Endpoint> = peers.values().collect();
         if different.len() < peers.len() {
             let text = "two servers are at the same address (this one is where --advertise or --listen says); give each its \
                  own";
-            self.wrong(Key::Peer, text);
+            self.report(Key::Peer, text);
         }
     }
 
@@ -250,7 +250,7 @@ impl Resolver {
             let text = format!(
                 "this is server {number}, at {given} here and at {peer} in --peer; make them the same"
             );
-            self.wrong(Key::Advertise, text);
+            self.report(Key::Advertise, text);
             return None;
         }
         if let Some(known) = given.or_else(|| among_peers.cloned()) {
@@ -261,12 +261,12 @@ impl Resolver {
                 "{listen} stands for all addresses of this machine, but others need a specific one; give it with \
                  --advertise HOST:PORT"
             );
-            self.wrong(Key::Listen, text);
+            self.report(Key::Listen, text);
             return None;
         }
         if listen.port() == 0 && !peers.is_empty() {
             let text = "other servers cannot know a random port; name a port, or give --advertise";
-            self.wrong(Key::Listen, text);
+            self.report(Key::Listen, text);
             return None;
         }
         Some(value::endpoint_of(listen))
@@ -279,7 +279,7 @@ impl Resolver {
             && machines.is_empty()
         {
             let text = "this time limit needs a fence command; give one with --fence-command";
-            self.wrong(Key::FenceSeconds, text);
+            self.report(Key::FenceSeconds, text);
         }
         let command = self.take(Key::FenceCommand, value::command);
         let default_us = Timing::DEFAULT.fence_us_max;
@@ -307,7 +307,7 @@ impl Resolver {
                         |longer_ms| format!("{longer_ms} is the minimum"),
                     );
                     let text = format!("{lease_ms} ms does not fit, since {rule}; {remedy}");
-                    self.wrong(key, text);
+                    self.report(key, text);
                 }
             }
         }

@@ -309,8 +309,8 @@ fn the_fence_commands_arguments_are_never_shown() {
 #[test]
 fn the_example_file_is_valid_and_complete() {
     let text = include_str!("../../../docs/dlm-server.toml");
-    let says = file::parse("dlm-server.toml", text);
-    assert_eq!(says.mistakes, []);
+    let contents = file::parse("dlm-server.toml", text);
+    assert_eq!(contents.mistakes, []);
     let commented = [
         Key::FenceCommand,
         Key::FenceSeconds,
@@ -318,12 +318,12 @@ fn the_example_file_is_valid_and_complete() {
         Key::OtlpEndpoint,
     ];
     for key in Key::ALL {
-        let there = says.layer.contains_key(&key);
+        let there = contents.layer.contains_key(&key);
         assert_eq!(there, !commented.contains(&key), "{key}");
         assert!(text.contains(&format!("{key} = ")), "{key}");
     }
-    assert_eq!(says.rules.len(), 2);
-    let mut given = says.layer.clone();
+    assert_eq!(contents.rules.len(), 2);
+    let mut given = contents.layer.clone();
     given.retain(|key, _| ![Key::TlsCert, Key::TlsKey, Key::TlsCa].contains(key));
     let insecure = layer::Given::one("true".into(), Source::Flag(Key::Insecure));
     given.insert(Key::Insecure, insecure);

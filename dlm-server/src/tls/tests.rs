@@ -45,15 +45,15 @@ async fn serve(tls: &Tls) -> (SocketAddr, Seen) {
     (at, seen)
 }
 
-async fn ask(to: tonic::transport::Endpoint) -> Result<(), Status> {
+async fn check_health(to: tonic::transport::Endpoint) -> Result<(), Status> {
     let mut client = HealthClient::new(to.connect_lazy());
     let asked = client.check(HealthCheckRequest::default());
     asked.await.map(|_| ())
 }
 
 /// Sends a health check to the server at `at`, presenting the certificate in `tls`.
-async fn ask_as(tls: &Tls, at: SocketAddr) -> Result<(), Status> {
-    ask(to_server(&endpoint(at), Some(tls)).unwrap()).await
+async fn check_health_as(tls: &Tls, at: SocketAddr) -> Result<(), Status> {
+    check_health(to_server(&endpoint(at), Some(tls)).unwrap()).await
 }
 
 fn endpoint(at: SocketAddr) -> Endpoint {
@@ -65,7 +65,7 @@ async fn a_server_certificate_gives_server_rights() {
     let authority = Authority::new();
     let tls = authority.tls("localhost");
     let (at, seen) = serve(&tls).await;
-    ask_as(&tls, at).await.unwrap();
+    check_health_as(&tls, at).await.unwrap();
     let caller = seen.lock().unwrap().remove(0);
     assert_eq!(caller.server(), Ok(()));
     assert!(caller.lockspace("vol").is_err());
@@ -76,7 +76,7 @@ async fn a_client_gets_the_rights_of_its_certificate() {
     let authority = Authority::new();
     let (at, seen) = serve(&authority.tls("localhost")).await;
     let node = authority.tls("node7");
-    ask_as(&node, at).await.unwrap();
+    check_health_as(&node, at).await.unwrap();
     let caller = seen.lock().unwrap().remove(0);
     assert_eq!(caller.lockspace("vol"), Ok(()));
     assert!(caller.server().is_err());
@@ -96,7 +96,7 @@ async fn callers_without_a_trusted_certificate_are_refused() {
     let (_, authority_only) = tls.for_tonic();
     let without = ClientTlsConfig::new().ca_certificate(authority_only.clone());
     assert!(
-        ask(dial(without).unwrap()).await.is_err(),
+        check_health(dial(without).unwrap()).await.is_err(),
         "without a certificate"
     );
     let (foreign, _) = Authority::new().tls("node7").for_tonic();
@@ -104,11 +104,13 @@ async fn callers_without_a_trusted_certificate_are_refused() {
         .ca_certificate(authority_only)
         .identity(foreign);
     assert!(
-        ask(dial(foreign).unwrap()).await.is_err(),
+        check_health(dial(foreign).unwrap()).await.is_err(),
         "of another authority"
     );
     assert!(
-        ask(to_server(&endpoint, None).unwrap()).await.is_err(),
+        check_health(to_server(&endpoint, None).unwrap())
+            .await
+            .is_err(),
         "in plain text"
     );
     assert_eq!(*seen.lock().unwrap(), []);
@@ -124,7 +126,7 @@ async fn a_client_rejects_a_server_with_the_wrong_name_or_authority() {
         Authority::new().tls("localhost"),
     ] {
         let (at, seen) = serve(&tls).await;
-        assert!(ask_as(&client, at).await.is_err());
+        assert!(check_health_as(&client, at).await.is_err());
         assert_eq!(*seen.lock().unwrap(), []);
     }
 }

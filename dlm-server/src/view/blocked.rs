@@ -85,8 +85,8 @@ pub(super) fn blocked_with(
             }),
         }
     }
-    of_slots(state, &mut all);
-    of_masters(state, awaited, &mut all);
+    add_slot_causes(state, &mut all);
+    add_awaited_sessions(state, awaited, &mut all);
     add_fences_and_replays(machine, &mut all);
     all
 }
@@ -105,7 +105,7 @@ fn by(by: By) -> wire::Blocked {
     }
 }
 
-fn of_slots(state: &ClusterState, all: &mut Vec<wire::Blocked>) {
+fn add_slot_causes(state: &ClusterState, all: &mut Vec<wire::Blocked>) {
     let masterless = state.slots().filter(|(_, slot)| slot.master.is_none());
     match masterless.count() as u32 {
         0 => {}
@@ -127,7 +127,7 @@ fn of_slots(state: &ClusterState, all: &mut Vec<wire::Blocked>) {
     }));
 }
 
-fn of_masters(state: &ClusterState, awaited: Awaited, all: &mut Vec<wire::Blocked>) {
+fn add_awaited_sessions(state: &ClusterState, awaited: Awaited, all: &mut Vec<wire::Blocked>) {
     let Awaited {
         claims, unknown, ..
     } = awaited;

@@ -86,8 +86,8 @@ impl Recent {
 }
 
 /// Renders a resource's history, oldest first.
-pub(super) fn of_resource(object: &Object, seen: Result<History, PageError>) -> String {
-    let history = match seen {
+pub(super) fn of_resource(object: &Object, fetched: Result<History, PageError>) -> String {
+    let history = match fetched {
         Ok(history) => history,
         Err(error) => return paragraph("trouble", &error.to_string()),
     };

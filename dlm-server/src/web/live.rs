@@ -29,29 +29,29 @@ pub(super) const LISTENERS_MAX: usize = 32;
 const EVENTS_QUEUED_MAX: usize = 16;
 
 /// The shortest pause between two polls of the cluster.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// The pause is at least this multiple of a poll's duration. A slow poll means many locks, or a session that does not
 /// report which of its tasks hold locks.
 const PAUSE_FACTOR: u32 = 4;
 
 /// How often an unchanged graph is resent to refresh its waiting times.
-const TIMES_ANEW_AFTER: Duration = Duration::from_secs(5);
+const RESEND_AFTER: Duration = Duration::from_secs(5);
 
 /// How often the server says that it is alive, which also detects closed connections. `page.js` depends on it.
-const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(1);
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// Sets how soon a browser reconnects, in milliseconds.
 const RETRY: &str = "retry: 2000\n\n";
 
 /// Lets a request's handler control the lifetime of its connection.
 #[derive(Debug, Default)]
-pub(super) struct Visit {
+pub(super) struct Connection {
     listens: AtomicBool,
     dropped: Notify,
 }
 
-impl Visit {
+impl Connection {
     /// Exempts the connection from the time limit.
     fn listens(&self) {
         self.listens.store(true, Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Visit {
     }
 
     /// Waits until the connection must be closed.
-    pub(super) async fn over(&self, time_limit: Duration) {
+    pub(super) async fn closed(&self, time_limit: Duration) {
         let dropped = timeout(time_limit, self.dropped.notified()).await;
         if dropped.is_err() && self.listens.load(Ordering::Relaxed) {
             self.dropped.notified().await;
@@ -94,7 +94,7 @@ impl Part {
 #[derive(Debug)]
 pub(super) struct Live {
     audience: Mutex<Audience>,
-    came: Notify,
+    listener_added: Notify,
     metrics: HttpMetrics,
 }
 
@@ -108,38 +108,38 @@ struct Audience {
 #[derive(Debug)]
 struct Listener {
     queue: mpsc::Sender<Bytes>,
-    visit: Arc<Visit>,
+    connection: Arc<Connection>,
 }
 
 impl Live {
     pub(super) fn new(metrics: HttpMetrics) -> Self {
         Self {
             audience: Mutex::default(),
-            came: Notify::new(),
+            listener_added: Notify::new(),
             metrics,
         }
     }
 
     /// Adds a listener. Returns `None` if there are too many.
-    pub(super) fn listen(&self, visit: &Arc<Visit>) -> Option<mpsc::Receiver<Bytes>> {
+    pub(super) fn listen(&self, connection: &Arc<Connection>) -> Option<mpsc::Receiver<Bytes>> {
         let mut audience = self.audience();
         audience.listeners.retain(|one| !one.queue.is_closed());
         if audience.listeners.len() == LISTENERS_MAX {
             return None;
         }
         let (queue, events) = mpsc::channel(EVENTS_QUEUED_MAX);
-        visit.listens();
+        connection.listens();
         let listener = Listener {
             queue,
-            visit: Arc::clone(visit),
+            connection: Arc::clone(connection),
         };
         let retry = Bytes::from_static(RETRY.as_bytes());
         for event in [&retry].into_iter().chain(audience.latest.values()) {
-            self.give(&listener, event);
+            self.enqueue(&listener, event);
         }
         audience.listeners.push(listener);
         self.metrics.listeners.set(audience.listeners.len() as i64);
-        self.came.notify_one();
+        self.listener_added.notify_one();
         Some(events)
     }
 
@@ -150,26 +150,26 @@ impl Live {
         if audience.latest.get(&part) == Some(&event) {
             return;
         }
-        self.give_all(&mut audience, &event);
+        self.broadcast(&mut audience, &event);
         audience.latest.insert(part, event);
     }
 
-    fn sign_of_life(&self) {
-        self.give_all(&mut self.audience(), &event("alive", "yes"));
+    fn heartbeat(&self) {
+        self.broadcast(&mut self.audience(), &event("alive", "yes"));
     }
 
-    fn give_all(&self, audience: &mut Audience, event: &Bytes) {
-        audience.listeners.retain(|one| self.give(one, event));
+    fn broadcast(&self, audience: &mut Audience, event: &Bytes) {
+        audience.listeners.retain(|one| self.enqueue(one, event));
         self.metrics.listeners.set(audience.listeners.len() as i64);
     }
 
     /// Queues an event. Returns whether to keep the listener.
-    fn give(&self, listener: &Listener, event: &Bytes) -> bool {
+    fn enqueue(&self, listener: &Listener, event: &Bytes) -> bool {
         match listener.queue.try_send(event.clone()) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => false,
             Err(mpsc::error::TrySendError::Full(_)) => {
-                listener.visit.close();
+                listener.connection.close();
                 self.metrics.dropped.inc();
                 false
             }
@@ -211,10 +211,10 @@ struct SentGraph(Option<((GraphSnapshot, LeftOut), Instant)>);
 
 impl SentGraph {
     /// Returns whether the graph has changed or its waiting times are stale. If so, records it as sent.
-    fn is_news(&mut self, graph: &GraphSnapshot, left_out: LeftOut) -> bool {
+    fn needs_sending(&mut self, graph: &GraphSnapshot, left_out: LeftOut) -> bool {
         let (timeless, now) = ((graph.without_times(), left_out), Instant::now());
         if let Some((before, when)) = &self.0 {
-            let is_old = !graph.edges.is_empty() && now - *when >= TIMES_ANEW_AFTER;
+            let is_old = !graph.edges.is_empty() && now - *when >= RESEND_AFTER;
             if *before == timeless && !is_old {
                 return false;
             }
@@ -273,20 +273,20 @@ impl<L: Look> EventFeed<L> {
 /// Serves the listeners, until the future is dropped.
 pub(super) async fn update<L: Look>(data: &PageData<L>, live: &Live) {
     loop {
-        live.came.notified().await;
+        live.listener_added.notified().await;
         // A poll can take long, so send heartbeats meanwhile. A frozen server keeps its connections open, and the page
         // can detect it only by silence.
-        let showing_life = async {
+        let heartbeats = async {
             while live.has_listeners() {
                 if data.health().await.is_ok() {
-                    live.sign_of_life();
+                    live.heartbeat();
                 }
-                sleep(SIGN_OF_LIFE_EVERY).await;
+                sleep(HEARTBEAT_EVERY).await;
             }
         };
         tokio::select! {
             biased;
-            () = showing_life => {}
+            () = heartbeats => {}
             () = poll(data, live) => {}
         }
     }
@@ -299,10 +299,10 @@ async fn poll<L: Look>(data: &PageData<L>, live: &Live) {
         let begun = Instant::now();
         live.publish(Part::Status, &page::cluster(data).await);
         match data.graph(String::new()).await {
-            Ok((graph, left_out)) if !sent.is_news(&graph, left_out) => {}
+            Ok((graph, left_out)) if !sent.needs_sending(&graph, left_out) => {}
             graph => live.publish(Part::Graph, &data.draw(|| page::graph(graph)).await),
         }
-        let pause = LOOK_EVERY.max(begun.elapsed() * PAUSE_FACTOR);
+        let pause = POLL_PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
         feed.follow(data, Instant::now() + pause).await;
         live.publish(Part::Recent, &feed.html());
     }
@@ -319,12 +319,12 @@ mod tests {
     #[test]
     fn a_new_listener_gets_the_latest_event() {
         let live = live();
-        let visit = Arc::new(Visit::default());
-        let mut first = live.listen(&visit).unwrap();
+        let connection = Arc::new(Connection::default());
+        let mut first = live.listen(&connection).unwrap();
         live.publish(Part::Graph, "<p>\none</p>");
         live.publish(Part::Graph, "<p>two</p>");
         live.publish(Part::Graph, "<p>two</p>");
-        let mut second = live.listen(&visit).unwrap();
+        let mut second = live.listen(&connection).unwrap();
         let all = |queue: &mut mpsc::Receiver<Bytes>| {
             let next = std::iter::from_fn(|| queue.try_recv().ok());
             next.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
@@ -339,20 +339,20 @@ mod tests {
     #[test]
     fn listeners_are_limited_and_a_closed_one_frees_its_place() {
         let live = live();
-        let visit = Arc::new(Visit::default());
+        let connection = Arc::new(Connection::default());
         let mut there: Vec<_> = (0..LISTENERS_MAX)
-            .map(|_| live.listen(&visit).unwrap())
+            .map(|_| live.listen(&connection).unwrap())
             .collect();
-        assert!(live.listen(&visit).is_none());
+        assert!(live.listen(&connection).is_none());
         there.pop();
-        assert!(live.listen(&visit).is_some());
+        assert!(live.listen(&connection).is_some());
     }
 
     #[test]
     fn a_listener_that_does_not_read_is_dropped_and_counted() {
         let live = live();
-        let visit = Arc::new(Visit::default());
-        let slow = live.listen(&visit).unwrap();
+        let connection = Arc::new(Connection::default());
+        let slow = live.listen(&connection).unwrap();
         for number in 0..=EVENTS_QUEUED_MAX {
             live.publish(Part::Status, &number.to_string());
         }

@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 100;
 
 /// Renders the whole page around `history`, which is HTML.
 pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String {
-    let (seen, drawn, recent) =
+    let (fetched, drawn, recent) =
         tokio::join!(cluster(data), data.graph(String::new()), data.recent());
     let recent = match recent {
         Ok(events) => Recent::of(events).html(),
@@ -26,7 +26,7 @@ pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String 
     };
     let drawn = data.draw(|| graph(drawn)).await;
     // Inserted text cannot contain a placeholder, because its angle brackets are escaped.
-    PAGE.replace("<!--status-->", &seen)
+    PAGE.replace("<!--status-->", &fetched)
         .replace("<!--graph-->", &drawn)
         .replace("<!--recent-->", &recent)
         .replace("<!--history-->", history)
@@ -34,16 +34,16 @@ pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String 
 
 /// Fetches and renders the cluster's status: its problems, servers, mounts and sessions.
 pub(super) async fn cluster<L: Look>(data: &PageData<L>) -> String {
-    let seen = data.status().await;
-    let found = match &seen {
+    let fetched = data.status().await;
+    let found = match &fetched {
         Ok(status) => data.mounts(status).await,
         Err(_) => None,
     };
-    status(seen, &found)
+    status(fetched, &found)
 }
 
-fn status(seen: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
-    let status = match seen {
+fn status(fetched: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
+    let status = match fetched {
         Ok(status) => status,
         Err(error) => return paragraph("trouble", &error.to_string()),
     };
@@ -63,19 +63,20 @@ fn status(seen: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
     .collect();
     let summary = format!("{leader}; {} slots are served{others}", slots.serving);
     let mut all = found.iter().flatten();
-    let is_mount_ill = all.any(|(_, one)| one.failure.is_some() || one.stall.is_some());
+    let mount_fails = all.any(|(_, one)| one.failure.is_some() || one.stall.is_some());
     let summary = summary
-        + if is_mount_ill {
+        + if mount_fails {
             "; a mount is in trouble"
         } else {
             ""
         };
-    let well =
-        status.leader.is_some() && status.blocked.is_empty() && others.is_empty() && !is_mount_ill;
+    let is_ok =
+        status.leader.is_some() && status.blocked.is_empty() && others.is_empty() && !mount_fails;
+    let class = if is_ok { "summary" } else { "summary trouble" };
     [
-        paragraph(if well { "summary" } else { "summary trouble" }, &summary),
+        paragraph(class, &summary),
         list("trouble", status.blocked.iter().map(ToString::to_string)),
-        lacking(&status.coverage),
+        coverage_gaps(&status.coverage),
         servers(&status),
         mounts(found, &status.sessions),
         sessions(&status.sessions),
@@ -84,7 +85,7 @@ fn status(seen: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
 }
 
 /// Lists the reasons why the data covers only a part of the cluster.
-fn lacking(coverage: &Coverage) -> String {
+fn coverage_gaps(coverage: &Coverage) -> String {
     list("trouble", coverage.complaints())
 }
 
@@ -174,9 +175,9 @@ fn sessions(sessions: &[ClusterSession]) -> String {
 }
 
 /// Renders the lock graph as a picture, as text and as a table of contended resources.
-pub(super) fn graph(seen: GraphResult) -> String {
-    let (graph, left_out) = match seen {
-        Ok(seen) => seen,
+pub(super) fn graph(fetched: GraphResult) -> String {
+    let (graph, left_out) = match fetched {
+        Ok(fetched) => fetched,
         Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let mut html = String::new();
@@ -200,7 +201,7 @@ pub(super) fn graph(seen: GraphResult) -> String {
         let text = format!("did not report their tasks in time: {silent}");
         html.push_str(&paragraph("trouble", &text));
     }
-    html.push_str(&lacking(&graph.coverage));
+    html.push_str(&coverage_gaps(&graph.coverage));
     html.push_str(
         "<figure role=\"img\" aria-label=\"the wait graph; the table below lists the same waits\">",
     );

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::debug;
 
-use super::live::Visit;
+use super::live::Connection;
 use super::{Site, live, routes};
 use crate::inspect::Look;
 
@@ -39,11 +39,11 @@ pub async fn serve<L: Look>(listener: TcpListener, site: Site<L>) {
     let router = routes::router(site.clone());
     let answering = async {
         // Dropping the set ends all connections.
-        let mut visitors = JoinSet::new();
+        let mut tasks = JoinSet::new();
         loop {
-            while visitors.try_join_next().is_some() {}
+            while tasks.try_join_next().is_some() {}
             let (arrival, router) = (listener.accept().await, router.clone());
-            visitors.spawn(connection(arrival, router));
+            tasks.spawn(serve_socket(arrival, router));
         }
     };
     match &site {
@@ -55,10 +55,10 @@ pub async fn serve<L: Look>(listener: TcpListener, site: Site<L>) {
     }
 }
 
-async fn connection(arrival: Arrival, router: Router) {
-    let visit = Arc::new(Visit::default());
+async fn serve_socket(arrival: Arrival, router: Router) {
+    let connection = Arc::new(Connection::default());
     let service = service_fn(|mut request| {
-        request.extensions_mut().insert(Arc::clone(&visit));
+        request.extensions_mut().insert(Arc::clone(&connection));
         routes::respond(router.clone(), request)
     });
     let served = async {
@@ -78,6 +78,6 @@ async fn connection(arrival: Arrival, router: Router) {
                 debug!(%error, "a connection to the HTTP port broke");
             }
         }
-        () = visit.over(CONNECTION_WAIT_MAX) => {}
+        () = connection.closed(CONNECTION_WAIT_MAX) => {}
     }
 }

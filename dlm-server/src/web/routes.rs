@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::Service;
 
 use super::data::PageError;
-use super::live::{LISTENERS_MAX, Visit};
+use super::live::{Connection, LISTENERS_MAX};
 use super::{Site, Whole, history, page};
 use crate::error::LookError;
 use crate::inspect::Look;
@@ -147,12 +147,12 @@ async fn health<L: Look>(site: SiteState<L>) -> Reply {
 async fn events<L: Look>(
     site: SiteState<L>,
     method: Method,
-    visit: Extension<Arc<Visit>>,
+    connection: Extension<Arc<Connection>>,
 ) -> Response {
     // A HEAD request gets a closed queue, and takes no listener's place.
     let queue = match method {
         Method::HEAD => Some(tokio::sync::mpsc::channel(1).1),
-        _ => site.live.listen(&visit),
+        _ => site.live.listen(&connection),
     };
     let Some(queue) = queue else {
         let text = format!(

@@ -11,8 +11,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::raw::{
-    Raw, SessionCalls, VERSIONS, channel, fails_with, greet, introduction, join_request, nonce,
-    of_table, peer_hello, plain, serve,
+    Raw, SessionCalls, VERSIONS, channel, cluster_options, fails_with, greet, introduction,
+    join_request, nonce, peer_hello, plain, serve,
 };
 
 #[tokio::test]
@@ -44,16 +44,16 @@ async fn calls_for_an_unknown_session_are_refused() {
     let channel = channel(&server).await;
     let mut client = ClusterClient::new(channel.clone());
     let session = 999;
-    let mut nobody = SessionCalls::new(&channel, SessionId(session), nonce());
+    let mut unknown = SessionCalls::new(&channel, SessionId(session), nonce());
     let refused = Answer::Refused(CommandRefusal::NoSuchSession);
-    assert_eq!(nobody.keep_alive().await, refused_as(&refused));
-    assert_eq!(nobody.goodbye().await, refused);
+    assert_eq!(unknown.keep_alive().await, refused_as(&refused));
+    assert_eq!(unknown.goodbye().await, refused);
     let reply = client.evict(wire::EvictRequest { session }).await;
     assert_eq!(plain(reply), refused);
     let confirm = wire::ConfirmFenceRequest { session };
     assert_eq!(plain(client.confirm_fence(confirm).await), refused);
-    assert_eq!(nobody.leave(LockspaceId(1)).await, refused);
-    let answer = nobody.replayed(session, LockspaceId(1)).await;
+    assert_eq!(unknown.leave(LockspaceId(1)).await, refused);
+    let answer = unknown.replayed(session, LockspaceId(1)).await;
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
 }
 
@@ -101,16 +101,16 @@ async fn invalid_lockspace_names_and_options_are_refused() {
             }),
             ..wire::ClusterOptions::default()
         };
-        let reply = a.own().open(name, Some(options)).await;
+        let reply = a.session_calls().open(name, Some(options)).await;
         fails_with(reply, Code::InvalidArgument, has);
     }
     let fenced = ClusterOptions {
         fenced: true,
-        ..of_table(LockspaceOptions::default())
+        ..cluster_options(LockspaceOptions::default())
     };
-    let like = ClusterOptions::default();
+    let existing = ClusterOptions::default();
     let refused = a.open("test", Some(fenced)).await;
-    assert_eq!(refused, Err(CommandRefusal::Options(like)));
+    assert_eq!(refused, Err(CommandRefusal::Options(existing)));
     a.goodbye().await;
     let gone = a.open("test", None).await.unwrap_err();
     let text = gone.to_string();

@@ -30,18 +30,18 @@ type Item = wire::to_server_item::Kind;
 
 /// Sends the frame while holding a lock, and returns how the stream ended. Asserts that the session keeps the lock and
 /// can continue on a new stream.
-async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ended {
+async fn ends_stream(build: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ended {
     let server = serve().await;
     let mut bad = Raw::join(&server, "bad").await;
     let mut good = Raw::join(&server, "good").await;
     bad.hold(1, "r", Mode::Ex).await;
     let taken = bad.number;
-    let sent = made(&mut bad);
+    let sent = build(&mut bad);
     bad.link.send(sent).await;
     let ended = bad.link.ended().await;
 
     assert!(!good.could_get("r", Mode::Cr).await, "the lock is held");
-    let welcome = bad.link_again().await;
+    let welcome = bad.reconnect().await;
     assert_eq!(welcome.last_number, taken, "no message was accepted");
     bad.number = taken;
     bad.release(1).await;
@@ -50,8 +50,8 @@ async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ende
 }
 
 /// Builds a frame of these items, numbered from the session's next number.
-fn items(of: &Raw, kinds: impl IntoIterator<Item = Option<Item>>) -> wire::ToServerFrame {
-    let numbers = of.number + 1..;
+fn items(client: &Raw, kinds: impl IntoIterator<Item = Option<Item>>) -> wire::ToServerFrame {
+    let numbers = client.number + 1..;
     let items = numbers
         .zip(kinds)
         .map(|(number, kind)| wire::ToServerItem { number, kind });
@@ -155,11 +155,11 @@ async fn malformed_items_end_the_stream() {
             kind: cancel(),
         }))
     };
-    let nowhere = Some(Item::Claims(wire::SlotClaims {
+    let invalid_slot = Some(Item::Claims(wire::SlotClaims {
         slot: 256,
         ..wire::SlotClaims::default()
     }));
-    let standing_nowhere = Some(Item::Claims(wire::SlotClaims {
+    let stateless_claim = Some(Item::Claims(wire::SlotClaims {
         claims: vec![wire::Claim {
             stands: None,
             ..claim()
@@ -177,8 +177,8 @@ async fn malformed_items_end_the_stream() {
         (convert(77), "77 is not a mode"),
         (convert(0), "0 is not a mode"),
         (of_slot(256), "slot 256 of 256"),
-        (nowhere, "slot 256 of 256"),
-        (standing_nowhere, "set it"),
+        (invalid_slot, "slot 256 of 256"),
+        (stateless_claim, "set it"),
     ] {
         let ended = ends_stream(|bad| items(bad, [item]));
         ended.await.fails_with(Code::InvalidArgument, has);
@@ -312,9 +312,9 @@ async fn unsolicited_claims_and_acknowledgements_have_no_effect() {
         value_sequence: 0,
         value: None,
     };
-    let mut said = Vec::new();
+    let mut messages = Vec::new();
     for (epoch, number) in [(earlier, 1), (Epoch(now), 2)] {
-        said.push(ToServer::Claims {
+        messages.push(ToServer::Claims {
             number,
             slot,
             epoch,
@@ -322,10 +322,10 @@ async fn unsolicited_claims_and_acknowledgements_have_no_effect() {
             done: true,
         });
     }
-    said.push(ToServer::Acknowledge { sequence: u64::MAX });
+    messages.push(ToServer::Acknowledge { sequence: u64::MAX });
     a.number = 2;
     a.acknowledges = false;
-    a.send_all(said).await;
+    a.send_all(messages).await;
     a.acknowledges = true;
     let not_master = Event::NotMaster {
         op: None,
@@ -348,11 +348,11 @@ async fn starting_on_a_port_in_use_fails() {
 }
 
 /// Opens a stream with the given first frame, and returns how it ended. Asserts that a live session is unaffected.
-async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
+async fn open_with(build: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
     let server = serve().await;
     let mut other = Raw::join(&server, "other").await;
     other.hold(1, "r", Mode::Ex).await;
-    let ended = Link::open(&channel(&server).await, made(&other))
+    let ended = Link::open(&channel(&server).await, build(&other))
         .await
         .ended()
         .await;
@@ -363,18 +363,18 @@ async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
 
 #[tokio::test]
 async fn the_first_frame_must_be_a_valid_hello_alone() {
-    let empty = begins_with(|_| wire::ToServerFrame::default());
+    let empty = open_with(|_| wire::ToServerFrame::default());
     empty.await.fails_with(Code::InvalidArgument, "no hello");
-    let early = begins_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
+    let early = open_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
     early.await.fails_with(Code::InvalidArgument, "no hello");
-    let with_more = begins_with(|of| wire::ToServerFrame {
+    let with_more = open_with(|client| wire::ToServerFrame {
         acknowledge: Some(0),
-        ..first_frame(of.next_hello())
+        ..first_frame(client.next_hello())
     })
     .await;
     with_more.fails_with(Code::InvalidArgument, "hello alone");
-    let short = begins_with(|of| {
-        let mut first = first_frame(of.next_hello());
+    let short = open_with(|client| {
+        let mut first = first_frame(client.next_hello());
         first.hello.as_mut().unwrap().nonce = vec![1; 15].into();
         first
     });
@@ -383,30 +383,30 @@ async fn the_first_frame_must_be_a_valid_hello_alone() {
 
 #[tokio::test]
 async fn a_hello_with_an_unknown_session_or_wrong_nonce_is_refused() {
-    let unknown = begins_with(|_| first_frame(hello(SessionId(999), nonce())));
+    let unknown = open_with(|_| first_frame(hello(SessionId(999), nonce())));
     assert_eq!(unknown.await.refusal(), StreamRefusal::SessionUnknown);
     // A correct session id with the wrong nonce gets the same refusal.
-    let foreign = begins_with(|of| first_frame(hello(of.session, nonce())));
+    let foreign = open_with(|client| first_frame(hello(client.session, nonce())));
     assert_eq!(foreign.await.refusal(), StreamRefusal::SessionUnknown);
 }
 
 #[tokio::test]
 async fn a_hello_with_an_unsupported_version_or_old_generation_is_refused() {
-    let speaking = |min, max| {
-        begins_with(move |of| {
-            let mut hello = of.next_hello();
+    let with_versions = |min, max| {
+        open_with(move |client| {
+            let mut hello = client.next_hello();
             (hello.versions.min, hello.versions.max) = (min, max);
             first_frame(hello)
         })
     };
     let newer = VERSIONS.max + 1;
     for (min, max) in [(newer, newer + 8), (2, 1), (0, 0)] {
-        let ended = speaking(min, max).await;
+        let ended = with_versions(min, max).await;
         assert_eq!(ended.refusal(), StreamRefusal::Version, "{min} to {max}");
     }
-    let same = begins_with(|of| {
-        let mut hello = of.next_hello();
-        hello.generation = of.generation;
+    let same = open_with(|client| {
+        let mut hello = client.next_hello();
+        hello.generation = client.generation;
         first_frame(hello)
     });
     assert_eq!(same.await.refusal(), StreamRefusal::OlderGeneration);

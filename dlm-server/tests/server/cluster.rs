@@ -25,7 +25,7 @@ use crate::raw::{ANY_PORT, PATIENCE, Raw, connect, join_request};
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Lengthens the timeouts, so that a busy machine causes no election and no lost lease.
-fn patient(settings: Settings) -> Settings {
+fn long_timeouts(settings: Settings) -> Settings {
     let timing = Timing {
         election_us_min: 2_000_000,
         election_us_max: 3_000_000,
@@ -59,12 +59,12 @@ async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply
 /// Polls the status until the condition holds, and returns that status.
 async fn until(
     client: &mut ClusterClient<Channel>,
-    so: impl Fn(&wire::ClusterStatusReply) -> bool,
+    condition: impl Fn(&wire::ClusterStatusReply) -> bool,
 ) -> wire::ClusterStatusReply {
     let asked = async {
         loop {
             let status = status(client).await;
-            if so(&status) {
+            if condition(&status) {
                 return status;
             }
             sleep(Duration::from_millis(20)).await;
@@ -156,7 +156,7 @@ async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
 
 #[tokio::test]
 async fn a_fourth_server_is_added_and_takes_its_share() {
-    let (dir, cluster) = start(patient).await;
+    let (dir, cluster) = start(long_timeouts).await;
     let settings = cluster.settings(ServerId(1));
     let settings = Settings {
         server: ServerId(4),
@@ -194,7 +194,7 @@ fn is_settled(status: &wire::ClusterStatusReply) -> bool {
 }
 
 /// Waits until the log has stopped growing, and returns each server's position in it.
-async fn at_rest(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
+async fn settled_log(client: &mut ClusterClient<Channel>) -> Vec<(u64, u64)> {
     let asked = async {
         let mut before = Vec::new();
         loop {
@@ -231,19 +231,19 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
 #[tokio::test]
 async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
     const PAIRS: u64 = 1000;
-    let (dir, cluster) = start(patient).await;
+    let (dir, cluster) = start(long_timeouts).await;
     let mut client = client(&cluster, 1).await;
-    at_rest(&mut client).await;
-    let leads = ServerId(status(&mut client).await.leader);
-    let mut a = Raw::join_over(&connect(cluster.addr(leads)).await, "a", "test").await;
+    settled_log(&mut client).await;
+    let leader = ServerId(status(&mut client).await.leader);
+    let mut a = Raw::join_over(&connect(cluster.addr(leader)).await, "a", "test").await;
     let status = status(&mut client).await;
     let slots = &status.state.expect("a state").slots;
     let name = (0..)
         .map(|number| format!("r{number}"))
-        .find(|name| master_of(&slots[a.slot_of(name).index()]) == leads.0)
+        .find(|name| master_of(&slots[a.slot_of(name).index()]) == leader.0)
         .expect("the leader masters some slot");
 
-    let log = at_rest(&mut client).await;
+    let log = settled_log(&mut client).await;
     let written = files(dir.path());
     assert!(written.len() >= 3, "{written:?}");
     let (sent, read) = (a.link.sent, a.link.read);
@@ -254,7 +254,7 @@ async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
     let each = 2 * PAIRS as usize;
     assert_eq!(a.link.sent - sent, each, "a frame for each operation");
     assert_eq!(a.link.read - read, each, "and one for its answer");
-    assert_eq!(at_rest(&mut client).await, log, "the log did not grow");
+    assert_eq!(settled_log(&mut client).await, log, "the log did not grow");
     assert_eq!(files(dir.path()), written, "nothing was written");
     cluster.stop().await;
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::raw::{ANY_PORT, PATIENCE, Raw, Received, deadlock};
 
-async fn with_page() -> (Server, SocketAddr) {
+async fn serve_with_page() -> (Server, SocketAddr) {
     let settings = Settings {
         http_listen: Some(ANY_PORT),
         ..Settings::alone(ANY_PORT)
@@ -24,7 +24,7 @@ async fn with_page() -> (Server, SocketAddr) {
 }
 
 /// Sends a raw HTTP request and returns the whole response.
-async fn said(at: SocketAddr, request: &str) -> String {
+async fn raw_request(at: SocketAddr, request: &str) -> String {
     let asking = async {
         let mut stream = TcpStream::connect(at).await?;
         stream.write_all(request.as_bytes()).await?;
@@ -36,7 +36,7 @@ async fn said(at: SocketAddr, request: &str) -> String {
 }
 
 async fn get(at: SocketAddr, path: &str) -> String {
-    said(at, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await
+    raw_request(at, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await
 }
 
 fn body(reply: &str) -> &str {
@@ -53,7 +53,7 @@ async fn deadlocked(server: &Server) -> [Raw; 2] {
 
 #[tokio::test]
 async fn each_route_serves_its_content_with_security_headers() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     for (path, kind, has) in [
         ("/", "text/html", "</html>"),
         ("/page.css", "text/css", "prefers-color-scheme: dark"),
@@ -83,14 +83,14 @@ async fn each_route_serves_its_content_with_security_headers() {
             assert!(reply.contains(header), "{path} lacks {header}: {reply}");
         }
     }
-    let head = said(at, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let head = raw_request(at, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200 OK") && body(&head).is_empty());
     server.stop().await;
 }
 
 #[tokio::test]
 async fn unknown_paths_and_bad_requests_are_refused() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     for (request, answer, has) in [
         (
             "GET /no HTTP/1.1\r\nHost: a\r\n\r\n",
@@ -114,7 +114,7 @@ async fn unknown_paths_and_bad_requests_are_refused() {
         ),
         ("nonsense\r\n\r\n", "400", ""),
     ] {
-        let reply = said(at, request).await;
+        let reply = raw_request(at, request).await;
         let status = format!("HTTP/1.1 {answer}");
         assert!(reply.starts_with(&status), "{request}: {reply}");
         assert!(body(&reply).contains(has), "{request}: {reply}");
@@ -153,7 +153,7 @@ async fn the_metrics_port_serves_no_page() {
 
 #[tokio::test]
 async fn the_history_page_shows_a_resources_events() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
     let link = "href=\"history?lockspace=test&amp;name=left\"";
@@ -182,7 +182,7 @@ async fn the_history_page_shows_a_resources_events() {
 /// A scrape and the table in `docs/monitoring.md` list the same server metrics.
 #[tokio::test]
 async fn all_metrics_are_documented_and_no_others_are() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let text = get(at, "/metrics").await;
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let mut served: Vec<String> = types
@@ -215,7 +215,7 @@ async fn all_metrics_are_documented_and_no_others_are() {
 
 #[tokio::test]
 async fn waits_denials_and_callbacks_are_counted() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let mut a = Raw::join(&server, "a").await;
     let mut b = Raw::join(&server, "b").await;
     a.hold(1, "r", Mode::Ex).await;
@@ -238,7 +238,7 @@ async fn waits_denials_and_callbacks_are_counted() {
 
 #[tokio::test]
 async fn a_deadlock_is_shown_with_names_escaped() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
     let page = body(&page);
@@ -280,7 +280,7 @@ impl Listener {
 
 #[tokio::test]
 async fn listeners_receive_changes() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let mut listener = Listener::new(at).await;
     listener.until("text/event-stream").await;
     listener.until("event: status").await;
@@ -297,7 +297,7 @@ async fn listeners_receive_changes() {
 
 #[tokio::test]
 async fn a_newly_opened_page_shows_the_last_50_lock_events() {
-    let (server, at) = with_page().await;
+    let (server, at) = serve_with_page().await;
     let mut session = Raw::join(&server, "a").await;
     for lock in 1..=500 {
         session.hold(lock, &format!("r{lock}"), Mode::Ex).await;
@@ -312,12 +312,12 @@ async fn a_newly_opened_page_shows_the_last_50_lock_events() {
 
 #[tokio::test]
 async fn a_listener_over_the_limit_is_refused() {
-    let (server, at) = with_page().await;
-    let mut there = Vec::new();
+    let (server, at) = serve_with_page().await;
+    let mut listeners = Vec::new();
     for _ in 0..32 {
         let mut listener = Listener::new(at).await;
         listener.until("HTTP/1.1 200").await;
-        there.push(listener);
+        listeners.push(listener);
     }
     let refused = get(at, "/events").await;
     assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
@@ -327,7 +327,7 @@ async fn a_listener_over_the_limit_is_refused() {
     server.stop().await;
     // The event streams end with the server.
     let mut rest = String::new();
-    let mut last = there.pop().expect("a listener").0.into_inner();
+    let mut last = listeners.pop().expect("a listener").0.into_inner();
     let reading = timeout(PATIENCE, last.read_to_string(&mut rest));
     reading.await.expect("the stream ends").ok();
 }

@@ -15,7 +15,7 @@ use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, wire};
 use tonic::Code;
 
-use crate::raw::{Raw, Received, channel, of_table, serve, two_sessions};
+use crate::raw::{Raw, Received, channel, cluster_options, serve, two_sessions};
 
 const VALBLK: RequestFlags = RequestFlags::VALBLK;
 const PERSISTENT: RequestFlags = RequestFlags::PERSISTENT;
@@ -59,11 +59,11 @@ async fn listed(server: &Server, lockspace: &str) -> Vec<LockedResource> {
 #[tokio::test]
 async fn the_creator_of_a_lockspace_sets_its_options() {
     let (_server, mut a, mut b) = two_sessions().await;
-    let wide = of_table(options(64, false));
+    let wide = cluster_options(options(64, false));
     assert_eq!(a.open("wide", Some(wide)).await, Ok(wide));
     assert_eq!(b.open("wide", None).await, Ok(wide));
     assert_eq!(a.lockspace, b.lockspace);
-    let other = Some(of_table(options(32, false)));
+    let other = Some(cluster_options(options(32, false)));
     let refused = b.open("wide", other).await;
     assert_eq!(refused, Err(CommandRefusal::Options(wide)));
 
@@ -103,17 +103,21 @@ async fn a_value_block_is_invalid_after_the_session_of_its_ex_holder_ends() {
     };
     assert_eq!(done.status, Status::Granted);
     let listed = listed(&server, "test").await;
-    let said = done.flags.contains(StatusFlags::VALNOTVALID);
-    assert_eq!((listed[0].value_valid, said), (false, done.value.is_some()));
+    let flagged = done.flags.contains(StatusFlags::VALNOTVALID);
+    assert_eq!(
+        (listed[0].value_valid, flagged),
+        (false, done.value.is_some())
+    );
 }
 
 /// Releases the session's locks over its stream, then leaves the lockspace with a call to the cluster.
-async fn leave(of: &mut Raw) -> (u32, Answer<()>) {
-    let lockspace = of.lockspace;
-    of.send_everywhere(EverywhereKind::LeaveLockspace { lockspace })
+async fn leave(client: &mut Raw) -> (u32, Answer<()>) {
+    let lockspace = client.lockspace;
+    client
+        .send_everywhere(EverywhereKind::LeaveLockspace { lockspace })
         .await;
-    let gone = of.purged().await;
-    (gone, of.own().leave(lockspace).await)
+    let gone = client.purged().await;
+    (gone, client.session_calls().leave(lockspace).await)
 }
 
 #[tokio::test]
@@ -130,10 +134,10 @@ async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
     let refused = Status::Refused(Refusal::NoSuchLockspace);
     assert_eq!(a.received().await, Received::Done(2, refused, None));
     let not_open = Answer::Refused(CommandRefusal::LockspaceNotOpen);
-    assert_eq!(a.own().leave(lockspace).await, not_open);
+    assert_eq!(a.session_calls().leave(lockspace).await, not_open);
 
     assert_eq!(leave(&mut b).await, (1, Answer::Done(())));
-    let other = of_table(options(128, false));
+    let other = cluster_options(options(128, false));
     assert_eq!(b.open("test", Some(other)).await, Ok(other));
     assert_ne!(b.lockspace, lockspace, "a reopened lockspace has a new id");
 }
@@ -143,7 +147,7 @@ async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
 async fn the_leave_call_alone_releases_the_locks() {
     let (_server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
-    assert_eq!(a.own().leave(a.lockspace).await, Answer::Done(()));
+    assert_eq!(a.session_calls().leave(a.lockspace).await, Answer::Done(()));
     assert!(b.could_get("r", Mode::Ex).await);
 }
 
@@ -252,7 +256,7 @@ async fn a_deadlock_is_broken_only_if_the_lockspace_enables_it() {
     for (first, breaks) in [(1, false), (11, true)] {
         let space = if breaks { "breaks" } else { "stands" };
         for raw in [&mut a, &mut b] {
-            let wanted = Some(of_table(options(32, breaks)));
+            let wanted = Some(cluster_options(options(32, breaks)));
             raw.open(space, wanted).await.unwrap();
         }
         a.hold(first, "x", Mode::Ex).await;

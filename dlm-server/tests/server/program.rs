@@ -52,13 +52,13 @@ fn each_invalid_setting_is_reported_on_its_own_line() {
         .unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(output.stdout.is_empty());
-    let said = String::from_utf8(output.stderr).unwrap();
+    let text = String::from_utf8(output.stderr).unwrap();
     for begins in ["--listen: ", "--id: ", "--peer: ", "DLM_SERVER_LOG: "] {
         let begins = format!("dlm-server: {begins}");
-        assert!(said.lines().any(|line| line.starts_with(&begins)), "{said}");
+        assert!(text.lines().any(|line| line.starts_with(&begins)), "{text}");
     }
-    let all_ours = said.lines().all(|line| line.starts_with("dlm-server: "));
-    assert!(all_ours, "{said}");
+    let all_ours = text.lines().all(|line| line.starts_with("dlm-server: "));
+    assert!(all_ours, "{text}");
 }
 
 #[test]
@@ -78,8 +78,8 @@ fn check_prints_the_effective_settings_and_exits() {
     ] {
         assert!(shown.lines().any(|one| one == line), "{line}: {shown}");
     }
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("DLM_SERVER_LISTN"), "{said}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(text.contains("DLM_SERVER_LISTN"), "{text}");
 
     let output = program(&["--check", "--json", "--id", "3"])
         .output()
@@ -98,11 +98,11 @@ async fn a_port_in_use_exits_with_1_and_one_line() {
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(said.lines().count(), 1, "{said}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(text.lines().count(), 1, "{text}");
     assert!(
-        said.contains(&listen) && said.contains("--listen"),
-        "{said}"
+        text.contains(&listen) && text.contains("--listen"),
+        "{text}"
     );
 }
 
@@ -127,12 +127,12 @@ fn force_single_lets_one_of_three_servers_run_alone() {
     let forced = |arguments: &[&str]| {
         let line = [&["force-single", "--data", dir], arguments].concat();
         let output = program(&line).output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(said).unwrap())
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8(text).unwrap())
     };
-    let (code, said) = forced(&["--yes"]);
-    assert_eq!((code, said.lines().count()), (Some(1), 1), "{said}");
-    assert!(said.contains(dir), "{said}");
+    let (code, text) = forced(&["--yes"]);
+    assert_eq!((code, text.lines().count()), (Some(1), 1), "{text}");
+    assert!(text.contains(dir), "{text}");
 
     let identity = Identity {
         cluster: ClusterId(5),
@@ -145,15 +145,15 @@ fn force_single_lets_one_of_three_servers_run_alone() {
         (ServerId(number), Member { identity, voter })
     }));
     EngineStorage::create(data.path(), identity, Founding::Together(members)).unwrap();
-    let (code, said) = forced(&[]);
-    assert_eq!((code, said.lines().count()), (Some(2), 1), "{said}");
-    assert!(said.contains("--yes"), "{said}");
+    let (code, text) = forced(&[]);
+    assert_eq!((code, text.lines().count()), (Some(2), 1), "{text}");
+    assert!(text.contains("--yes"), "{text}");
     let cluster = |data: &std::path::Path| EngineStorage::open(data).unwrap().1.identity.cluster;
     assert_eq!(cluster(data.path()), ClusterId(5), "nothing was done");
 
-    let (code, said) = forced(&["--yes"]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("dlm server add"), "{said}");
+    let (code, text) = forced(&["--yes"]);
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("dlm server add"), "{text}");
     assert_ne!(cluster(data.path()), ClusterId(5));
     // The server now leads a cluster of one.
     serving(&["--listen", "127.0.0.1:0", "--data", dir]);

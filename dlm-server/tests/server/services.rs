@@ -285,8 +285,8 @@ fn glock(name: &str) -> Glock {
 }
 
 /// Answers the server's next query with a page of glocks. Returns the name after which the query asked to start.
-async fn report_glocks(of: &mut Raw, names: &[&str], more: bool) -> Option<ResourceName> {
-    let query = of.glocks_query().await;
+async fn report_glocks(client: &mut Raw, names: &[&str], more: bool) -> Option<ResourceName> {
+    let query = client.glocks_query().await;
     let glocks = Some(GlocksReport {
         query: query.query,
         glocks: names.iter().map(|name| glock(name)).collect(),
@@ -297,7 +297,7 @@ async fn report_glocks(of: &mut Raw, names: &[&str], more: bool) -> Option<Resou
         glocks,
         ..ToServerFrame::default()
     });
-    of.link.send(answer).await;
+    client.link.send(answer).await;
     query.after
 }
 
@@ -324,26 +324,26 @@ async fn the_next_page_starts_after_the_last_glock() {
 #[tokio::test]
 async fn a_dump_marks_repeating_or_unresponsive_sessions_as_silent_and_omits_ended_ones() {
     let server = serve().await;
-    let mut goes_back = Raw::join(&server, "goes back").await;
-    let _deaf = Raw::join(&server, "deaf").await;
-    let mut goes = Raw::join(&server, "goes").await;
+    let mut repeating = Raw::join(&server, "repeating").await;
+    let _unresponsive = Raw::join(&server, "unresponsive").await;
+    let mut leaving = Raw::join(&server, "leaving").await;
     let answers = async {
-        report_glocks(&mut goes_back, &["1", "2"], true).await;
-        report_glocks(&mut goes_back, &["2"], true).await;
-        goes.glocks_query().await;
-        goes.goodbye().await;
+        report_glocks(&mut repeating, &["1", "2"], true).await;
+        report_glocks(&mut repeating, &["2"], true).await;
+        leaving.glocks_query().await;
+        leaving.goodbye().await;
     };
     let (pages, ()) = tokio::join!(glock_pages(&server), answers);
-    let said: Vec<_> = pages
+    let summary: Vec<_> = pages
         .iter()
         .map(|page| (&page.session_name[..], page.glocks.len(), page.silent))
         .collect();
     assert_eq!(
-        said,
+        summary,
         [
-            ("goes back", 2, false),
-            ("goes back", 0, true),
-            ("deaf", 0, true)
+            ("repeating", 2, false),
+            ("repeating", 0, true),
+            ("unresponsive", 0, true)
         ]
     );
 }

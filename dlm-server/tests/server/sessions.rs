@@ -19,14 +19,17 @@ use crate::raw::{
     two_sessions,
 };
 
-/// Polls until the named session's status satisfies `so`.
-async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) -> bool) {
+/// Polls until the named session's status satisfies `condition`.
+async fn until(server: &Server, name: &str, condition: impl Fn(&wire::SessionStatus) -> bool) {
     let mut client = InspectClient::new(channel(server).await);
     let asked = async {
         loop {
             let reply = client.status(wire::StatusRequest { local: true }).await;
             let sessions = reply.unwrap().into_inner().sessions;
-            if sessions.iter().any(|one| one.name == name && so(one)) {
+            if sessions
+                .iter()
+                .any(|one| one.name == name && condition(one))
+            {
                 return;
             }
             sleep(Duration::from_millis(5)).await;
@@ -99,14 +102,14 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
     until(&server, "a", |one| one.locks == 1).await;
     for _ in 0..2 {
         a.seen = 0;
-        let welcome = a.link_again().await;
+        let welcome = a.reconnect().await;
         assert_eq!(welcome.last_number, 1, "the request was accepted");
         a.granted(1, Mode::Ex).await;
     }
     // The next stream's hello acknowledges the grant, but not the unlock's reply.
     a.release(1).await;
     a.seen = 1;
-    a.link_again().await;
+    a.reconnect().await;
     a.ended_with(1, Status::Unlocked).await;
     // An explicit acknowledgement works too.
     let sequence = a.seen;
@@ -139,7 +142,7 @@ async fn a_duplicate_operation_is_applied_once() {
     // Send duplicates on the same stream and on the next.
     a.send_all(vec![request.clone(), unlock.clone(), request.clone()])
         .await;
-    a.link_again().await;
+    a.reconnect().await;
     let mut rest = vec![request, unlock];
     let again = a.request_for(2, "r", Mode::Ex);
     rest.push(a.numbered(again));
@@ -167,7 +170,7 @@ async fn a_newer_stream_ends_the_older() {
     assert_eq!(refused.refusal(), StreamRefusal::OlderGeneration);
     // The session still holds its lock.
     a.generation = hello.generation;
-    a.link_again().await;
+    a.reconnect().await;
     a.release(1).await;
 }
 
@@ -181,7 +184,7 @@ async fn losing_a_stream_does_not_end_the_session() {
     assert!(!b.could_get("r", Mode::Cr).await, "the lock is held");
     b.request(1, "r", Mode::Ex).await;
     b.queued(1).await;
-    a.link_again().await;
+    a.reconnect().await;
     // Callbacks from the time without a stream are delivered too.
     assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
     a.unlock(1).await;
@@ -235,7 +238,7 @@ async fn a_session_without_keepalives_dies_after_its_lease() {
     holder.hold(1, "r", Mode::Ex).await;
     waiter.request(1, "r", Mode::Ex).await;
     assert_eq!(holder.received().await, Received::Blocking(1, Mode::Ex));
-    holder.falls_silent();
+    holder.stop_keepalives();
     waiter.granted(1, Mode::Ex).await;
     let lease = Duration::from_micros(SHORT.session_lease_us);
     assert!(joins.elapsed() >= lease, "not before its lease was over");
@@ -298,7 +301,7 @@ async fn a_session_that_never_acknowledges_is_refused_and_loses_nothing() {
     // There may be fewer replies: if the server's own lease expired meanwhile, it answers some operations later.
     assert!(answered <= EVENTS_KEPT_MAX as u64, "over the limit");
 
-    let welcome = a.link_again().await;
+    let welcome = a.reconnect().await;
     assert_eq!(
         welcome.last_number, EVENTS_KEPT_MAX as u64,
         "the server accepts operations up to the limit"

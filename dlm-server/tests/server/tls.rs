@@ -144,7 +144,7 @@ async fn a_certificate_gives_only_the_rights_in_its_rules() {
     let node = connect(server.addr(), &authority.issue("node7", &[])).await;
     let mut a = Raw::join_over(&node, "a", "abc").await;
     a.hold(1, "r", Mode::Ex).await;
-    let refused = a.own().open("b", None).await;
+    let refused = a.session_calls().open("b", None).await;
     denied(refused, &["\"node7\"", "\"b\"", "[[access]]"]);
     // The other calls that this certificate does not permit.
     let session = a.session.0;

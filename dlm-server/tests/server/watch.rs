@@ -45,11 +45,11 @@ impl Watcher {
             gone: 0,
             coverage: wire::Coverage::default(),
         };
-        watcher.hear().await;
+        watcher.receive().await;
         watcher
     }
 
-    async fn hear(&mut self) {
+    async fn receive(&mut self) {
         let reply = self.replies.message().await.expect("an open stream");
         let reply = reply.expect("an open stream");
         self.missed += reply.missed.iter().map(|missed| missed.events).sum::<u64>();
@@ -61,14 +61,14 @@ impl Watcher {
         }
     }
 
-    async fn until(&mut self, so: impl Fn(&Self) -> bool) {
-        let hearing = async {
-            while !so(self) {
-                self.hear().await;
+    async fn until(&mut self, condition: impl Fn(&Self) -> bool) {
+        let receiving = async {
+            while !condition(self) {
+                self.receive().await;
             }
         };
-        let heard = timeout(RECOVERY_MAX, hearing).await.is_ok();
-        assert!(heard, "{self}");
+        let is_met = timeout(RECOVERY_MAX, receiving).await.is_ok();
+        assert!(is_met, "{self}");
     }
 
     /// Returns the session name, kind and mode of each lock event.
@@ -238,9 +238,9 @@ async fn watchers_see_a_deadlock_begin_and_end() {
 async fn a_watcher_over_the_limit_is_refused() {
     let server = serve().await;
     let channel = channel(&server).await;
-    let mut there = Vec::new();
+    let mut watchers = Vec::new();
     for _ in 0..64 {
-        there.push(Watcher::new(channel.clone(), wire::WatchRequest::default()).await);
+        watchers.push(Watcher::new(channel.clone(), wire::WatchRequest::default()).await);
     }
     let mut client = InspectClient::new(channel);
     let refused = client.watch(wire::WatchRequest::default()).await;

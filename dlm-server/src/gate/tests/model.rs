@@ -20,7 +20,7 @@ impl Random {
         (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) % limit
     }
 
-    fn of<'a, T>(&mut self, all: &'a [T]) -> &'a T {
+    fn choose<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.below(all.len() as u64) as usize]
     }
 }
@@ -31,40 +31,40 @@ struct Model(Vec<(Tick, FaultInput)>);
 
 impl Model {
     /// Returns the fault of this kind that is active at `now`, for exactly these members and this direction.
-    fn says(&self, from: &Member, to: &Member, kind: &Fault, now: Tick) -> Option<Fault> {
-        let mut says = None;
+    fn in_force(&self, from: &Member, to: &Member, kind: &Fault, now: Tick) -> Option<Fault> {
+        let mut in_force = None;
         for (at, input) in &self.0 {
             match input {
                 FaultInput::Inject(injection) if injection.fault.kind() == kind.kind() => {
-                    let there = (&injection.from, &injection.to) == (from, to);
+                    let forward = (&injection.from, &injection.to) == (from, to);
                     let back = (&injection.to, &injection.from) == (from, to);
-                    if there || (back && !injection.one_way) {
+                    if forward || (back && !injection.one_way) {
                         let over = injection.for_us.is_some_and(|us| now.since(*at) >= us);
-                        says = (!over).then_some(injection.fault);
+                        in_force = (!over).then_some(injection.fault);
                     }
                 }
-                FaultInput::Heal(Healing { link: None, .. }) => says = None,
+                FaultInput::Heal(Healing { link: None, .. }) => in_force = None,
                 FaultInput::Heal(Healing {
                     link: Some((one, other)),
                     ..
-                }) if (one, other) == (from, to) || (other, one) == (from, to) => says = None,
+                }) if (one, other) == (from, to) || (other, one) == (from, to) => in_force = None,
                 _ => {}
             }
         }
-        says
+        in_force
     }
 
     /// Returns how the faults affect bytes from one server or session to another.
     fn passage(&self, from: &Member, to: &Member, now: Tick) -> Passage {
-        let alike = |one: &Member| match one {
+        let covering = |one: &Member| match one {
             Member::Server(_) => vec![one.clone()],
             _ => vec![one.clone(), Member::Sessions],
         };
         let mut worst = Passage::Free;
-        for from in alike(from) {
-            for to in alike(to) {
+        for from in covering(from) {
+            for to in covering(to) {
                 for kind in KINDS {
-                    if let Some(fault) = self.says(&from, &to, &kind, now) {
+                    if let Some(fault) = self.in_force(&from, &to, &kind, now) {
                         worst = worst.max(fault.into());
                     }
                 }
@@ -82,7 +82,7 @@ const KINDS: [Fault; 4] = [
 ];
 
 fn input(random: &mut Random, links: &[(Member, Member)]) -> FaultInput {
-    let (from, to) = random.of(links).clone();
+    let (from, to) = random.choose(links).clone();
     match random.below(8) {
         0 => FaultInput::Time,
         1 => FaultInput::Heal(Healing {
@@ -93,7 +93,7 @@ fn input(random: &mut Random, links: &[(Member, Member)]) -> FaultInput {
             from,
             to,
             one_way: random.below(2) == 0,
-            fault: match *random.of(&KINDS) {
+            fault: match *random.choose(&KINDS) {
                 Fault::Delay { .. } => Fault::Delay {
                     us: random.below(3),
                 },
@@ -147,8 +147,8 @@ fn the_table_matches_the_model() {
                 }
             }
             for active in faults.list(now) {
-                let says = model.says(&active.from, &active.to, &active.fault, now);
-                assert_eq!(says, Some(active.fault), "{active:?}");
+                let in_force = model.in_force(&active.from, &active.to, &active.fault, now);
+                assert_eq!(in_force, Some(active.fault), "{active:?}");
                 assert_ne!(active.left_us, Some(0));
             }
             let next = faults.list(now).iter().filter_map(|one| one.left_us).min();
@@ -161,16 +161,16 @@ fn the_table_matches_the_model() {
 fn a_full_table_refuses_new_faults_but_replaces_existing_ones() {
     let mut faults = Faults::default();
     let mut outputs = Vec::new();
-    let mut put_in = |faults: &mut Faults, to: usize| {
+    let mut is_refused = |faults: &mut Faults, to: usize| {
         outputs.clear();
         let injection = both_ways(Fault::Cut, "1", &format!("node{to}"));
         faults.step(Tick(0), FaultInput::Inject(injection), &mut outputs);
         outputs.contains(&FaultOutput::Refused(FaultsFull))
     };
     for to in 0..FAULTS_MAX / 2 {
-        assert!(!put_in(&mut faults, to));
+        assert!(!is_refused(&mut faults, to));
     }
-    assert!(put_in(&mut faults, FAULTS_MAX));
-    assert!(!put_in(&mut faults, 0));
+    assert!(is_refused(&mut faults, FAULTS_MAX));
+    assert!(!is_refused(&mut faults, 0));
     assert_eq!(faults.list(Tick(0)).len(), FAULTS_MAX);
 }

@@ -75,7 +75,7 @@ impl Pair {
     }
 }
 
-async fn comes(socket: &mut Gated<TcpStream>, expected: &[u8]) {
+async fn assert_receives(socket: &mut Gated<TcpStream>, expected: &[u8]) {
     let mut got = vec![0; expected.len()];
     let read = timeout(PATIENCE, socket.read_exact(&mut got)).await;
     read.expect("the bytes arrive").unwrap();
@@ -83,17 +83,17 @@ async fn comes(socket: &mut Gated<TcpStream>, expected: &[u8]) {
 }
 
 /// Asserts that neither a byte nor end of file arrives.
-async fn silent(socket: &mut Gated<TcpStream>) {
+async fn assert_silent(socket: &mut Gated<TcpStream>) {
     let read = timeout(SILENCE, socket.read_u8()).await;
     assert!(read.is_err(), "{read:?}");
 }
 
-async fn passes(from: &mut Gated<TcpStream>, to: &mut Gated<TcpStream>, bytes: &[u8]) {
+async fn assert_passes(from: &mut Gated<TcpStream>, to: &mut Gated<TcpStream>, bytes: &[u8]) {
     from.write_all(bytes).await.unwrap();
-    comes(to, bytes).await;
+    assert_receives(to, bytes).await;
 }
 
-async fn is_reset(socket: &mut Gated<TcpStream>) {
+async fn assert_reset(socket: &mut Gated<TcpStream>) {
     let read = timeout(PATIENCE, socket.read_u8())
         .await
         .expect("the read ends");
@@ -107,16 +107,16 @@ async fn a_cut_holds_bytes_in_both_directions_until_healed() {
     for fault in [Fault::Cut, Fault::Stall] {
         let mut pair = Pair::new().await;
         let (mut one, mut two) = pair.connect().await;
-        passes(&mut one, &mut two, b"before").await;
+        assert_passes(&mut one, &mut two, b"before").await;
         pair.inject(&both_ways(fault, "1", "2"));
         one.write_all(b"to two").await.unwrap();
         two.write_all(b"to one").await.unwrap();
-        silent(&mut one).await;
-        silent(&mut two).await;
+        assert_silent(&mut one).await;
+        assert_silent(&mut two).await;
         pair.heal();
-        comes(&mut one, b"to one").await;
-        comes(&mut two, b"to two").await;
-        passes(&mut one, &mut two, b"after").await;
+        assert_receives(&mut one, b"to one").await;
+        assert_receives(&mut two, b"to two").await;
+        assert_passes(&mut one, &mut two, b"after").await;
     }
 }
 
@@ -130,11 +130,11 @@ async fn a_cut_at_either_end_blocks_the_link() {
             .unwrap();
         one.write_all(b"x").await.unwrap();
         two.write_all(b"y").await.unwrap();
-        silent(&mut one).await;
-        silent(&mut two).await;
+        assert_silent(&mut one).await;
+        assert_silent(&mut two).await;
         pair.heal();
-        comes(&mut one, b"y").await;
-        comes(&mut two, b"x").await;
+        assert_receives(&mut one, b"y").await;
+        assert_receives(&mut two, b"x").await;
     }
 }
 
@@ -145,10 +145,10 @@ async fn a_one_way_fault_does_not_affect_the_other_direction() {
         let (mut one, mut two) = pair.connect().await;
         pair.inject(&one_way(fault, "1", "2"));
         one.write_all(b"held").await.unwrap();
-        passes(&mut two, &mut one, b"passes").await;
-        silent(&mut two).await;
+        assert_passes(&mut two, &mut one, b"passes").await;
+        assert_silent(&mut two).await;
         pair.heal();
-        comes(&mut two, b"held").await;
+        assert_receives(&mut two, b"held").await;
     }
 }
 
@@ -159,8 +159,8 @@ async fn other_links_are_left_alone() {
     for (from, to) in [("1", "3"), ("3", "2"), ("1", "client"), ("session:1", "2")] {
         pair.inject(&both_ways(Fault::Drop, from, to));
     }
-    passes(&mut one, &mut two, b"there").await;
-    passes(&mut two, &mut one, b"back").await;
+    assert_passes(&mut one, &mut two, b"there").await;
+    assert_passes(&mut two, &mut one, b"back").await;
 }
 
 #[tokio::test]
@@ -182,10 +182,10 @@ async fn a_cut_blocks_connecting_but_a_stall_does_not() {
     // The stall also applies to a connection that is accepted during it.
     let accepted = pair.incoming.next().await.unwrap().unwrap();
     let caller = accepted.connect_info();
-    let mut said = Box::pin(caller.is(member("1")));
-    assert!(timeout(SILENCE, &mut said).await.is_err());
+    let mut identified = Box::pin(caller.is(member("1")));
+    assert!(timeout(SILENCE, &mut identified).await.is_err());
     pair.heal();
-    timeout(PATIENCE, said).await.unwrap().unwrap();
+    timeout(PATIENCE, identified).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -201,9 +201,9 @@ async fn delayed_bytes_arrive_late_and_in_order() {
     pair.heal();
     one.write_all(&[100]).await.unwrap();
     let all: Vec<u8> = (0..=100).collect();
-    comes(&mut two, &all).await;
+    assert_receives(&mut two, &all).await;
     assert!(before.elapsed() >= DELAY);
-    passes(&mut one, &mut two, b"in time").await;
+    assert_passes(&mut one, &mut two, b"in time").await;
 }
 
 #[tokio::test]
@@ -218,7 +218,7 @@ async fn the_server_delays_both_directions_of_a_sessions_link() {
         session.write_all(&[byte]).await.unwrap();
     }
     let all: Vec<u8> = (0..10).collect();
-    comes(&mut server, &all).await;
+    assert_receives(&mut server, &all).await;
     assert!(before.elapsed() >= DELAY);
     let before = Instant::now();
     server.write_all(&all).await.unwrap();
@@ -229,7 +229,7 @@ async fn the_server_delays_both_directions_of_a_sessions_link() {
     // End of file arrives after the delayed data.
     session.write_all(b"last").await.unwrap();
     drop(session);
-    comes(&mut server, b"last").await;
+    assert_receives(&mut server, b"last").await;
     assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
 }
 
@@ -237,17 +237,17 @@ async fn the_server_delays_both_directions_of_a_sessions_link() {
 async fn healing_resets_only_the_connections_that_lost_bytes() {
     let mut pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
-    let (mut lucky_one, mut lucky_two) = pair.connect().await;
+    let (mut idle_one, mut idle_two) = pair.connect().await;
     pair.inject(&one_way(Fault::Drop, "1", "2"));
     one.write_all(b"lost").await.unwrap();
-    silent(&mut two).await;
-    passes(&mut two, &mut one, b"passes").await;
+    assert_silent(&mut two).await;
+    assert_passes(&mut two, &mut one, b"passes").await;
     pair.heal();
-    is_reset(&mut one).await;
+    assert_reset(&mut one).await;
     assert!(one.write_all(b"x").await.is_err());
     drop(one);
-    is_reset(&mut two).await;
-    passes(&mut lucky_one, &mut lucky_two, b"goes on").await;
+    assert_reset(&mut two).await;
+    assert_passes(&mut idle_one, &mut idle_two, b"goes on").await;
 }
 
 #[tokio::test]
@@ -258,9 +258,9 @@ async fn the_reading_end_also_drops_bytes() {
         .inject(both_ways(Fault::Drop, "1", "2"))
         .unwrap();
     one.write_all(b"lost").await.unwrap();
-    silent(&mut two).await;
+    assert_silent(&mut two).await;
     pair.heal();
-    is_reset(&mut two).await;
+    assert_reset(&mut two).await;
 }
 
 #[tokio::test]
@@ -289,7 +289,7 @@ async fn a_fault_ends_by_itself() {
     cut.for_us = Some(100_000);
     let before = Instant::now();
     pair.inject(&cut);
-    passes(&mut one, &mut two, b"late").await;
+    assert_passes(&mut one, &mut two, b"late").await;
     assert!(before.elapsed() >= lasts);
     assert_eq!(pair.gates[1].list(), []);
     // A fault of maximum duration does not keep a short one from expiring.
@@ -301,7 +301,7 @@ async fn a_fault_ends_by_itself() {
     while pair.gates[0].list().len() > 2 {
         sleep(Duration::from_millis(1)).await;
     }
-    silent(&mut one).await;
+    assert_silent(&mut one).await;
 }
 
 #[tokio::test]
@@ -313,7 +313,7 @@ async fn a_sender_blocks_while_a_cut_links_buffer_is_full() {
     let mut writing = Box::pin(one.write_all(&bytes));
     assert!(timeout(SILENCE, &mut writing).await.is_err());
     pair.heal();
-    let (written, ()) = tokio::join!(writing, comes(&mut two, &bytes));
+    let (written, ()) = tokio::join!(writing, assert_receives(&mut two, &bytes));
     written.unwrap();
 }
 
@@ -324,7 +324,7 @@ async fn faults_do_not_apply_to_an_unidentified_peer() {
     let mut nobody = TcpStream::connect(("127.0.0.1", pair.port)).await.unwrap();
     let mut server = pair.incoming.next().await.unwrap().unwrap();
     nobody.write_all(b"heal").await.unwrap();
-    comes(&mut server, b"heal").await;
+    assert_receives(&mut server, b"heal").await;
 }
 
 #[tokio::test]
@@ -339,6 +339,6 @@ async fn without_gates_bytes_always_pass() {
     let mut one = dial.await.unwrap();
     let mut two = incoming.next().await.unwrap().unwrap();
     two.connect_info().is(member("1")).await.unwrap();
-    passes(&mut one, &mut two, b"there").await;
-    passes(&mut two, &mut one, b"back").await;
+    assert_passes(&mut one, &mut two, b"there").await;
+    assert_passes(&mut two, &mut one, b"back").await;
 }

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::super::Look;
-use super::super::ask::{Other, in_time, others};
+use super::super::ask::{Other, others, with_timeout};
 use crate::error::LookError;
 use crate::limits::{REPLIES_QUEUED_MAX, WATCH_PULSE, WATCH_SILENCE_MAX};
 use crate::view;
@@ -127,7 +127,7 @@ impl<L: Look> Follower<L> {
     async fn read(&self, other: &Other) -> String {
         let client = wire::inspect_client::InspectClient::new(other.channel.clone());
         let mut client = client.max_decoding_message_size(glockwork_proto::FRAME_BYTES_MAX);
-        let asked = in_time(client.watch(self.request.clone())).await;
+        let asked = with_timeout(client.watch(self.request.clone())).await;
         let mut stream = match asked {
             Ok(asked) => asked.into_inner(),
             Err(why) => return why,
@@ -137,7 +137,7 @@ impl<L: Look> Follower<L> {
             let reply = match message {
                 Ok(Ok(Some(reply))) => reply,
                 Ok(Ok(None)) => return "it stopped".to_owned(),
-                Ok(Err(status)) => return said(&status),
+                Ok(Err(status)) => return status_reason(&status),
                 Err(_) => return "it has stopped sending".to_owned(),
             };
             let update = Update::Reply(self.server, reply);
@@ -148,7 +148,7 @@ impl<L: Look> Follower<L> {
     }
 }
 
-fn said(status: &Status) -> String {
+fn status_reason(status: &Status) -> String {
     match status.code() {
         tonic::Code::Unimplemented => "it is older, and cannot be watched".to_owned(),
         tonic::Code::Unknown => "the connection to it broke".to_owned(),

@@ -214,24 +214,24 @@ fn only_unsynced_writes_may_be_torn() {
 /// Generates random batches like those that a replica writes.
 struct Batches {
     /// The random generator's state.
-    stream: u64,
+    random: u64,
     /// How many batches replaced the whole log with a snapshot.
     cleared: u64,
 }
 
 impl Batches {
-    fn chance(&mut self, below: u64) -> u64 {
-        self.stream = self
-            .stream
+    fn random_below(&mut self, below: u64) -> u64 {
+        self.random = self
+            .random
             .wrapping_mul(6364136223846793005)
             .wrapping_add(1442695040888963407);
-        (self.stream >> 33) % below
+        (self.random >> 33) % below
     }
 
     fn next(&mut self, stored: &Stored) -> Write {
         let last = stored.base.index + stored.entries.len() as u64;
-        let term = stored.hard.term + self.chance(2);
-        match self.chance(12) {
+        let term = stored.hard.term + self.random_below(2);
+        match self.random_below(12) {
             0 if stored.hard.commit > stored.snapshot.index => self.compact(stored, term),
             1 => self.restart(last, term),
             _ => self.append(stored, last, term),
@@ -246,7 +246,7 @@ impl Batches {
             index,
             term: entry.map_or(stored.base.term, |entry| entry.term),
         };
-        let len = self.chance(2000) as usize;
+        let len = self.random_below(2000) as usize;
         Write {
             sync: true,
             snapshot: Some(snapshot(commit, term, len)),
@@ -257,9 +257,9 @@ impl Batches {
 
     fn restart(&mut self, last: u64, term: u64) -> Write {
         self.cleared += 1;
-        let index = last + 1 + self.chance(50);
+        let index = last + 1 + self.random_below(50);
         let (vote, commit) = (1, index);
-        let entries = match self.chance(2) {
+        let entries = match self.random_below(2) {
             0 => Vec::new(),
             _ => vec![entry(index + 1, term, b"after")],
         };
@@ -275,13 +275,13 @@ impl Batches {
 
     fn append(&mut self, stored: &Stored, last: u64, term: u64) -> Write {
         let commit = stored.hard.commit;
-        let first = commit + 1 + self.chance(last - commit + 1);
-        let end = first + 1 + self.chance(4);
-        let byte = self.chance(256) as u8;
-        let data = vec![byte; self.chance(300) as usize];
-        let (vote, commit) = (0, (commit + self.chance(3)).min(end - 1));
+        let first = commit + 1 + self.random_below(last - commit + 1);
+        let end = first + 1 + self.random_below(4);
+        let byte = self.random_below(256) as u8;
+        let data = vec![byte; self.random_below(300) as usize];
+        let (vote, commit) = (0, (commit + self.random_below(3)).min(end - 1));
         Write {
-            sync: self.chance(3) > 0,
+            sync: self.random_below(3) > 0,
             hard: Some(HardState { term, vote, commit }),
             entries: (first..end)
                 .map(|index| entry(index, term, &data))
@@ -294,7 +294,7 @@ impl Batches {
 #[test]
 fn disk_storage_matches_memory_storage() {
     let mut batches = Batches {
-        stream: 1,
+        random: 1,
         cleared: 0,
     };
     let dir = tempfile::tempdir().expect("a directory");
@@ -314,7 +314,7 @@ fn disk_storage_matches_memory_storage() {
         disk.write(&write).expect("written");
         memory.write(&write).expect("written");
         stored = memory.open().expect("opened");
-        if batches.chance(10) == 0 {
+        if batches.random_below(10) == 0 {
             drop(disk);
             let (again, opened) = reopen();
             assert!(opened == stored, "round {round}");

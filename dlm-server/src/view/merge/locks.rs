@@ -114,7 +114,7 @@ mod tests {
         .collect()
     }
 
-    fn is(list: &[(&str, u64, u64)]) -> Vec<(String, u64, u64)> {
+    fn owned_list(list: &[(&str, u64, u64)]) -> Vec<(String, u64, u64)> {
         let owned = |&(name, server, lock): &(&str, u64, u64)| (name.to_owned(), server, lock);
         list.iter().map(owned).collect()
     }
@@ -128,12 +128,12 @@ mod tests {
         merge.end(1);
         merge.page(2, vec![resource("b", 3, 1, 3)]);
         // The merge stops after "b" until it has the next page of that list.
-        assert_eq!(listed(&mut merge), is(&[("a", 1, 1), ("b", 3, 3)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("a", 1, 1), ("b", 3, 3)]));
         assert_eq!(merge.wants(), Some(2));
         merge.page(2, vec![resource("c", 3, 1, 4)]);
-        assert_eq!(listed(&mut merge), is(&[("c", 3, 4)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("c", 3, 4)]));
         merge.end(2);
-        assert_eq!(listed(&mut merge), is(&[("d", 1, 2)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("d", 1, 2)]));
         merge.end(0);
         assert_eq!((merge.wants(), merge.take()), (None, None));
     }
@@ -144,11 +144,11 @@ mod tests {
         let early = [resource("a", 1, 4, 1), resource("a", 1, 4, 2)];
         merge.page(0, [&early[..], &[resource("b", 1, 1, 3)]].concat());
         merge.page(1, vec![resource("a", 2, 5, 4)]);
-        assert_eq!(listed(&mut merge), is(&[("a", 2, 4)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("a", 2, 4)]));
         merge.page(1, vec![resource("a", 2, 5, 5), resource("c", 2, 1, 6)]);
         merge.end(1);
-        assert_eq!(listed(&mut merge), is(&[("a", 2, 5), ("b", 1, 3)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("a", 2, 5), ("b", 1, 3)]));
         merge.end(0);
-        assert_eq!(listed(&mut merge), is(&[("c", 2, 6)]));
+        assert_eq!(listed(&mut merge), owned_list(&[("c", 2, 6)]));
     }
 }

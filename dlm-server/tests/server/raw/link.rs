@@ -236,10 +236,10 @@ impl Link {
 }
 
 /// Renews a session's lease until it is dropped.
-pub(crate) struct Renewing(JoinHandle<()>);
+pub(crate) struct Keepalives(JoinHandle<()>);
 
-impl Renewing {
-    pub(crate) fn of((session, nonce): (u64, u128), channel: &Channel) -> Self {
+impl Keepalives {
+    pub(crate) fn start((session, nonce): (u64, u128), channel: &Channel) -> Self {
         let mut client = ClusterClient::new(channel.clone());
         let nonce = render::identity(nonce);
         let request = wire::KeepAliveRequest { session, nonce };
@@ -253,7 +253,7 @@ impl Renewing {
     }
 }
 
-impl Drop for Renewing {
+impl Drop for Keepalives {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -26,7 +26,7 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{VersionRange, convert, render, wire};
 use tonic::transport::Channel;
 
-use link::Renewing;
+use link::Keepalives;
 pub(crate) use link::{
     ANY_PORT, Ended, Link, PATIENCE, SessionCalls, channel, connect, fails_with, greet, plain,
     serve,
@@ -39,7 +39,7 @@ pub(crate) const VERSIONS: Versions = Versions {
 };
 
 /// Returns default cluster options with the given lock table options.
-pub(crate) fn of_table(locks: LockspaceOptions) -> ClusterOptions {
+pub(crate) fn cluster_options(locks: LockspaceOptions) -> ClusterOptions {
     ClusterOptions {
         locks,
         ..ClusterOptions::default()
@@ -95,7 +95,7 @@ pub(crate) struct Raw {
     slots: BTreeMap<u64, SlotId>,
     op: u64,
     channel: Channel,
-    renewing: Option<Renewing>,
+    keepalives: Option<Keepalives>,
     events: VecDeque<Event>,
     queries: VecDeque<QueryId>,
     glocks_queries: VecDeque<GlocksQuery>,
@@ -115,7 +115,7 @@ impl Raw {
         let Answer::Done(joined) = convert::join_reply(reply.into_inner()).unwrap() else {
             panic!("the join failed");
         };
-        let renewing = Some(Renewing::of((joined.session.0, nonce), channel));
+        let keepalives = Some(Keepalives::start((joined.session.0, nonce), channel));
         let hello = hello(joined.session, nonce);
         let (link, welcome) = Self::open_link(channel, hello).await;
         let mut raw = Self {
@@ -134,7 +134,7 @@ impl Raw {
             slots: BTreeMap::new(),
             op: 0,
             channel: channel.clone(),
-            renewing,
+            keepalives,
             events: VecDeque::new(),
             queries: VecDeque::new(),
             glocks_queries: VecDeque::new(),
@@ -170,7 +170,7 @@ impl Raw {
     }
 
     /// Switches to a new stream, without resending anything.
-    pub(crate) async fn link_again(&mut self) -> Welcome {
+    pub(crate) async fn reconnect(&mut self) -> Welcome {
         let hello = self.next_hello();
         self.generation = hello.generation;
         let (link, welcome) = Self::open_link(&self.channel, hello).await;
@@ -181,7 +181,7 @@ impl Raw {
     }
 
     /// Returns a client for the session's own calls.
-    pub(crate) fn own(&self) -> SessionCalls {
+    pub(crate) fn session_calls(&self) -> SessionCalls {
         SessionCalls::new(&self.channel, self.session, self.nonce)
     }
 
@@ -192,7 +192,7 @@ impl Raw {
         options: Option<ClusterOptions>,
     ) -> Result<ClusterOptions, CommandRefusal> {
         let options = options.map(render::cluster_options);
-        match self.own().open(name, options).await.unwrap() {
+        match self.session_calls().open(name, options).await.unwrap() {
             Answer::Done(opened) => {
                 self.lockspace = opened.lockspace;
                 Ok(opened.options)
@@ -204,12 +204,12 @@ impl Raw {
 
     /// Ends the session.
     pub(crate) async fn goodbye(&mut self) {
-        assert_eq!(self.own().goodbye().await, Answer::Done(()));
+        assert_eq!(self.session_calls().goodbye().await, Answer::Done(()));
     }
 
     /// Stops renewing the lease.
-    pub(crate) fn falls_silent(&mut self) {
-        self.renewing = None;
+    pub(crate) fn stop_keepalives(&mut self) {
+        self.keepalives = None;
     }
 }
 

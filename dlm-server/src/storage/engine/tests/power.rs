@@ -10,7 +10,7 @@ use super::*;
 
 /// A model of the disk: the data that syncs have made durable.
 #[derive(Default)]
-struct Platter {
+struct DurableState {
     contents: BTreeMap<PathBuf, Vec<u8>>,
     log_names: BTreeSet<PathBuf>,
     /// The states that a restart may find: the last acknowledged one, and each later one.
@@ -19,7 +19,7 @@ struct Platter {
     losses: usize,
 }
 
-impl Platter {
+impl DurableState {
     fn sync(&mut self, path: &Path) -> io::Result<()> {
         if path.is_dir() {
             let names = fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
@@ -61,16 +61,16 @@ const TINY: Sizes = Sizes {
 #[test]
 fn a_power_loss_at_any_sync_keeps_all_acknowledged_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let platter = Arc::new(Mutex::new(Platter::default()));
+    let durable = Arc::new(Mutex::new(DurableState::default()));
     let killed = Arc::new(AtomicBool::new(false));
     let files = Files::synced_by({
-        let (platter, killed, dir) = (platter.clone(), killed.clone(), dir.path().to_owned());
+        let (durable, killed, dir) = (durable.clone(), killed.clone(), dir.path().to_owned());
         move |_, path| {
             if !killed.load(Relaxed) && !std::thread::panicking() {
-                let mut platter = platter.lock().unwrap();
-                platter.sync(path)?;
-                if !platter.allowed.is_empty() {
-                    platter.lose_power(&dir);
+                let mut durable = durable.lock().unwrap();
+                durable.sync(path)?;
+                if !durable.allowed.is_empty() {
+                    durable.lose_power(&dir);
                 }
             }
             Ok(())
@@ -80,13 +80,13 @@ fn a_power_loss_at_any_sync_keeps_all_acknowledged_writes() {
     let mut memory = MemoryStorage::create(IDENTITY, Founding::First);
     let mut stored = memory.open().unwrap();
     let acknowledged = |stored: &Stored| {
-        let mut platter = platter.lock().unwrap();
-        platter.allowed = vec![stored.clone()];
-        platter.lose_power(dir.path());
+        let mut durable = durable.lock().unwrap();
+        durable.allowed = vec![stored.clone()];
+        durable.lose_power(dir.path());
     };
     acknowledged(&stored);
     let mut batches = Batches {
-        stream: 7,
+        random: 7,
         cleared: 0,
     };
     for _ in 0..30 {
@@ -95,10 +95,10 @@ fn a_power_loss_at_any_sync_keeps_all_acknowledged_writes() {
         for _ in 0..10 {
             let mut write = batches.next(&stored);
             // The disk's thread syncs only the last write of a group.
-            write.sync = batches.chance(3) == 0;
+            write.sync = batches.random_below(3) == 0;
             memory.write(&write).unwrap();
             stored = memory.open().unwrap();
-            platter.lock().unwrap().allowed.push(stored.clone());
+            durable.lock().unwrap().allowed.push(stored.clone());
             disk.write(&write).unwrap();
             if write.sync {
                 acknowledged(&stored);
@@ -109,8 +109,8 @@ fn a_power_loss_at_any_sync_keeps_all_acknowledged_writes() {
         drop(disk);
         killed.store(false, Relaxed);
     }
-    let platter = platter.lock().unwrap();
-    let removed = platter.contents.keys().filter(|path| !path.exists());
+    let durable = durable.lock().unwrap();
+    let removed = durable.contents.keys().filter(|path| !path.exists());
     assert!(removed.count() > 20, "old files were removed on the way");
 }
 

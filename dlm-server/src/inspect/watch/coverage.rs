@@ -8,32 +8,32 @@ use glockwork_proto::coverage::{Coverage, Unreachable};
 use glockwork_proto::{convert, wire};
 
 use crate::inspect::OTHERS_WAIT_MAX;
-use crate::inspect::ask::late;
+use crate::inspect::ask::timeout_reason;
 
 /// The coverage of each server that is watched.
 #[derive(Debug, Default)]
-pub(super) struct Sum {
+pub(super) struct CoverageTracker {
     ours: BTreeSet<SlotId>,
     others: BTreeMap<ServerId, Result<BTreeSet<SlotId>, Unreachable>>,
-    /// The total that `news` last returned.
-    told: Option<Coverage>,
+    /// The total that `take_change` last returned.
+    reported: Option<Coverage>,
 }
 
-impl Sum {
+impl CoverageTracker {
     /// Records the slots that this server serves.
-    pub(super) fn ours(&mut self, slots: Vec<SlotId>) {
+    pub(super) fn set_local(&mut self, slots: Vec<SlotId>) {
         self.ours = slots.into_iter().collect();
     }
 
     /// Records the slots that another server serves.
-    pub(super) fn theirs(&mut self, server: ServerId, coverage: wire::Coverage) {
+    pub(super) fn set_remote(&mut self, server: ServerId, coverage: wire::Coverage) {
         let slots = convert::coverage(Some(coverage)).map(|coverage| coverage.slots);
         // Coverage that cannot be decoded comes from a newer server, which still counts as reachable.
         self.others.insert(server, Ok(slots.unwrap_or_default()));
     }
 
     /// Marks another server as unreachable.
-    pub(super) fn lost(&mut self, server: ServerId, why: Unreachable) {
+    pub(super) fn mark_unreachable(&mut self, server: ServerId, why: Unreachable) {
         self.others.insert(server, Err(why));
     }
 
@@ -50,27 +50,27 @@ impl Sum {
     }
 
     /// Marks those of `servers` that have not reported yet as unreachable.
-    pub(super) fn late(&mut self, servers: &BTreeSet<ServerId>) {
+    pub(super) fn time_out(&mut self, servers: &BTreeSet<ServerId>) {
         for &server in servers {
-            let (endpoint, why) = (None, late(OTHERS_WAIT_MAX));
-            let late = Err(Unreachable { endpoint, why });
-            self.others.entry(server).or_insert(late);
+            let (endpoint, why) = (None, timeout_reason(OTHERS_WAIT_MAX));
+            let timed_out = Err(Unreachable { endpoint, why });
+            self.others.entry(server).or_insert(timed_out);
         }
     }
 
     /// Returns the total coverage if it has changed since the last call.
-    pub(super) fn news(&mut self) -> Option<Coverage> {
-        let mut sum = Coverage::of(self.ours.iter().copied());
+    pub(super) fn take_change(&mut self) -> Option<Coverage> {
+        let mut total = Coverage::of(self.ours.iter().copied());
         for (&server, one) in &self.others {
             match one {
-                Ok(slots) => sum.slots.extend(slots),
+                Ok(slots) => total.slots.extend(slots),
                 Err(why) => {
-                    sum.unreachable.insert(server, why.clone());
+                    total.unreachable.insert(server, why.clone());
                 }
             }
         }
-        let is_news = self.told.as_ref() != Some(&sum);
-        is_news.then(|| self.told.insert(sum).clone())
+        let has_changed = self.reported.as_ref() != Some(&total);
+        has_changed.then(|| self.reported.insert(total).clone())
     }
 }
 
@@ -84,27 +84,27 @@ mod tests {
     fn each_change_of_coverage_is_reported_once() {
         let (two, three) = (ServerId(2), ServerId(3));
         let slots: Vec<SlotId> = SlotId::all().collect();
-        let mut sum = Sum::default();
-        sum.ours(slots[..100].to_vec());
+        let mut tracker = CoverageTracker::default();
+        tracker.set_local(slots[..100].to_vec());
         let servers = BTreeSet::from([two, three]);
-        sum.theirs(
+        tracker.set_remote(
             two,
             render::coverage(Coverage::of(slots[100..].iter().copied())),
         );
-        assert!(!sum.has_all(&servers));
-        sum.late(&servers);
-        assert!(sum.has_all(&servers));
-        let told = sum.news().expect("news");
-        assert_eq!((told.slots.len(), told.unreachable.len()), (256, 1));
-        assert_eq!(sum.news(), None);
-        sum.removed(three);
-        assert!(sum.news().expect("news").is_whole());
+        assert!(!tracker.has_all(&servers));
+        tracker.time_out(&servers);
+        assert!(tracker.has_all(&servers));
+        let reported = tracker.take_change().expect("a change");
+        assert_eq!((reported.slots.len(), reported.unreachable.len()), (256, 1));
+        assert_eq!(tracker.take_change(), None);
+        tracker.removed(three);
+        assert!(tracker.take_change().expect("a change").is_whole());
         let why = Unreachable {
             endpoint: None,
             why: "it is down".into(),
         };
-        sum.lost(two, why);
-        let told = sum.news().expect("news");
-        assert_eq!((told.slots.len(), told.unreachable.len()), (100, 1));
+        tracker.mark_unreachable(two, why);
+        let reported = tracker.take_change().expect("a change");
+        assert_eq!((reported.slots.len(), reported.unreachable.len()), (100, 1));
     }
 }

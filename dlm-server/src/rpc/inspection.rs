@@ -1,4 +1,4 @@
-//! Implements `Look` for a running lock server. Through this trait, the inspection service reads the server's state
+//! Implements the trait `Look` for a running lock server. Through it, the inspection service reads the server's state
 //! machine, sends it commands, queries client sessions, and reaches the other servers.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::runtime::Handle;
 
 impl ServiceContext {
     /// Returns the handle of the server's event loop. Fails while the server is starting.
-    fn looking(&self) -> Result<Handle, LookError> {
+    fn loop_handle(&self) -> Result<Handle, LookError> {
         self.handle().map_err(|_| LookError::Starting)
     }
 }
@@ -29,18 +29,18 @@ impl Look for Arc<ServiceContext> {
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> Result<T, LookError> {
-        Ok(self.looking()?.look_in_turn(look).await?)
+        Ok(self.loop_handle()?.look_in_turn(look).await?)
     }
 
     async fn order(
         &self,
         order: impl FnOnce(OrderId) -> Input + Send + 'static,
     ) -> Result<Ordered, LookError> {
-        Ok(self.looking()?.order(Box::new(order)).await?)
+        Ok(self.loop_handle()?.order(Box::new(order)).await?)
     }
 
     async fn holders(&self, session: SessionId) -> Result<Option<HoldersReport>, LookError> {
-        Ok(self.looking()?.holders(session).await?)
+        Ok(self.loop_handle()?.holders(session).await?)
     }
 
     async fn glocks(
@@ -48,7 +48,7 @@ impl Look for Arc<ServiceContext> {
         session: SessionId,
         query: GlocksQuery,
     ) -> Result<Option<GlocksReport>, LookError> {
-        Ok(self.looking()?.glocks(session, query).await?)
+        Ok(self.loop_handle()?.glocks(session, query).await?)
     }
 
     fn caller(&self, extensions: &Extensions) -> Result<Caller, AccessError> {

@@ -10,11 +10,11 @@ use super::table::Passage;
 
 /// The most bytes in flight in one direction of a connection: a few times a kernel's socket buffer. Beyond that the
 /// sender blocks, as on a full socket.
-pub(super) const UNDER_WAY_BYTES_MAX: usize = 4 << 20;
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// The delayed chunks, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Late {
+pub(super) struct DelayQueue {
     chunks: VecDeque<Chunk>,
     bytes: usize,
 }
@@ -27,14 +27,14 @@ struct Chunk {
     done: usize,
 }
 
-impl Late {
+impl DelayQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
 
     /// Returns how many more bytes fit.
     pub(super) fn room(&self) -> usize {
-        UNDER_WAY_BYTES_MAX - self.bytes
+        IN_FLIGHT_BYTES_MAX - self.bytes
     }
 
     /// Appends as many bytes as fit, and returns their number.
@@ -77,7 +77,7 @@ impl Late {
     }
 
     /// Drops all bytes, and returns whether there were any.
-    pub(super) fn lose(&mut self) -> bool {
+    pub(super) fn discard(&mut self) -> bool {
         let any = !self.is_empty();
         *self = Self::default();
         any
