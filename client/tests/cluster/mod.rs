@@ -1,6 +1,6 @@
-//! Tests a session against a scripted cluster: the messages that it sends, and the errors that it reports.
+//! Tests a session against a mock lock server: the messages that it sends, and the errors that it reports.
 
-mod scripted;
+mod mock;
 mod session;
 mod terms;
 mod tls;

@@ -8,7 +8,7 @@ use dlm_core::ServerId;
 use dlm_locks::internal::{Terms, connect, was_evicted};
 use dlm_server::embedded::Cluster;
 
-use super::scripted::Script;
+use super::mock::MockServer;
 use crate::within;
 
 async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
@@ -64,7 +64,7 @@ async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
 
 #[tokio::test]
 async fn an_older_server_cannot_tell_whether_it_evicted_a_session() {
-    let script = Script::start().await;
-    let client = join(&script.servers(), 3600).await.unwrap();
+    let mock = MockServer::start().await;
+    let client = join(&mock.servers(), 3600).await.unwrap();
     assert_eq!(within(was_evicted(&client)).await, None);
 }

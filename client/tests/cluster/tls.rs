@@ -6,7 +6,7 @@ use dlm_client::{ConnectError, Mode, Tls};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
-use super::scripted::{Script, connect};
+use super::mock::{MockServer, connect};
 use crate::within;
 
 /// A certificate authority.
@@ -38,21 +38,21 @@ impl Authority {
 }
 
 /// Starts a server that requires a client certificate. Also returns the authority that the server trusts.
-async fn cluster() -> (Arc<Script>, Authority) {
+async fn cluster() -> (Arc<MockServer>, Authority) {
     let authority = Authority::new("Test authority");
     let (certificate, key) = authority.issue();
     let tls = ServerTlsConfig::new()
         .identity(Identity::from_pem(certificate, key))
         .client_ca_root(Certificate::from_pem(&authority.pem));
-    (Script::start_with(Some(tls)).await, authority)
+    (MockServer::start_with(Some(tls)).await, authority)
 }
 
 #[tokio::test]
 async fn mutual_tls_connects_and_locks() {
-    let (script, authority) = cluster().await;
+    let (mock, authority) = cluster().await;
     let (certificate, key) = authority.issue();
     let tls = Tls::new(&authority.pem, Some((certificate.as_str(), key.as_str()))).unwrap();
-    let client = connect(script.servers().with_tls(tls)).await.unwrap();
+    let client = connect(mock.servers().with_tls(tls)).await.unwrap();
     let space = client.lockspace("volume").await.unwrap();
     let guard = within(space.lock("x", Mode::Ex)).await.unwrap();
     within(guard.unlock()).await.unwrap();
@@ -60,22 +60,22 @@ async fn mutual_tls_connects_and_locks() {
 
 #[tokio::test]
 async fn connecting_fails_without_mutual_authentication() {
-    let (script, authority) = cluster().await;
+    let (mock, authority) = cluster().await;
     let (certificate, key) = authority.issue();
     let no_certificate = Tls::new(&authority.pem, None).unwrap();
     let other = Authority::new("Another authority");
     let other_authority = Tls::new(&other.pem, Some((certificate.as_str(), key.as_str()))).unwrap();
     for servers in [
-        script.servers(),
-        script.servers().with_tls(no_certificate),
-        script.servers().with_tls(other_authority),
+        mock.servers(),
+        mock.servers().with_tls(no_certificate),
+        mock.servers().with_tls(other_authority),
     ] {
         let error = connect(servers).await.map(drop).unwrap_err();
         let said = error.to_string();
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{said}");
         assert_eq!(said.lines().count(), 1, "{said}");
     }
-    assert_eq!(script.received(), [""; 0]);
+    assert_eq!(mock.received(), [""; 0]);
 }
 
 #[test]

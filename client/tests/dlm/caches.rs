@@ -4,8 +4,8 @@ use dlm_client::State;
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 
+use super::fixture::{document, succeeds};
 use super::node::Node;
-use super::stage::{document, succeeds};
 use crate::{join, serve};
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::stage::{Held, assert_contains, children, is_alive, serve_allowing_faults, succeeds};
+use super::fixture::{Held, assert_contains, children, is_alive, serve_allowing_faults, succeeds};
 use super::terminal::Terminal;
 use crate::{eventually, open, serve};
 
@@ -52,29 +52,29 @@ impl Work {
 
 /// The fault that makes the command lose its lock: a network partition, or a signal to `dlm lock` or its watchdog.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum Fault {
     Partition,
     ToDlm(Signal),
     ToWatchdog(Signal),
 }
 
-async fn ends_before_the_next_holder(trouble: Trouble, is_nested: bool) {
+async fn ends_before_the_next_holder(fault: Fault, is_nested: bool) {
     let ((_server, endpoint), work) = (serve_allowing_faults().await, Work::new());
     let inner = [env!("CARGO_BIN_EXE_dlm"), "lock", "inner", "--"];
     let lock = [&LOCK[..], if is_nested { &inner } else { &[] }].concat();
     let held = Held::run(&endpoint, &lock, &work.script()).await;
     let next = open(&endpoint, "next", "default").await;
-    match trouble {
-        Trouble::Partition => {
+    match fault {
+        Fault::Partition => {
             let host = rustix::system::uname();
             let sides = format!("1,{}:{}", host.nodename().to_string_lossy(), held.pid());
             succeeds(&endpoint, &["fault", "partition", &sides]).await;
         }
-        Trouble::ToDlm(signal) => held.signal(signal),
-        Trouble::ToWatchdog(signal) => kill_process(children(held.pid())[0], signal).unwrap(),
+        Fault::ToDlm(signal) => held.signal(signal),
+        Fault::ToWatchdog(signal) => kill_process(children(held.pid())[0], signal).unwrap(),
     }
     let _next = next.lock("nightly", Mode::Ex).await.unwrap();
-    assert!(work.has_ended(), "{trouble:?}, nested: {is_nested}");
+    assert!(work.has_ended(), "{fault:?}, nested: {is_nested}");
 }
 
 #[tokio::test]
@@ -86,12 +86,12 @@ async fn the_next_holder_finds_no_descendant_of_the_command() {
         Signal::KILL,
         Signal::STOP,
     ];
-    let to_watchdog = [Signal::KILL, Signal::STOP].map(Trouble::ToWatchdog);
-    let troubles = to_dlm.map(Trouble::ToDlm).into_iter().chain(to_watchdog);
-    let nested = [Trouble::Partition, Trouble::ToDlm(Signal::TERM)].map(|it| (it, true));
-    let plain = troubles.chain([Trouble::Partition]).map(|it| (it, false));
+    let to_watchdog = [Signal::KILL, Signal::STOP].map(Fault::ToWatchdog);
+    let faults = to_dlm.map(Fault::ToDlm).into_iter().chain(to_watchdog);
+    let nested = [Fault::Partition, Fault::ToDlm(Signal::TERM)].map(|it| (it, true));
+    let plain = faults.chain([Fault::Partition]).map(|it| (it, false));
     let cases = plain.chain(nested);
-    let cases = cases.map(|(trouble, is_nested)| ends_before_the_next_holder(trouble, is_nested));
+    let cases = cases.map(|(fault, is_nested)| ends_before_the_next_holder(fault, is_nested));
     JoinSet::from_iter(cases).join_all().await;
 }
 
@@ -102,9 +102,9 @@ async fn a_job_on_a_terminal_ends_with_all_its_descendants() {
         let work = Work::new();
         let script = format!("exec $dlm lock a -- sh -c '{}'", work.script());
         let mut terminal = Terminal::run(&endpoint, &script);
-        terminal.shows("ready").await;
+        terminal.wait_for("ready").await;
         match by_key {
-            true => terminal.types("\u{3}"),
+            true => terminal.type_keys("\u{3}"),
             false => terminal.terminate(),
         }
         assert_eq!(terminal.exit_code().await, Some(code));

@@ -11,7 +11,7 @@ use glockwork_testing::wait::PATIENCE;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::stage::{assert_contains, fails, succeeds};
+use super::fixture::{assert_contains, fails, succeeds};
 use crate::{join, serve};
 
 /// A stub for the data that glocks protect. It only supplies the inode line of a gfs2 dump.

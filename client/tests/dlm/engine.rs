@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 /// A fake container, with counts of its kills and starts.
 #[derive(Clone, Debug)]
-pub(crate) struct Fake {
+pub(crate) struct Container {
     pub(crate) node: &'static str,
     pub(crate) cluster: &'static str,
-    pub(crate) state: Run,
+    pub(crate) state: RunState,
     pub(crate) started: SystemTime,
     /// How long a kill takes.
     pub(crate) kill_takes: Duration,
@@ -30,19 +30,19 @@ pub(crate) struct Fake {
 
 /// A container's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Run {
+pub(crate) enum RunState {
     Up,
     /// It ended, and its restart policy is about to start it again.
     Restarting,
     Down,
 }
 
-impl Fake {
+impl Container {
     pub(crate) fn up(node: &'static str, age: Duration) -> Self {
         Self {
             node,
             cluster: "one",
-            state: Run::Up,
+            state: RunState::Up,
             started: SystemTime::now() - age,
             kill_takes: Duration::ZERO,
             kill_fails: false,
@@ -52,7 +52,7 @@ impl Fake {
     }
 }
 
-type Containers = Arc<Mutex<BTreeMap<String, Fake>>>;
+type Containers = Arc<Mutex<BTreeMap<String, Container>>>;
 
 /// The mock engine.
 pub(crate) struct FakeEngine {
@@ -62,10 +62,15 @@ pub(crate) struct FakeEngine {
 }
 
 impl FakeEngine {
-    pub(crate) fn start(containers: impl IntoIterator<Item = Fake>) -> Self {
+    pub(crate) fn start(containers: impl IntoIterator<Item = Container>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let containers = containers.into_iter();
-        let named = containers.map(|fake| (format!("id-{}-{}", fake.cluster, fake.node), fake));
+        let named = containers.map(|container| {
+            (
+                format!("id-{}-{}", container.cluster, container.node),
+                container,
+            )
+        });
         let containers: Containers = Arc::new(Mutex::new(named.collect()));
         let listener = UnixListener::bind(socket(directory.path())).unwrap();
         let all = Arc::clone(&containers);
@@ -93,13 +98,15 @@ impl FakeEngine {
     }
 
     pub(crate) fn kills_and_starts(&self, node: &str) -> (usize, usize) {
-        let fake = self.of(node);
-        (fake.kills, fake.starts)
+        let container = self.of(node);
+        (container.kills, container.starts)
     }
 
-    pub(crate) fn of(&self, node: &str) -> Fake {
+    pub(crate) fn of(&self, node: &str) -> Container {
         let containers = self.containers.lock().unwrap();
-        let mut found = containers.values().filter(|fake| fake.node == node);
+        let mut found = containers
+            .values()
+            .filter(|container| container.node == node);
         found.next().expect("a container").clone()
     }
 }
@@ -144,24 +151,26 @@ async fn answer(method: &str, path: &str, containers: &Containers) -> (u16, Valu
         .nth(2)
         .expect("a container's number")
         .to_owned();
-    let Some(fake) = containers.lock().unwrap().get(&id).cloned() else {
+    let Some(container) = containers.lock().unwrap().get(&id).cloned() else {
         return (404, json!({ "message": "No such container" }));
     };
-    let change = |what: fn(&mut Fake)| what(containers.lock().unwrap().get_mut(&id).unwrap());
+    let change = |what: fn(&mut Container)| what(containers.lock().unwrap().get_mut(&id).unwrap());
     match (method, path.rsplit('/').next().unwrap()) {
-        ("GET", "json") => (200, describe(&id, &fake)),
-        ("POST", "kill?signal=SIGKILL") if fake.kill_fails => {
+        ("GET", "json") => (200, describe(&id, &container)),
+        ("POST", "kill?signal=SIGKILL") if container.kill_fails => {
             (500, json!({ "message": "the host is on fire" }))
         }
         ("POST", "kill?signal=SIGKILL") => {
-            sleep(fake.kill_takes).await;
-            change(|fake| (fake.state, fake.kills) = (Run::Down, fake.kills + 1));
+            sleep(container.kill_takes).await;
+            change(|container| {
+                (container.state, container.kills) = (RunState::Down, container.kills + 1)
+            });
             (204, Value::Null)
         }
         ("POST", "start") => {
-            change(|fake| {
-                (fake.state, fake.started) = (Run::Up, SystemTime::now());
-                fake.starts += 1;
+            change(|container| {
+                (container.state, container.started) = (RunState::Up, SystemTime::now());
+                container.starts += 1;
             });
             (204, Value::Null)
         }
@@ -175,28 +184,28 @@ fn list(filters: &str, containers: &Containers) -> Value {
         .unwrap();
     let filters: Value = serde_json::from_str(&filters).unwrap();
     let labels = filters["label"].as_array().unwrap();
-    let has = |fake: &Fake, label: &Value| {
+    let has = |container: &Container, label: &Value| {
         let labels = [
-            format!("io.glockwork.node={}", fake.node),
-            format!("io.glockwork.cluster={}", fake.cluster),
+            format!("io.glockwork.node={}", container.node),
+            format!("io.glockwork.cluster={}", container.cluster),
         ];
         labels.iter().any(|one| label == one)
     };
     let containers = containers.lock().unwrap();
-    let fits = |fake: &Fake| labels.iter().all(|label| has(fake, label));
-    let found = containers.iter().filter(|(_, fake)| fits(fake));
+    let fits = |container: &Container| labels.iter().all(|label| has(container, label));
+    let found = containers.iter().filter(|(_, container)| fits(container));
     found.map(|(id, _)| json!({ "Id": id })).collect()
 }
 
-fn describe(id: &str, fake: &Fake) -> Value {
-    let started = prost_types::Timestamp::from(fake.started);
+fn describe(id: &str, container: &Container) -> Value {
+    let started = prost_types::Timestamp::from(container.started);
     json!({
         "Id": id,
-        "Name": format!("/{}-{}", fake.cluster, fake.node),
+        "Name": format!("/{}-{}", container.cluster, container.node),
         "State": {
-            "Running": fake.state != Run::Down,
-            "Restarting": fake.state == Run::Restarting,
-            "Pid": if fake.state == Run::Up { 4711 } else { 0 },
+            "Running": container.state != RunState::Down,
+            "Restarting": container.state == RunState::Restarting,
+            "Pid": if container.state == RunState::Up { 4711 } else { 0 },
             "StartedAt": started.to_string(),
         },
     })

@@ -6,7 +6,7 @@ use dlm_client::Mode;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::timeout;
 
-use super::stage::{document, fails, run, serve_allowing_faults, succeeds};
+use super::fixture::{document, fails, run, serve_allowing_faults, succeeds};
 use crate::{join, open, serve};
 
 #[tokio::test]

@@ -11,26 +11,26 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use super::engine::{Fake, FakeEngine, Run};
-use super::stage::{dlm, run, spawn};
+use super::engine::{Container, FakeEngine, RunState};
+use super::fixture::{dlm, run, spawn};
 use crate::{eventually, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The variables that a server passes to its fence command: the cluster's id, the session's age and its remaining
 /// lease. These describe a session that is a minute old, and whose lease has expired.
-const OLD: [(&str, &str); 3] = [
+const EXPIRED_SESSION: [(&str, &str); 3] = [
     ("GLOCKWORK_CLUSTER_ID", "000000000000000000000000000000a1"),
     ("GLOCKWORK_AGE_MS", "60000"),
     ("GLOCKWORK_LEASE_LEFT_MS", "0"),
 ];
 
 /// A running container fencer and its address.
-struct Agent {
+struct Fencer {
     address: String,
     _child: Child,
 }
 
-impl Agent {
+impl Fencer {
     async fn start(engine: &FakeEngine, options: &[&str]) -> Self {
         let socket = engine.socket();
         let fixed = ["fence", "agent", "--listen", "127.0.0.1:0", "--engine"];
@@ -54,6 +54,7 @@ impl Agent {
         command
     }
 
+    /// Runs `dlm fence call`, asserts that it succeeds, and returns its output.
     async fn fences(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
         let mut call = self.call(session, name, environment);
         let output = call.output().await.unwrap();
@@ -62,6 +63,7 @@ impl Agent {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Runs `dlm fence call`, asserts that it fails, and returns its one-line error.
     async fn refuses(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
         let mut call = self.call(session, name, environment);
         let output = call.output().await.unwrap();
@@ -74,104 +76,108 @@ impl Agent {
 
 #[tokio::test]
 async fn a_node_is_killed_once_and_started_again() {
-    let engine = FakeEngine::start([Fake::up("node1", HOUR), Fake::up("node2", HOUR)]);
-    let agent = Agent::start(&engine, &[]).await;
-    let said = agent.fences("7", "node1", &OLD).await;
+    let engine = FakeEngine::start([Container::up("node1", HOUR), Container::up("node2", HOUR)]);
+    let fencer = Fencer::start(&engine, &[]).await;
+    let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
     assert_eq!(said, "node1 is fenced: one-node1 was killed.\n");
     eventually("node1 is started again", || engine.of("node1").starts == 1).await;
     // Another leader runs the command again, and an older session's fence comes late.
     for session in ["7", "6"] {
-        let said = agent.fences(session, "node1", &OLD).await;
+        let said = fencer.fences(session, "node1", &EXPIRED_SESSION).await;
         assert_eq!(said, "node1 is fenced: it was fenced earlier.\n");
     }
     assert_eq!((engine.of("node1").kills, engine.of("node2").kills), (1, 0));
     // A later session of the node needs its own fence, and so does a session of another cluster.
-    let young = [OLD[0], ("GLOCKWORK_AGE_MS", "0"), OLD[2]];
-    let said = agent.fences("8", "node1", &young).await;
+    let young = [
+        EXPIRED_SESSION[0],
+        ("GLOCKWORK_AGE_MS", "0"),
+        EXPIRED_SESSION[2],
+    ];
+    let said = fencer.fences("8", "node1", &young).await;
     assert_eq!(said, "node1 is fenced: one-node1 was killed.\n");
     let others = [("GLOCKWORK_CLUSTER_ID", "ffffffffffffffffffffffffffffffff")];
-    agent.fences("1", "node2", &others).await;
+    fencer.fences("1", "node2", &others).await;
     assert_eq!((engine.of("node1").kills, engine.of("node2").kills), (2, 1));
 }
 
 #[tokio::test]
 async fn container_that_started_after_the_session_joined_is_not_killed() {
-    let engine = FakeEngine::start([Fake::up("node1", Duration::from_secs(30))]);
-    let agent = Agent::start(&engine, &[]).await;
-    let said = agent.fences("7", "node1", &OLD).await;
+    let engine = FakeEngine::start([Container::up("node1", Duration::from_secs(30))]);
+    let fencer = Fencer::start(&engine, &[]).await;
+    let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
     assert_eq!(
         said,
         "node1 is fenced: one-node1 was started after it had joined.\n"
     );
     assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     // If the session's age is unknown, the fencer assumes that the session runs in the container.
-    agent.fences("7", "node1", &[]).await;
+    fencer.fences("7", "node1", &[]).await;
     assert_eq!(engine.of("node1").kills, 1);
 }
 
 #[tokio::test]
 async fn fencer_does_not_restart_a_container_that_was_down_or_if_the_action_is_off() {
-    for state in [Run::Down, Run::Restarting] {
-        let down = Fake {
+    for state in [RunState::Down, RunState::Restarting] {
+        let down = Container {
             state,
-            ..Fake::up("node1", HOUR)
+            ..Container::up("node1", HOUR)
         };
         let engine = FakeEngine::start([down]);
-        let agent = Agent::start(&engine, &[]).await;
-        let said = agent.fences("7", "node1", &OLD).await;
+        let fencer = Fencer::start(&engine, &[]).await;
+        let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
         assert_eq!(said, "node1 is fenced: one-node1 does not run.\n");
         assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     }
-    let engine = FakeEngine::start([Fake::up("node1", HOUR)]);
-    let agent = Agent::start(&engine, &["--action", "off"]).await;
-    agent.fences("7", "node1", &OLD).await;
+    let engine = FakeEngine::start([Container::up("node1", HOUR)]);
+    let fencer = Fencer::start(&engine, &["--action", "off"]).await;
+    fencer.fences("7", "node1", &EXPIRED_SESSION).await;
     // The fencer handles calls one at a time, so the first one has finished when this one returns.
-    agent.fences("7", "node1", &OLD).await;
+    fencer.fences("7", "node1", &EXPIRED_SESSION).await;
     assert_eq!(engine.kills_and_starts("node1"), (1, 0));
 }
 
 #[tokio::test]
 async fn without_a_container_the_fencer_waits_for_lease_expiry_or_refuses() {
-    let elsewhere = Fake {
+    let elsewhere = Container {
         cluster: "two",
-        ..Fake::up("node1", HOUR)
+        ..Container::up("node1", HOUR)
     };
     let engine = FakeEngine::start([elsewhere]);
-    let agent = Agent::start(&engine, &["--cluster", "one"]).await;
+    let fencer = Fencer::start(&engine, &["--cluster", "one"]).await;
     let left = [("GLOCKWORK_LEASE_LEFT_MS", "300")];
     let before = std::time::Instant::now();
-    let said = agent.fences("7", "node1", &left).await;
+    let said = fencer.fences("7", "node1", &left).await;
     assert_eq!(
         said,
         "node1 is fenced: it has no container, and its lease is over.\n"
     );
     assert!(before.elapsed() >= Duration::from_millis(300));
-    let strict = Agent::start(&engine, &["--cluster", "one", "--others", "refuse"]).await;
-    let said = strict.refuses("7", "node1", &OLD).await;
+    let strict = Fencer::start(&engine, &["--cluster", "one", "--others", "refuse"]).await;
+    let said = strict.refuses("7", "node1", &EXPIRED_SESSION).await;
     assert!(said.contains("io.glockwork.node=node1"), "{said}");
     assert_eq!(engine.of("node1").kills, 0);
 }
 
 #[tokio::test]
 async fn failed_fence_gives_the_cause_and_an_abandoned_fence_completes() {
-    let broken = Fake {
+    let broken = Container {
         kill_fails: true,
-        ..Fake::up("node1", HOUR)
+        ..Container::up("node1", HOUR)
     };
-    let slow = Fake {
+    let slow = Container {
         kill_takes: Duration::from_secs(1),
-        ..Fake::up("node2", HOUR)
+        ..Container::up("node2", HOUR)
     };
     let engine = FakeEngine::start([broken, slow]);
-    let agent = Agent::start(&engine, &[]).await;
-    let said = agent.refuses("7", "node1", &OLD).await;
+    let fencer = Fencer::start(&engine, &[]).await;
+    let said = fencer.refuses("7", "node1", &EXPIRED_SESSION).await;
     assert!(said.contains("the host is on fire"), "{said}");
-    let mut hasty = agent.call("8", "node2", &OLD);
+    let mut hasty = fencer.call("8", "node2", &EXPIRED_SESSION);
     let output = hasty.args(["--timeout", "200ms"]).output().await.unwrap();
     assert_eq!(output.status.code(), Some(1));
     eventually("node2 is started again", || engine.of("node2").starts == 1).await;
     engine.stop();
-    let said = agent.refuses("9", "node2", &OLD).await;
+    let said = fencer.refuses("9", "node2", &EXPIRED_SESSION).await;
     assert!(said.contains("engine.sock"), "{said}");
     let gone = ["fence", "call", "127.0.0.1:1", "7", "node1"];
     let said = run("127.0.0.1:1", &gone).await;
@@ -181,24 +187,24 @@ async fn failed_fence_gives_the_cause_and_an_abandoned_fence_completes() {
 #[tokio::test]
 async fn fencer_is_healthy_only_while_its_engine_answers() {
     let engine = FakeEngine::start([]);
-    let agent = Agent::start(&engine, &[]).await;
+    let fencer = Fencer::start(&engine, &[]).await;
     assert_eq!(
-        services(&agent.address).await,
+        services(&fencer.address).await,
         ["glockwork.v1.Fence", "grpc.health.v1.Health"]
     );
     let ask = async || {
-        run("127.0.0.1:1", &["health", &agent.address])
+        run("127.0.0.1:1", &["health", &fencer.address])
             .await
             .status
             .code()
     };
-    for (code, then) in [(0, true), (1, false)] {
+    for (code, stops_engine) in [(0, true), (1, false)] {
         let until = tokio::time::Instant::now() + PATIENCE;
         while ask().await != Some(code) {
             assert!(tokio::time::Instant::now() < until);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        if then {
+        if stops_engine {
             engine.stop();
         }
     }

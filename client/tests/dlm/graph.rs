@@ -8,11 +8,11 @@ use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::node::{Node, during_deadlock};
-use super::stage::{
-    assert_contains, document, fails, hold_many, hold_nightly, lines_of, next_line, run, servers,
-    spawn, succeeds, survives_its_reader, wait_for_output,
+use super::fixture::{
+    assert_contains, assert_survives_closed_pipe, document, fails, hold_many, hold_nightly,
+    lines_of, next_line, run, servers, spawn, succeeds, wait_for_output,
 };
+use super::node::{Node, during_deadlock};
 use crate::{eventually, open, serve};
 
 /// Each node does direct I/O into a mapping of the other node's file. The test covers the whole path from the nodes'
@@ -123,7 +123,7 @@ async fn graph_exits_cleanly_if_its_reader_closes_the_pipe() {
     let (_server, endpoint) = serve().await;
     let _guards = hold_many(&endpoint, 2000).await;
     // The output is far larger than a pipe's buffer, so the program is still writing when the reader closes the pipe.
-    survives_its_reader(&endpoint, &["graph", "--json"]).await;
+    assert_survives_closed_pipe(&endpoint, &["graph", "--json"]).await;
 }
 
 /// Three sessions: one holds a lock, one waits for it, and one holds another lock.

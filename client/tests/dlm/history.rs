@@ -3,8 +3,8 @@
 use dlm_client::{Mode, State};
 use serde_json::Value;
 
+use super::fixture::{fails, run, succeeds, wait_for_output};
 use super::node::Node;
-use super::stage::{fails, run, succeeds, wait_for_output};
 use crate::{open, serve};
 
 fn kinds(history: &str) -> Vec<Value> {
@@ -24,15 +24,15 @@ async fn history_lists_events_in_order() {
     let text = wait_for_output(&endpoint, &["history", "jobs", "nightly"], "released").await;
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].starts_with("jobs \"nightly\": slot "), "{text}");
-    let told = |kind: &str, how: &str| {
+    let assert_event = |kind: &str, how: &str| {
         let mut lines = lines.iter();
         let line = lines.find(|line| line.contains(kind));
         let line = line.unwrap_or_else(|| panic!("{kind} is missing: {text}"));
         assert!(line.contains("backup") && line.contains(how), "{line}");
     };
-    told("granted", "EX");
-    told("demoted", "EX to PR");
-    told("released", "PR, held ");
+    assert_event("granted", "EX");
+    assert_event("demoted", "EX to PR");
+    assert_event("released", "PR, held ");
     let document = succeeds(&endpoint, &["history", "jobs", "nightly", "--json"]).await;
     assert_eq!(kinds(&document), ["granted", "demoted", "released"]);
 }

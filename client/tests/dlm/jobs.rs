@@ -8,7 +8,7 @@ use dlm_server::embedded::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::stage::{is_alive, is_stopped, servers, wait_for_counts};
+use super::fixture::{is_alive, is_stopped, servers, wait_for_counts};
 use super::terminal::Terminal;
 use crate::{eventually, open, serve};
 
@@ -37,7 +37,7 @@ impl Shell {
         let script = r#"export run='echo "pid $$." >&2; exec sed -u s/^/read:/'
             HISTFILE= LC_ALL=C PS1='[status $?]' exec bash --norc --noediting -ib"#;
         let terminal = Terminal::run(&endpoint, script);
-        terminal.next("[status 0]").await;
+        terminal.read_until("[status 0]").await;
         Self {
             terminal,
             endpoint,
@@ -46,20 +46,20 @@ impl Shell {
     }
 
     /// Types `keys`, and waits until the terminal shows `answer`.
-    async fn answers(&mut self, keys: &str, answer: &str) {
-        self.terminal.types(keys);
-        self.terminal.next(answer).await;
+    async fn type_and_expect(&mut self, keys: &str, answer: &str) {
+        self.terminal.type_keys(keys);
+        self.terminal.read_until(answer).await;
     }
 
     /// Starts a job, and returns the process id of its command.
-    async fn runs(&mut self, job: &str) -> Pid {
-        self.answers(&format!("{job}\n"), "pid ").await;
-        Pid::from_raw(self.terminal.next(".").await.parse().unwrap()).unwrap()
+    async fn start_job(&mut self, job: &str) -> Pid {
+        self.type_and_expect(&format!("{job}\n"), "pid ").await;
+        Pid::from_raw(self.terminal.read_until(".").await.parse().unwrap()).unwrap()
     }
 
     async fn stops_in_background(&mut self, job: &str) -> Pid {
-        let command = self.runs(&format!("{job} &")).await;
-        self.terminal.next("Stopped").await;
+        let command = self.start_job(&format!("{job} &")).await;
+        self.terminal.read_until("Stopped").await;
         command
     }
 }
@@ -69,12 +69,12 @@ async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     for job in JOBS {
         let mut shell = Shell::start().await;
         let command = shell.stops_in_background(job).await;
-        shell.answers("fg\none\n", "read:one").await;
-        shell.answers(CTRL_Z, "[status 148]").await;
+        shell.type_and_expect("fg\none\n", "read:one").await;
+        shell.type_and_expect(CTRL_Z, "[status 148]").await;
         assert!(is_stopped(command), "{job}");
-        shell.answers("bg\n", "Stopped").await;
-        shell.answers("fg\ntwo\n", "read:two").await;
-        shell.answers(CTRL_D, "[status 0]").await;
+        shell.type_and_expect("bg\n", "Stopped").await;
+        shell.type_and_expect("fg\ntwo\n", "read:two").await;
+        shell.type_and_expect(CTRL_D, "[status 0]").await;
         wait_for_counts(&shell.endpoint, 0, 0).await;
     }
 }
@@ -91,7 +91,7 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
             let mut shell = Shell::start().await;
             let command = shell.stops_in_background(job).await;
             match keys {
-                Some(keys) => shell.terminal.types(keys),
+                Some(keys) => shell.terminal.type_keys(keys),
                 None => shell.terminal.hang_up().await,
             }
             eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
@@ -103,26 +103,26 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
 #[tokio::test]
 async fn a_stopped_job_keeps_its_lock_for_longer_than_a_lease() {
     let mut shell = Shell::start().await;
-    shell.runs(JOBS[0]).await;
-    shell.answers(CTRL_Z, "[status 148]").await;
+    shell.start_job(JOBS[0]).await;
+    shell.type_and_expect(CTRL_Z, "[status 148]").await;
     sleep(Duration::from_millis(5500)).await;
     shell
-        .answers("$dlm lock a --try -- true\n", "[status 75]")
+        .type_and_expect("$dlm lock a --try -- true\n", "[status 75]")
         .await;
-    shell.answers("fg\none\n", "read:one").await;
-    shell.answers(CTRL_D, "[status 0]").await;
+    shell.type_and_expect("fg\none\n", "read:one").await;
+    shell.type_and_expect(CTRL_D, "[status 0]").await;
 }
 
 #[tokio::test]
 async fn a_stopped_job_that_loses_its_lock_is_ended() {
     let mut shell = Shell::start().await;
     let command = shell.stops_in_background(JOBS[0]).await;
-    shell.answers("stty tostop\n", "stty tostop").await;
+    shell.type_and_expect("stty tostop\n", "stty tostop").await;
     let servers = servers(&shell.endpoint);
     let session = inspect::status(&servers).await.unwrap().sessions[0].session;
     inspect::evict(&servers, session).await.unwrap();
-    shell.terminal.next("dlm: the lock was ").await;
-    shell.terminal.next("Exit 1").await;
+    shell.terminal.read_until("dlm: the lock was ").await;
+    shell.terminal.read_until("Exit 1").await;
     assert!(!is_alive(command));
 }
 
@@ -130,7 +130,7 @@ async fn a_stopped_job_that_loses_its_lock_is_ended() {
 async fn sigstop_to_either_the_job_or_the_command_stops_both() {
     let mut shell = Shell::start().await;
     shell
-        .answers(
+        .type_and_expect(
             "run='echo pid $$.; kill -STOP $$; exec sleep 100'\n",
             "[status 0]",
         )
@@ -138,13 +138,13 @@ async fn sigstop_to_either_the_job_or_the_command_stops_both() {
     let command = shell.stops_in_background(JOBS[0]).await;
     kill_process(command, Signal::CONT).unwrap();
     shell
-        .answers(
+        .type_and_expect(
             "until jobs -r | grep -q .; do sleep 0.1; done; kill -STOP %1\n",
             "Stopped",
         )
         .await;
     eventually("the command stops", || is_stopped(command)).await;
-    shell.answers("kill %1\n", "Terminated").await;
+    shell.type_and_expect("kill %1\n", "Terminated").await;
 }
 
 #[tokio::test]
@@ -152,13 +152,13 @@ async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
     let mut shell = Shell::start().await;
     let lockspace = open(&shell.endpoint, "holder", "default").await;
     let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
-    shell.terminal.types("$dlm lock a -- true\n");
+    shell.terminal.type_keys("$dlm lock a -- true\n");
     wait_for_counts(&shell.endpoint, 2, 1).await;
-    shell.answers(CTRL_Z, "[status 148]").await;
+    shell.type_and_expect(CTRL_Z, "[status 148]").await;
     wait_for_counts(&shell.endpoint, 2, 0).await;
-    shell.terminal.types("fg\n");
+    shell.terminal.type_keys("fg\n");
     wait_for_counts(&shell.endpoint, 2, 1).await;
-    shell.answers(CTRL_C, "[status 130]").await;
+    shell.type_and_expect(CTRL_C, "[status 130]").await;
     wait_for_counts(&shell.endpoint, 1, 0).await;
 }
 
@@ -167,9 +167,9 @@ async fn ctrl_c_ends_a_shell_loop_around_dlm_lock() {
     let in_script = r#"bash -c 'while :; do $dlm lock a -- sh -c "$run"; done'"#;
     for job in [JOBS[0], JOBS[1], in_script] {
         let mut shell = Shell::start().await;
-        shell.runs(&format!("while :; do {job}; done")).await;
-        shell.answers("one\n", "read:one").await;
-        shell.answers(CTRL_C, "[status 130]").await;
+        shell.start_job(&format!("while :; do {job}; done")).await;
+        shell.type_and_expect("one\n", "read:one").await;
+        shell.type_and_expect(CTRL_C, "[status 130]").await;
     }
 }
 
@@ -183,8 +183,10 @@ async fn terminal_goes_to_the_process_that_reads_it() {
         "$dlm lock a -- sh -c 'read x; exec yes' | sh -c 'read x; head -1 /dev/tty'\nfirst",
     ] {
         // The typed line appears twice: as the terminal's echo, and as the command's output.
-        shell.answers(&format!("{job}\ntyped\n"), "typed").await;
-        shell.terminal.next("typed\r\n[status 0]").await;
+        shell
+            .type_and_expect(&format!("{job}\ntyped\n"), "typed")
+            .await;
+        shell.terminal.read_until("typed\r\n[status 0]").await;
     }
 }
 
@@ -198,12 +200,12 @@ async fn a_job_without_a_shell_fails_to_read_the_terminal() {
         go.display()
     );
     shell
-        .answers(
+        .type_and_expect(
             &format!("($dlm lock a -- sh -c '{script}' &)\n"),
             "[status 0]",
         )
         .await;
     std::fs::write(go, "").unwrap();
-    shell.terminal.next("Input/output error").await;
+    shell.terminal.read_until("Input/output error").await;
     wait_for_counts(&shell.endpoint, 0, 0).await;
 }

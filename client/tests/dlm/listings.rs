@@ -4,9 +4,9 @@ use dlm_client::asts::{Ast, AstEvents, Asts};
 use dlm_client::{Lockspace, Mode, Owner, RequestFlags};
 use serde_json::Value;
 
-use super::stage::{
-    assert_contains, document, fails, hold_many, hold_nightly, run, succeeds, survives_its_reader,
-    wait_for_output,
+use super::fixture::{
+    assert_contains, assert_survives_closed_pipe, document, fails, hold_many, hold_nightly, run,
+    succeeds, wait_for_output,
 };
 use crate::{join, open, serve};
 
@@ -270,7 +270,7 @@ async fn long_listing_exits_cleanly_if_its_reader_closes_the_pipe() {
         &["locks", "--json"],
         &["dump", "--file", "all"],
     ] {
-        survives_its_reader(&endpoint, arguments).await;
+        assert_survives_closed_pipe(&endpoint, arguments).await;
     }
     let all = succeeds(&endpoint, &["locks"]).await;
     assert_eq!(all.lines().count(), 1 + 3000);

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::stage::{Held, assert_contains, dlm, fails, run, servers, spawn, succeeds};
+use super::fixture::{Held, assert_contains, dlm, fails, run, servers, spawn, succeeds};
 use crate::{open, serve};
 
 #[tokio::test]

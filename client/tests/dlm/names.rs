@@ -3,7 +3,7 @@
 
 use dlm_client::{Mode, ResourceName, names};
 
-use super::stage::{dlm, run, spawn, succeeds, wait_for_counts};
+use super::fixture::{dlm, run, spawn, succeeds, wait_for_counts};
 use crate::{open, serve};
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use dlm_client::inspect;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::stage::{Held, servers, succeeds};
+use super::fixture::{Held, servers, succeeds};
 use crate::{serve, within};
 
 const DLM: &str = env!("CARGO_BIN_EXE_dlm");

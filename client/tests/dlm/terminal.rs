@@ -12,7 +12,7 @@ use rustix::process::{Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::process::{Child, Command};
 
-use super::stage::pid_of;
+use super::fixture::pid_of;
 use crate::{eventually, serve};
 
 /// A pseudo-terminal, and a program that runs on it as a session leader, like a login shell.
@@ -75,7 +75,7 @@ impl Terminal {
         }
     }
 
-    pub(crate) fn types(&mut self, keys: &str) {
+    pub(crate) fn type_keys(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
@@ -100,8 +100,8 @@ impl Terminal {
     }
 
     /// Waits for `text`, clears the screen up to the end of it, and returns the output before it.
-    pub(crate) async fn next(&self, text: &str) -> String {
-        self.shows(text).await;
+    pub(crate) async fn read_until(&self, text: &str) -> String {
+        self.wait_for(text).await;
         let mut screen = self.screen.lock().unwrap();
         let all = std::mem::take(&mut *screen);
         let (before, after) = all.split_once(text).unwrap();
@@ -109,7 +109,7 @@ impl Terminal {
         before.to_owned()
     }
 
-    pub(crate) async fn shows(&self, text: &str) {
+    pub(crate) async fn wait_for(&self, text: &str) {
         eventually(text, || self.screen().contains(text)).await;
     }
 
@@ -124,10 +124,10 @@ async fn a_command_that_reads_the_terminal_gets_it_and_gives_it_back() {
     let script =
         "$dlm lock job -- sh -c 'read line; echo first $line'; read line; echo second $line";
     let mut terminal = Terminal::run(&endpoint, script);
-    terminal.types("one\n");
-    terminal.shows("first one").await;
-    terminal.types("two\n");
-    terminal.shows("second two").await;
+    terminal.type_keys("one\n");
+    terminal.wait_for("first one").await;
+    terminal.type_keys("two\n");
+    terminal.wait_for("second two").await;
     assert_eq!(terminal.exit_code().await, Some(0));
 }
 
@@ -144,12 +144,12 @@ async fn interrupt_reaches_the_command_once() {
             end.display()
         );
         let mut terminal = Terminal::run(&endpoint, &script);
-        terminal.types("go\n");
-        terminal.shows("ready").await;
-        terminal.types("\u{3}");
-        terminal.shows("caught").await;
+        terminal.type_keys("go\n");
+        terminal.wait_for("ready").await;
+        terminal.type_keys("\u{3}");
+        terminal.wait_for("caught").await;
         File::create(&end).unwrap();
-        terminal.shows("over").await;
+        terminal.wait_for("over").await;
         assert_eq!(terminal.screen().matches("caught").count(), 1);
         assert_eq!(terminal.exit_code().await, Some(0));
     }
@@ -160,8 +160,8 @@ async fn ctrl_z_does_not_suspend_a_command_that_no_shell_could_resume() {
     let (_server, endpoint) = serve().await;
     let script = "exec $dlm lock job -- sh -c 'echo ready; read line; exit $line'";
     let mut terminal = Terminal::run(&endpoint, script);
-    terminal.shows("ready").await;
-    terminal.types("\u{1a}7\n");
+    terminal.wait_for("ready").await;
+    terminal.type_keys("\u{1a}7\n");
     assert_eq!(terminal.exit_code().await, Some(7));
 }
 
@@ -173,7 +173,7 @@ async fn command_has_the_same_limits_and_signal_mask_as_without_dlm() {
         for start in env setsid 'env --ignore-signal=CHLD' 'setsid env --ignore-signal=CHLD'; do
             shown=$(show $start $dlm lock job --) && [ "$shown" = "$(show)" ] || exit 1
         done; echo same"#;
-    Terminal::run(&endpoint, script).shows("same").await;
+    Terminal::run(&endpoint, script).wait_for("same").await;
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn dlm_watch_raises_its_limit_on_open_files() {
         &endpoint,
         "ulimit -n 300; ulimit -Sn 200; echo ready; exec $dlm watch",
     );
-    terminal.shows("ready").await;
+    terminal.wait_for("ready").await;
     let limits = format!("/proc/{}/limits", pid_of(&terminal.child));
     let is_raised = || {
         std::fs::read_to_string(&limits)

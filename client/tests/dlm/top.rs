@@ -6,8 +6,8 @@ use std::fs;
 use dlm_client::State;
 use rustix::termios::{LocalModes, tcgetattr};
 
+use super::fixture::{run, succeeds, wait_for_output};
 use super::node::{Node, during_deadlock};
-use super::stage::{run, succeeds, wait_for_output};
 use super::terminal::Terminal;
 use crate::serve;
 
@@ -74,16 +74,16 @@ async fn top_restores_the_terminal_on_exit() {
     for (end, code) in [("q", 0), ("\u{1b}", 0), ("\u{3}", 0), ("kill", 143)] {
         let script = "stty rows 30 columns 100; exec $dlm top";
         let mut terminal = Terminal::run(&endpoint, script);
-        terminal.shows("dlm top").await;
-        terminal.shows("Hottest resources").await;
+        terminal.wait_for("dlm top").await;
+        terminal.wait_for("Hottest resources").await;
         assert!(!is_canonical(terminal.keys()));
         match end {
             "kill" => terminal.terminate(),
-            keys => terminal.types(keys),
+            keys => terminal.type_keys(keys),
         }
         // The program leaves the alternate screen and shows the cursor.
-        terminal.shows("\u{1b}[?1049l").await;
-        terminal.shows("\u{1b}[?25h").await;
+        terminal.wait_for("\u{1b}[?1049l").await;
+        terminal.wait_for("\u{1b}[?25h").await;
         let keys = terminal.keys().try_clone().expect("a terminal");
         assert_eq!(terminal.exit_code().await, Some(code), "{end:?}");
         assert!(is_canonical(&keys), "{end:?}");

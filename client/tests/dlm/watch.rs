@@ -6,8 +6,8 @@ use serde_json::Value;
 use tokio::io::{BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
+use super::fixture::{hold_nightly, lines_of, next_line, pid_of, spawn};
 use super::node::{Node, during_deadlock};
-use super::stage::{hold_nightly, lines_of, next_line, pid_of, spawn};
 use crate::{open, serve};
 
 /// A running `dlm watch`.

@@ -7,7 +7,7 @@ use dlm_client::{Mode, inspect};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::stage::{
+use super::fixture::{
     Held, document, is_alive, is_stopped, run, serve_allowing_faults, servers, succeeds,
 };
 use crate::{eventually, open, serve};

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
 
-use super::stage::{lockspace, server, two_sessions};
+use super::fixture::{lockspace, server, two_sessions};
 use crate::{eventually, within};
 
 type Calls = Arc<Mutex<Vec<&'static str>>>;
@@ -20,12 +20,12 @@ fn hooks() -> (CacheHooks, Calls) {
     (hooks, calls)
 }
 
-fn taken(calls: &Calls) -> Vec<&'static str> {
+fn take_calls(calls: &Calls) -> Vec<&'static str> {
     std::mem::take(&mut calls.lock().unwrap())
 }
 
 /// Waits until `other` can take the lock in EX.
-async fn free(other: &Lockspace, name: &str) {
+async fn wait_until_free(other: &Lockspace, name: &str) {
     drop(within(other.lock(name, Mode::Ex)).await.unwrap());
 }
 
@@ -46,19 +46,19 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     }
     assert_eq!(a.client().counters(), before);
     assert_eq!(mine.cached(), Some(Access::Exclusive));
-    assert!(taken(&calls).is_empty());
+    assert!(take_calls(&calls).is_empty());
 
     // A cached lock uses the resource of that name, so it conflicts with raw locks too.
     let theirs = b.cached(name).unwrap();
     let shared = within(theirs.lock(Access::Shared)).await.unwrap();
-    assert_eq!(taken(&calls), ["write back"]);
+    assert_eq!(take_calls(&calls), ["write back"]);
     let ours = mine.lock(Access::Shared).await.unwrap();
     assert_eq!(mine.cached(), Some(Access::Shared));
     let tried = mine.try_lock(Access::Exclusive).await.err();
     assert_eq!(tried, Some(LockError::TryFailed));
     drop((shared, ours));
     let raw = within(b.lock(name, Mode::Ex)).await.unwrap();
-    assert_eq!(taken(&calls), ["forget"]);
+    assert_eq!(take_calls(&calls), ["forget"]);
     // The other session's grant may arrive before the answer to this session's demotion.
     eventually("the lock is given up", || mine.cached().is_none()).await;
     assert_eq!(
@@ -86,7 +86,7 @@ async fn request_waits_for_the_holder_and_a_cancelled_request_leaves_no_lock() {
     let held = within(waits).await.unwrap().unwrap();
     assert!(held.token() > token && !held.is_lost());
     drop(held);
-    free(&a, "x").await;
+    wait_until_free(&a, "x").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,15 +96,15 @@ async fn cached_lock_is_released_after_its_last_handle_and_guard() {
     let mine = a.cached_with("x", hooks).unwrap();
     let held = mine.lock(Access::Exclusive).await.unwrap();
     mine.give_back();
-    assert!(taken(&calls).is_empty(), "not while it is held");
+    assert!(take_calls(&calls).is_empty(), "not while it is held");
     drop(mine);
     let tried = b.try_lock("x", Mode::Cr).await.err();
     assert_eq!(tried, Some(LockError::TryFailed));
     let handles = Arc::strong_count(&calls);
     assert_eq!(handles, 3);
     drop(held);
-    free(&b, "x").await;
-    assert_eq!(taken(&calls), ["write back", "forget"]);
+    wait_until_free(&b, "x").await;
+    assert_eq!(take_calls(&calls), ["write back", "forget"]);
     // Its closures are dropped when the server's answer has come.
     eventually("the hooks are dropped", || Arc::strong_count(&calls) == 1).await;
     // A lock that was never used drops its closures too.
@@ -125,13 +125,13 @@ async fn leaving_the_lockspace_writes_back_first() {
         Ok(1),
         "only the raw lock counts"
     );
-    assert_eq!(taken(&calls), ["write back", "forget"]);
+    assert_eq!(take_calls(&calls), ["write back", "forget"]);
     assert!(raw.is_lost());
     assert_eq!(mine.lock(Access::Shared).await.err(), Some(LockError::Gone));
-    free(&b, "x").await;
+    wait_until_free(&b, "x").await;
 
     // A glock table must be released by its owner before the session can leave.
-    let node = super::stage::Node::start(&server, "node").await;
+    let node = super::fixture::Node::start(&server, "node").await;
     drop(node.lock(dlm_client::State::Ex).await.unwrap());
     let space = node.client.lockspace("volume").await.unwrap();
     assert_eq!(space.clone().leave().await, Err(LockError::GlocksInUse));
@@ -152,7 +152,7 @@ async fn session_loss_drops_cached_data_without_write_back() {
     assert!(held.is_lost());
     drop(held);
     eventually("a hook is called", || !calls.lock().unwrap().is_empty()).await;
-    assert_eq!(taken(&calls), ["forget"]);
+    assert_eq!(take_calls(&calls), ["forget"]);
     let error = a.cached([0; 65]).err();
     assert!(matches!(error, Some(LockError::Refused(_))));
 }

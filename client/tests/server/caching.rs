@@ -7,7 +7,7 @@ use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
 use dlm_server::embedded::Server;
 
-use super::stage::{Hooks, Node, PLAIN, inode, request, server, two_nodes};
+use super::fixture::{Hooks, Node, PLAIN, inode, request, server, two_nodes};
 use crate::{eventually, while_waiting, within};
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -59,7 +59,7 @@ async fn hooks_run_in_order_before_the_other_node_is_granted() {
         ["sync"],
         "a reader leaves clean data cached"
     );
-    a.shows("s:SH").await;
+    a.wait_for_dump("s:SH").await;
     drop(a.lock(State::Sh).await.unwrap());
     assert!(a.hooks.take().is_empty());
     drop(reader);
@@ -74,7 +74,7 @@ async fn hooks_run_in_order_before_the_other_node_is_granted() {
 
     drop(within(a.lock(State::Df)).await.unwrap());
     assert_eq!(b.hooks.take(), ["sync", "invalidate DF"]);
-    b.shows("s:DF").await;
+    b.wait_for_dump("s:DF").await;
     assert_eq!(a.hooks.take(), ["instantiate"]);
 }
 
@@ -112,7 +112,7 @@ async fn a_served_fault_keeps_the_glock_until_its_task_yields() {
     drop(a.lock_with(State::Ex, HolderFlags::FAULT).await.unwrap());
     let wants = b.lock(State::Ex);
     tokio::pin!(wants);
-    while_waiting(&mut wants, a.shows("d:UN")).await;
+    while_waiting(&mut wants, a.wait_for_dump("d:UN")).await;
     let again = a.lock_with(State::Ex, HolderFlags::FAULT).await.unwrap();
     again.release(Release::Yield);
     drop(within(wants).await.unwrap());

@@ -5,7 +5,7 @@ use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOpti
 use dlm_client::{State, ValueLength};
 use tokio::runtime::Runtime;
 
-use super::stage::{
+use super::fixture::{
     FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server, two_nodes,
 };
 use crate::within;
@@ -55,10 +55,10 @@ async fn release_all_preserves_glock_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn losing_an_exclusive_holder_invalidates_the_glock_value() {
     let server = server().await;
-    let dies = Runtime::new().unwrap();
+    let doomed_runtime = Runtime::new().unwrap();
     let options = ClusterOptions::default();
-    let lockspace = lockspace_of(&dies, &server, "a", options).await;
-    let of_a = dies.spawn(async move {
+    let lockspace = lockspace_of(&doomed_runtime, &server, "a", options).await;
+    let of_a = doomed_runtime.spawn(async move {
         let a = Node::over(&lockspace, GlockConfig::default(), Hooks::default());
         set(&a, 1).await;
         a
@@ -66,13 +66,13 @@ async fn losing_an_exclusive_holder_invalidates_the_glock_value() {
     let a = of_a.await.unwrap();
     let b = Node::start(&server, "b").await;
     assert_eq!(read(&b).await, value(1));
-    let of_a = dies.spawn(async move {
+    let of_a = doomed_runtime.spawn(async move {
         set(&a, 2).await;
         a
     });
     let a = of_a.await.unwrap();
     let dead = a.client.id();
-    dies.shutdown_background();
+    doomed_runtime.shutdown_background();
     fence(&server, dead).await;
 
     let found = read(&b).await;

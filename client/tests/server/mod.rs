@@ -1,21 +1,21 @@
-//! Tests of the client library against a real lock server that runs in the test's own process. `stage` is the fixture.
+//! Tests of the client library against a real lock server that runs in the test's own process.
 //!
 //! - Plain locks: `raw`, `asts` (callbacks as a stream of events), `values` (value blocks, orphans) and `cached`.
-//! - Glocks, gfs2's cached locks: `caching`, `sharing` (contention), `asked_together` (several at once),
+//! - Glocks, gfs2's cached locks: `caching`, `sharing` (contention), `lock_together` (several at once),
 //!   `glock_values`, `wanted` (notice of another node's request) and `pages` (a listing, fetched page by page).
 //! - Failures: `session` (how one ends), `tasks` (a tokio task dies or hangs) and `replays` (a dead node's journal).
 
-mod asked_together;
 mod asts;
 mod cached;
 mod caching;
+mod fixture;
 mod glock_values;
+mod lock_together;
 mod pages;
 mod raw;
 mod replays;
 mod session;
 mod sharing;
-mod stage;
 mod tasks;
 mod values;
 mod wanted;

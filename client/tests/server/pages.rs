@@ -9,7 +9,7 @@ use dlm_client::{GlockName, State};
 use dlm_server::embedded::Server;
 use glockwork_proto::GLOCKS_PER_PAGE_MAX;
 
-use super::stage::{Node, client, inode, lockspace, server, servers, two_nodes};
+use super::fixture::{Node, client, inode, lockspace, server, servers, two_nodes};
 use crate::within;
 
 /// Repeats the dump until every session answers. On a busy machine a session can miss the server's time limit.

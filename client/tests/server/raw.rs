@@ -6,7 +6,7 @@ use std::time::Duration;
 use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
-use super::stage::{lockspace, server, two_sessions};
+use super::fixture::{lockspace, server, two_sessions};
 use crate::{assert_operations_share_frames, while_waiting, within};
 
 /// Returns when the server has read everything that this session sent before.

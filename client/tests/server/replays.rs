@@ -4,7 +4,7 @@ use dlm_client::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, Rep
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 
-use super::stage::{client, fence, lockspace_of, server};
+use super::fixture::{client, fence, lockspace_of, server};
 use crate::{while_waiting, within};
 
 /// Returns the options of a filesystem with journals.
@@ -27,12 +27,12 @@ const NOT_NAMED: LockError = LockError::ReplayRefused(CommandRefusal::NoSuchRepl
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_nodes_locks_are_given_away_when_a_survivor_has_replayed_its_journal() {
     let server = server().await;
-    let dies = Runtime::new().unwrap();
-    let a = lockspace_of(&dies, &server, "a", journaled()).await;
+    let doomed_runtime = Runtime::new().unwrap();
+    let a = lockspace_of(&doomed_runtime, &server, "a", journaled()).await;
     let (b, c) = (volume(&server, "b").await, volume(&server, "c").await);
     let held = a.lock("inode", Mode::Ex).await.unwrap();
     let (dead, name) = (a.client().id(), "a".to_owned());
-    dies.shutdown_background();
+    doomed_runtime.shutdown_background();
 
     let waits = c.lock("inode", Mode::Ex);
     tokio::pin!(waits);
@@ -55,10 +55,10 @@ async fn a_dead_nodes_locks_are_given_away_when_a_survivor_has_replayed_its_jour
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_client_replays_first_if_no_node_survived() {
     let server = server().await;
-    let dies = Runtime::new().unwrap();
-    let a = lockspace_of(&dies, &server, "a", journaled()).await;
+    let doomed_runtime = Runtime::new().unwrap();
+    let a = lockspace_of(&doomed_runtime, &server, "a", journaled()).await;
     let dead = a.client().id();
-    dies.shutdown_background();
+    doomed_runtime.shutdown_background();
     fence(&server, dead).await;
 
     let b = volume(&server, "b").await;

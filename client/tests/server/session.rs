@@ -4,7 +4,7 @@ use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
 
-use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
+use super::fixture::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
 use crate::{connect, while_waiting, within};
 
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
     let held = node.lock(State::Ex).await.unwrap();
     let waits = node.lock(State::Ex);
     tokio::pin!(waits);
-    while_waiting(&mut waits, node.shows("f:W")).await;
+    while_waiting(&mut waits, node.wait_for_dump("f:W")).await;
     node.hooks.take();
     server.stop().await;
     assert!(matches!(
@@ -138,7 +138,7 @@ async fn blocked_thread_gets_session_lost() {
     let glocks = waits.glocks.clone();
     let request = request(State::Ex, dlm_client::HolderFlags::empty());
     let thread = std::thread::spawn(move || glocks.lock(request).map(drop));
-    waits.shows("f:W").await;
+    waits.wait_for_dump("f:W").await;
     waits.client.clone().close().await;
     assert!(matches!(
         thread.join().unwrap(),

@@ -11,7 +11,7 @@ use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::{self, GraphRequest};
 use tonic::transport::Endpoint;
 
-use super::stage::{Node, PLAIN, request, two_nodes};
+use super::fixture::{Node, PLAIN, request, two_nodes};
 use crate::{eventually, while_waiting, within};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +62,7 @@ async fn the_df_and_sh_states_exclude_each_other() {
     assert_eq!(tried.unwrap_err(), GlockError::TryFailed);
     let wants = b.lock(State::Df);
     tokio::pin!(wants);
-    while_waiting(&mut wants, a.shows("f:Dq")).await;
+    while_waiting(&mut wants, a.wait_for_dump("f:Dq")).await;
     drop(shared);
     let direct = within(wants).await.unwrap();
     assert!(a.hooks.take().contains(&"invalidate DF".to_owned()));
@@ -99,7 +99,7 @@ async fn an_interrupt_ends_waits_and_cancels_their_requests() {
     let held = a.lock(State::Ex).await.unwrap();
     let glocks = b.glocks.clone();
     let thread = std::thread::spawn(move || glocks.lock(request(State::Ex, PLAIN)).map(drop));
-    b.shows("f:W").await;
+    b.wait_for_dump("f:W").await;
     b.glocks.interrupt_all(true);
     assert_eq!(thread.join().unwrap(), Err(GlockError::Interrupted));
     assert_eq!(
@@ -117,7 +117,7 @@ async fn an_interrupt_ends_waits_and_cancels_their_requests() {
 async fn a_dropped_wait_leaves_the_queue() {
     let (_server, a, b) = two_nodes().await;
     let held = a.lock(State::Ex).await.unwrap();
-    while_waiting(b.lock(State::Ex), b.shows("f:W")).await;
+    while_waiting(b.lock(State::Ex), b.wait_for_dump("f:W")).await;
     // A first request that waits for long is replaced by a conversion from NL. If that happened here, the glock is
     // still listed, as unlocked.
     let is_idle = |line: &str| line.starts_with("G:  s:UN") && line.contains(" t:UN");
@@ -143,7 +143,7 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
     held.pins().store(3, Ordering::Relaxed);
     let wants = b.glocks.lock_async(task(&b, "writer", Role::Fault));
     tokio::pin!(wants);
-    while_waiting(&mut wants, a.shows("f:Dq")).await;
+    while_waiting(&mut wants, a.wait_for_dump("f:Dq")).await;
     let uri = format!("http://{}", server.addr());
     let mut inspect =
         InspectClient::new(Endpoint::from_shared(uri).unwrap().connect().await.unwrap());

@@ -7,7 +7,9 @@ use dlm_client::glocks::{GlockConfig, Glocks, Objects};
 use dlm_client::{ClusterOptions, GlockName, Mode, State, inspect};
 use tokio::runtime::{Builder, Runtime};
 
-use super::stage::{Hooks, Node, PLAIN, client, lockspace, lockspace_of, request, server, servers};
+use super::fixture::{
+    Hooks, Node, PLAIN, client, lockspace, lockspace_of, request, server, servers,
+};
 use crate::within;
 
 fn runtime() -> Runtime {

@@ -4,7 +4,7 @@
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
 
-use super::stage::{client, server, two_sessions};
+use super::fixture::{client, server, two_sessions};
 use crate::within;
 
 const PLAIN: RequestFlags = RequestFlags::empty();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, HolderRequest};
 use dlm_client::{GlockName, GlockType, HolderFlags, State};
 
-use super::stage::{FILE, Node, PLAIN, request, two_nodes};
+use super::fixture::{FILE, Node, PLAIN, request, two_nodes};
 use crate::{eventually, within};
 
 const IOPEN: GlockName = GlockName {
@@ -25,7 +25,7 @@ const fn iopen(state: State, flags: HolderFlags) -> HolderRequest {
 }
 
 /// Requests a glock on a blocking thread, with a time limit of an hour.
-fn waits(
+fn spawn_request(
     node: &Node,
     request: HolderRequest,
 ) -> tokio::task::JoinHandle<Result<dlm_client::glocks::Holder, GlockError>> {
@@ -41,14 +41,14 @@ async fn an_iopen_holder_is_notified_of_a_pending_delete() {
     let tries = iopen(State::Ex, HolderFlags::TRY_1CB);
     let tried = b.glocks.lock_async(tries).await;
     assert_eq!(tried.unwrap_err(), GlockError::TryFailed);
-    a.hooks.is_wanted(IOPEN, State::Un).await;
+    a.hooks.wait_until_wanted(IOPEN, State::Un).await;
 
     // The holder was already notified, so the waiting request needs no second callback.
-    let deletes = waits(&b, iopen(State::Ex, HolderFlags::NOCACHE));
+    let deletes = spawn_request(&b, iopen(State::Ex, HolderFlags::NOCACHE));
     drop(open);
     drop(within(deletes).await.unwrap().unwrap());
     // NOCACHE releases the glock, although no other node wants it.
-    b.shows("s:UN n:5/102ab").await;
+    b.wait_for_dump("s:UN n:5/102ab").await;
 }
 
 /// A node that keeps the file open sends a try for the inode's glock, which makes the deleting node stop waiting.
@@ -57,13 +57,13 @@ async fn a_deleter_is_interrupted_if_the_file_stays_open() {
     let (_server, a, b) = two_nodes().await;
     let open = a.glocks.lock_async(iopen(State::Sh, PLAIN)).await.unwrap();
     let inode = b.lock(State::Ex).await.unwrap();
-    let deletes = waits(&b, iopen(State::Ex, HolderFlags::NOCACHE));
-    a.hooks.is_wanted(IOPEN, State::Un).await;
+    let deletes = spawn_request(&b, iopen(State::Ex, HolderFlags::NOCACHE));
+    a.hooks.wait_until_wanted(IOPEN, State::Un).await;
 
     let poke = HolderFlags::TRY_1CB | HolderFlags::ANY | HolderFlags::SKIP;
     let poked = a.lock_with(State::Sh, poke).await;
     assert_eq!(poked.unwrap_err(), GlockError::TryFailed);
-    b.hooks.is_wanted(FILE, State::Sh).await;
+    b.hooks.wait_until_wanted(FILE, State::Sh).await;
     b.glocks.interrupt(IOPEN);
     let gave_up = within(deletes).await.unwrap();
     assert_eq!(gave_up.unwrap_err(), GlockError::Interrupted);
@@ -90,7 +90,7 @@ async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
 
     // `wanted` is also called for a glock that is only cached, which is then demoted automatically.
     drop(within(b.lock(State::Ex)).await.unwrap());
-    a.hooks.is_wanted(FILE, State::Un).await;
+    a.hooks.wait_until_wanted(FILE, State::Un).await;
     // Node b may get its grant before node a gets the answer to its demotion.
     eventually("the glock is unlocked", || {
         a.glocks.cached(FILE) == State::Un

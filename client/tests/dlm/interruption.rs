@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use dlm_client::inspect;
 use rustix::process::{Signal, kill_process};
 
-use super::stage::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};
+use super::fixture::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};
 use crate::serve;
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, Holder, HolderRequest};
 use dlm_client::{GlockName, State};
 
-use super::stage::{Node, inode, two_nodes};
+use super::fixture::{Node, inode, two_nodes};
 use crate::within;
 
 const fn ex(number: u64) -> HolderRequest {

@@ -40,6 +40,7 @@ pub(crate) async fn run(endpoint: &str, arguments: &[&str]) -> Output {
     dlm(endpoint, arguments).output().await.unwrap()
 }
 
+/// Asserts that `dlm` exits with 0, and returns its output.
 pub(crate) async fn succeeds(endpoint: &str, arguments: &[&str]) -> String {
     let output = run(endpoint, arguments).await;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -74,7 +75,7 @@ pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 /// Closes the output of `dlm` after its first bytes, and asserts that it exits with 0 and no message.
-pub(crate) async fn survives_its_reader(endpoint: &str, arguments: &[&str]) {
+pub(crate) async fn assert_survives_closed_pipe(endpoint: &str, arguments: &[&str]) {
     let (mut reading, writing) = std::io::pipe().unwrap();
     let child = dlm(endpoint, arguments).stdout(writing).spawn().unwrap();
     let read = tokio::task::spawn_blocking(move || reading.read_exact(&mut [0; 10]));

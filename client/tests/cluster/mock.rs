@@ -41,7 +41,7 @@ pub(crate) async fn connect(servers: Servers) -> Result<Client, ConnectError> {
 }
 
 /// The server's state, which a test can read and change.
-pub(crate) struct Script {
+pub(crate) struct MockServer {
     pub(crate) addr: SocketAddr,
     pub(crate) lease_us: AtomicU64,
     /// When the server last answered a join or a keepalive.
@@ -51,20 +51,20 @@ pub(crate) struct Script {
     /// If set, the server answers no calls.
     pub(crate) silent: AtomicBool,
     /// If set, the server accepts operations and does not answer them.
-    pub(crate) forgets: AtomicBool,
+    pub(crate) ignores_operations: AtomicBool,
     /// If set, the server redirects calls to this leader. `Some(None)` means that it knows of no leader.
     pub(crate) leader: Mutex<Option<Option<SocketAddr>>>,
     /// If set, the server refuses to open lockspaces for this reason.
-    pub(crate) refuses: Mutex<Option<CommandRefusal>>,
+    pub(crate) lockspace_refusal: Mutex<Option<CommandRefusal>>,
     /// Ends the streams that are open.
     ends: watch::Sender<u64>,
     /// The number of the last message accepted on any stream.
-    taken: AtomicU64,
+    last_accepted: AtomicU64,
     /// The number of events sent on all streams.
     sent: AtomicU64,
 }
 
-impl Script {
+impl MockServer {
     /// Starts a server on a free port.
     pub(crate) async fn start() -> Arc<Self> {
         Self::start_with(None).await
@@ -73,29 +73,29 @@ impl Script {
     /// Starts a server on a free port, with TLS if `tls` is given.
     pub(crate) async fn start_with(tls: Option<ServerTlsConfig>) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let script = Arc::new(Self {
+        let mock = Arc::new(Self {
             addr: listener.local_addr().unwrap(),
             lease_us: AtomicU64::new(LEASE_US),
             renewed: Mutex::new(Instant::now()),
             received: Mutex::default(),
             silent: AtomicBool::new(false),
-            forgets: AtomicBool::new(false),
+            ignores_operations: AtomicBool::new(false),
             leader: Mutex::default(),
-            refuses: Mutex::default(),
+            lockspace_refusal: Mutex::default(),
             ends: watch::channel(0).0,
-            taken: AtomicU64::new(0),
+            last_accepted: AtomicU64::new(0),
             sent: AtomicU64::new(0),
         });
         let mut server = Server::builder();
         if let Some(tls) = tls {
             server = server.tls_config(tls).unwrap();
         }
-        let serves = server
-            .add_service(ClusterServer::new(Serves(Arc::clone(&script))))
-            .add_service(LinkServer::new(Serves(Arc::clone(&script))))
+        let serving = server
+            .add_service(ClusterServer::new(Service(Arc::clone(&mock))))
+            .add_service(LinkServer::new(Service(Arc::clone(&mock))))
             .serve_with_incoming(TcpListenerStream::new(listener));
-        tokio::spawn(serves);
-        script
+        tokio::spawn(serving);
+        mock
     }
 
     pub(crate) fn servers(&self) -> Servers {
@@ -153,7 +153,7 @@ impl Script {
     }
 
     /// Accepts a message and returns its answer. Ignores duplicates.
-    fn takes(&self, message: ToServer) -> Option<FromServer> {
+    fn accept(&self, message: ToServer) -> Option<FromServer> {
         let (number, slot, event) = match message {
             ToServer::Operation {
                 number,
@@ -186,11 +186,11 @@ impl Script {
             }
             _ => return None,
         };
-        if number <= self.taken.load(Ordering::SeqCst) {
+        if number <= self.last_accepted.load(Ordering::SeqCst) {
             return None;
         }
-        self.taken.store(number, Ordering::SeqCst);
-        if self.forgets.load(Ordering::SeqCst) {
+        self.last_accepted.store(number, Ordering::SeqCst);
+        if self.ignores_operations.load(Ordering::SeqCst) {
             return None;
         }
         let sequence = self.sent.fetch_add(1, Ordering::SeqCst) + 1;
@@ -219,12 +219,12 @@ fn name_of(message: &ToServer) -> Option<&'static str> {
     })
 }
 
-struct Serves(Arc<Script>);
+struct Service(Arc<MockServer>);
 
 type Reply<T> = Result<Response<T>, RpcStatus>;
 
 #[tonic::async_trait]
-impl Cluster for Serves {
+impl Cluster for Service {
     async fn join(&self, request: Request<wire::JoinRequest>) -> Reply<wire::JoinReply> {
         let name = request.into_inner().name;
         self.0.record(format!("join {name}"));
@@ -265,8 +265,8 @@ impl Cluster for Serves {
             options: dlm_core::cluster::ClusterOptions::default(),
             replays: vec![dlm_client::SessionId(2)],
         };
-        let refuses = self.0.refuses.lock().unwrap().clone();
-        let answer = match refuses {
+        let lockspace_refusal = self.0.lockspace_refusal.lock().unwrap().clone();
+        let answer = match lockspace_refusal {
             Some(why) => Answer::Refused(why),
             None => self.0.answer(opened).await,
         };
@@ -326,23 +326,23 @@ type Frame = Result<wire::FromServerFrame, RpcStatus>;
 type Frames = ReceiverStream<Frame>;
 
 #[tonic::async_trait]
-impl Link for Serves {
+impl Link for Service {
     type StreamStream = Frames;
 
     async fn stream(&self, request: Request<Streaming<wire::ToServerFrame>>) -> Reply<Frames> {
         let (sender, frames) = mpsc::channel(4);
-        let script = Arc::clone(&self.0);
-        tokio::spawn(async move { serve(script, request.into_inner(), sender).await });
+        let mock = Arc::clone(&self.0);
+        tokio::spawn(async move { serve(mock, request.into_inner(), sender).await });
         Ok(Response::new(ReceiverStream::new(frames)))
     }
 }
 
 async fn serve(
-    script: Arc<Script>,
+    mock: Arc<MockServer>,
     mut frames: Streaming<wire::ToServerFrame>,
     to: mpsc::Sender<Frame>,
 ) {
-    let mut ends = script.ends.subscribe();
+    let mut ends = mock.ends.subscribe();
     ends.mark_unchanged();
     loop {
         let frame = tokio::select! {
@@ -351,25 +351,25 @@ async fn serve(
         };
         let Some(Ok(frame)) = frame else { return };
         let frame = convert::to_server_frame(frame).unwrap();
-        let mut says = VecDeque::new();
+        let mut replies = VecDeque::new();
         for message in frame.messages {
             if let ToServer::Hello(hello) = &message {
-                script.record(format!("hello {}", hello.generation));
-                says.push_back(FromServer::Welcome(Welcome {
+                mock.record(format!("hello {}", hello.generation));
+                replies.push_back(FromServer::Welcome(Welcome {
                     version: 1,
                     incarnation: Incarnation(1),
-                    last_number: script.taken.load(Ordering::SeqCst),
-                    map: script.map(),
+                    last_number: mock.last_accepted.load(Ordering::SeqCst),
+                    map: mock.map(),
                 }));
             } else {
                 if let Some(name) = name_of(&message) {
-                    script.record(name.into());
+                    mock.record(name.into());
                 }
-                says.extend(script.takes(message));
+                replies.extend(mock.accept(message));
             }
         }
-        while !says.is_empty() {
-            let frame = FromServerFrame::of_queue(&mut says);
+        while !replies.is_empty() {
+            let frame = FromServerFrame::of_queue(&mut replies);
             if to.send(Ok(render::from_server_frame(frame))).await.is_err() {
                 return;
             }

@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Waits until the node's glock dump contains `text`.
-    pub(crate) async fn shows(&self, text: &str) {
+    pub(crate) async fn wait_for_dump(&self, text: &str) {
         eventually(text, || self.glocks.dump().contains(text)).await;
     }
 }
@@ -159,7 +159,7 @@ impl Hooks {
     }
 
     /// Waits until `wanted` was called with these arguments, and removes that record.
-    pub(crate) async fn is_wanted(&self, name: GlockName, to: State) {
+    pub(crate) async fn wait_until_wanted(&self, name: GlockName, to: State) {
         let wanted = |wanted: &mut Vec<_>| {
             let at = wanted.iter().position(|one| *one == (name, to));
             at.map(|at| wanted.swap_remove(at))
