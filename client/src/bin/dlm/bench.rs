@@ -10,7 +10,7 @@ use glockwork_bench::{BenchArguments, BenchError, Document, Row, Scenario, measu
 use crate::error::CommandError;
 use crate::signals::until_interrupted;
 use crate::table::{Table, or_dash};
-use crate::{joined, output};
+use crate::{output, own_sessions};
 
 pub(crate) async fn run(
     servers: &Servers,
@@ -27,17 +27,17 @@ pub(crate) async fn run(
     })
     .await;
     if arguments.start.is_none() {
-        joined::leave().await;
+        own_sessions::close_all().await;
     }
     ended
 }
 
 async fn open(options: ConnectOptions, lockspace: &str) -> Result<Lockspace, CommandError> {
-    joined::open(&joined::join(options).await?, lockspace).await
+    own_sessions::open_lockspace(&own_sessions::connect(options).await?, lockspace).await
 }
 
 /// The legend below the table.
-const MEANINGS: [(Scenario, &str); 3] = [
+const LEGEND: [(Scenario, &str); 3] = [
     (
         Scenario::Seq,
         "one client, which waits for the lock and for the unlock: two round trips",
@@ -69,7 +69,7 @@ impl fmt::Display for Tables<'_> {
         )?;
         if !self.0.scenarios.is_empty() {
             write!(f, "\n{}", self.table())?;
-            self.meanings(f)?;
+            self.write_legend(f)?;
         }
         if !self.0.memory.is_empty() {
             let mut table = Table::new(&[">MEMORY", "<MiB FOR 100,000 HELD LOCKS"]);
@@ -131,7 +131,7 @@ impl Tables<'_> {
     /// Tabulates the latency of one operation in echo round trips.
     fn round_trips(&self) -> Table {
         let mut table = Table::new(&[">SEQ", "<gRPC ROUND TRIPS PER OPERATION"]);
-        for row in self.of(Scenario::Seq) {
+        for row in self.rows_of(Scenario::Seq) {
             if let Some(taken) = row.round_trips {
                 table.row([row.service.to_string(), format!("{taken:.2}")]);
             }
@@ -139,15 +139,15 @@ impl Tables<'_> {
         table
     }
 
-    fn of(&self, scenario: Scenario) -> impl Iterator<Item = &Row> {
+    fn rows_of(&self, scenario: Scenario) -> impl Iterator<Item = &Row> {
         let rows = self.0.scenarios.iter();
         rows.filter(move |row| row.scenario == scenario)
     }
 
-    fn meanings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_legend(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f)?;
-        for (scenario, meaning) in MEANINGS {
-            if self.of(scenario).next().is_some() {
+        for (scenario, meaning) in LEGEND {
+            if self.rows_of(scenario).next().is_some() {
                 writeln!(f, "{}: {meaning}", scenario.name())?;
             }
         }
@@ -155,18 +155,21 @@ impl Tables<'_> {
             let echo = "the gRPC echo with as many clients, at two round trips per pair";
             writeln!(f, "of echo: the rate divided by that of {echo}")?;
         }
-        if self.of(Scenario::Seq).any(|row| row.round_trips.is_some()) {
+        if self
+            .rows_of(Scenario::Seq)
+            .any(|row| row.round_trips.is_some())
+        {
             write!(f, "\n{}", self.round_trips())?;
         }
         let (one, all) = (Scenario::Cached, Scenario::Threads);
-        if let (Some(one), Some(all)) = (self.of(one).next(), self.of(all).next()) {
+        if let (Some(one), Some(all)) = (self.rows_of(one).next(), self.rows_of(all).next()) {
             // If the machine has no spare processors, only the second ratio shows contention between the threads.
-            let (threads, more) = (self.0.threads, all.per_second[1] / one.per_second[1]);
-            let dearer = all.cpu_client / one.cpu_client;
+            let (threads, speedup) = (self.0.threads, all.per_second[1] / one.per_second[1]);
+            let cpu_ratio = all.cpu_client / one.cpu_client;
             writeln!(
                 f,
-                "\nthreads: {threads} reach {more:.2} times the rate of one, \
-                 at {dearer:.2} times the processor time per pair"
+                "\nthreads: {threads} reach {speedup:.2} times the rate of one, \
+                 at {cpu_ratio:.2} times the processor time per pair"
             )?;
         }
         Ok(())

@@ -72,8 +72,8 @@ pub(crate) enum CommandError {
         "not every server applied the change: {servers}; repeat the command, or run dlm fault heal"
     )]
     FaultMissed { servers: String },
-    #[error("there is no node \"{wanted}\"; known nodes: {there}")]
-    NoNode { wanted: String, there: String },
+    #[error("there is no node \"{wanted}\"; known nodes: {known}")]
+    NoNode { wanted: String, known: String },
     #[error("{node} runs, but has not carried out the order in time: {why}")]
     NodeWaits { node: String, why: String },
     #[error(transparent)]

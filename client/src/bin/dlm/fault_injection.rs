@@ -152,7 +152,7 @@ fn delay(text: &str) -> Result<Duration, &'static str> {
 
 /// The output of `--json`.
 #[derive(Serialize)]
-struct Done {
+struct Outcome {
     /// The servers that did not apply the change.
     missed: Vec<Missed>,
 }
@@ -168,11 +168,11 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
         };
         let missed = fault_injection::inject(servers, injection).await?;
         let arrow = if options.one_way { "->" } else { "<->" };
-        let (from, to, kind) = (&link.from, &link.to, words(fault));
+        let (from, to, kind) = (&link.from, &link.to, describe(fault));
         let lasts = options.lasts.map(|lasts| format!("for {lasts:?}"));
         let lasts = lasts.unwrap_or_else(|| "until healed".into());
-        let said = format!("{from} {arrow} {to}: {kind}, {lasts}.\n");
-        done(options.json, said, missed)
+        let message = format!("{from} {arrow} {to}: {kind}, {lasts}.\n");
+        report_result(options.json, message, missed)
     };
     match &arguments.action {
         Action::Partition(LinkArguments { link, options }) => {
@@ -193,22 +193,22 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
         Action::Heal(HealArguments { link, json }) => {
             let pair = link.clone().map(|link| (link.from, link.to));
             let missed = fault_injection::heal(servers, pair).await?;
-            let said = match link {
+            let message = match link {
                 None => "All faults are healed.\n".into(),
                 Some(Link { from, to }) => format!("{from} <-> {to}: healed.\n"),
             };
-            done(*json, said, missed)
+            report_result(*json, message, missed)
         }
     }
 }
 
 /// Prints the result. Fails if a server did not apply the change, because the fault may then be partly active.
-fn done(json: bool, said: String, missed: Vec<Missed>) -> Result<(), CommandError> {
+fn report_result(json: bool, message: String, missed: Vec<Missed>) -> Result<(), CommandError> {
     let names = missed
         .iter()
         .map(|missed| format!("{} ({})", missed.server, missed.why));
     let names: Vec<String> = names.collect();
-    output::report(json, &Done { missed }, || said)?;
+    output::report(json, &Outcome { missed }, || message)?;
     if names.is_empty() {
         return Ok(());
     }
@@ -216,7 +216,7 @@ fn done(json: bool, said: String, missed: Vec<Missed>) -> Result<(), CommandErro
     Err(CommandError::FaultMissed { servers })
 }
 
-fn words(fault: Fault) -> String {
+fn describe(fault: Fault) -> String {
     match fault {
         Fault::Cut => "cut".into(),
         Fault::Drop => "everything is lost".into(),

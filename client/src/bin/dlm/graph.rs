@@ -92,7 +92,7 @@ struct PartialGraph {
 }
 
 impl PartialGraph {
-    fn complaints(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         let mut lines = self.graph.coverage.complaints();
         lines.extend(self.left_out.complaint().map(str::to_owned));
         let lines = lines.into_iter().map(incomplete);
@@ -120,9 +120,9 @@ pub(crate) async fn run(
     arguments: &GraphArguments,
 ) -> Result<ExitCode, CommandError> {
     let Some(every) = arguments.watch else {
-        let graph = arguments.look(servers).await?;
+        let graph = arguments.fetch(servers).await?;
         output::write(arguments.output.as_deref(), &arguments.render(&graph))?;
-        graph.complaints().iter().for_each(warning::say);
+        graph.warnings().iter().for_each(warning::say);
         return Ok(ExitCode::SUCCESS);
     };
     let picture = matches!(arguments.format(), Format::Dot | Format::Svg);
@@ -141,17 +141,20 @@ impl GraphArguments {
 
     /// Fetches the graph. Tries without the `--resource` pattern first, because a deadlock on a matching resource also
     /// involves other resources.
-    async fn ask(&self, servers: &Servers) -> Result<(GraphSnapshot, LeftOut), InspectError> {
+    async fn fetch_unfiltered(
+        &self,
+        servers: &Servers,
+    ) -> Result<(GraphSnapshot, LeftOut), InspectError> {
         let mut query = GraphQuery::default();
         query.lockspace.clone_from(&self.lockspace);
-        let mut wide = graph_part(servers, &query).await;
-        let is_refused = matches!(wide, Err(InspectError::Refused { .. }));
+        let mut whole = graph_part(servers, &query).await;
+        let is_refused = matches!(whole, Err(InspectError::Refused { .. }));
         query.resource.clone_from(&self.resource);
         query.summary = self.cycles_only;
         if is_refused && (query.summary || query.resource.is_some()) {
             return graph_part(servers, &query).await;
         }
-        if let Ok((graph, left_out @ LeftOut::Idle)) = &mut wide {
+        if let Ok((graph, left_out @ LeftOut::Idle)) = &mut whole {
             if self.cycles_only {
                 *left_out = LeftOut::Nothing;
             } else if query.resource.is_some() {
@@ -162,11 +165,11 @@ impl GraphArguments {
                 graph.resources.dedup_by(|a, b| a.object == b.object);
             }
         }
-        wide
+        whole
     }
 
-    async fn look(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
-        let (graph, left_out) = self.ask(servers).await?;
+    async fn fetch(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
+        let (graph, left_out) = self.fetch_unfiltered(servers).await?;
         let filter = GraphFilter {
             lockspace: None,
             resource: self.resource.clone(),
@@ -199,27 +202,27 @@ impl GraphArguments {
 
     /// Redraws periodically. While the servers are unreachable, keeps the last graph and prints the error once.
     async fn watch(&self, servers: &Servers, every: Duration) -> Result<(), CommandError> {
-        let mut complaints = Vec::new();
+        let mut printed = Vec::new();
         // Only a failure of the first request ends the command.
-        let mut looked: Result<_, CommandError> = Ok(self.look(servers).await?);
+        let mut fetched: Result<_, CommandError> = Ok(self.fetch(servers).await?);
         loop {
-            let said = match &looked {
+            let warnings = match &fetched {
                 Ok(graph) => {
-                    self.show(graph)?;
-                    graph.complaints()
+                    self.redraw(graph)?;
+                    graph.warnings()
                 }
                 Err(error) => vec![incomplete(error)],
             };
-            if said != complaints {
-                said.iter().for_each(warning::say);
-                complaints = said;
+            if warnings != printed {
+                warnings.iter().for_each(warning::say);
+                printed = warnings;
             }
             sleep(every).await;
-            looked = self.look(servers).await;
+            fetched = self.fetch(servers).await;
         }
     }
 
-    fn show(&self, graph: &PartialGraph) -> Result<(), CommandError> {
+    fn redraw(&self, graph: &PartialGraph) -> Result<(), CommandError> {
         let rendered = self.render(graph);
         match &self.output {
             Some(path) => output::replace(path, &rendered),

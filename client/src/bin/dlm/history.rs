@@ -22,7 +22,7 @@ pub(crate) struct HistoryArguments {
     lockspace: String,
 
     /// The resource as listings show it: a glock as "inode 0x102ab" or as 2/102ab, a byte as \xNN.
-    #[arg(value_name = "RESOURCE", value_parser = Named)]
+    #[arg(value_name = "RESOURCE", value_parser = CandidatesParser)]
     resource: Candidates,
 
     /// Print one JSON document.
@@ -44,9 +44,9 @@ struct Candidates(Vec<ResourceName>);
 
 /// The parser for `Candidates`.
 #[derive(Clone)]
-struct Named;
+struct CandidatesParser;
 
-impl clap::builder::TypedValueParser for Named {
+impl clap::builder::TypedValueParser for CandidatesParser {
     type Value = Candidates;
 
     fn parse_ref(
@@ -84,7 +84,7 @@ pub(crate) async fn run(
     arguments: &HistoryArguments,
 ) -> Result<(), CommandError> {
     let (object, history) = find(servers, arguments).await?;
-    let read = SystemTime::now();
+    let fetched_at = SystemTime::now();
     let rendered = if arguments.json {
         let events = history.events.iter();
         output::json(&Document {
@@ -94,11 +94,11 @@ pub(crate) async fn run(
             epoch: history.epoch.0,
             dropped: history.dropped,
             events: events
-                .map(|event| EventDocument::new(event, read))
+                .map(|event| EventDocument::new(event, fetched_at))
                 .collect(),
         })
     } else {
-        text(&object, &history, read)
+        text(&object, &history, fetched_at)
     };
     output::write(None, &rendered)
 }
@@ -112,12 +112,12 @@ async fn find(
     let mut found = None;
     for name in &arguments.resource.0 {
         let history = inspect::history(servers, &arguments.lockspace, name).await?;
-        let happened = history.events.iter().any(|event| !event.kind.is_of_slot());
+        let has_lock_events = history.events.iter().any(|event| !event.kind.is_of_slot());
         let object = Object {
             lockspace: arguments.lockspace.clone(),
             name: name.clone(),
         };
-        if happened {
+        if has_lock_events {
             return Ok((object, history));
         }
         found.get_or_insert((object, history));
@@ -125,7 +125,7 @@ async fn find(
     Ok(found.expect("there is at least one candidate"))
 }
 
-fn text(object: &Object, history: &History, read: SystemTime) -> String {
+fn text(object: &Object, history: &History, fetched_at: SystemTime) -> String {
     let (server, slot, epoch) = (history.server.0, history.slot.number(), history.epoch.0);
     let mut text = format!("{object}: slot {slot}, epoch {epoch}, at server {server}\n");
     if history.dropped > 0 {
@@ -137,7 +137,7 @@ fn text(object: &Object, history: &History, read: SystemTime) -> String {
     }
     let _ = writeln!(text, "{}", events::HEADER);
     for event in &history.events {
-        let _ = writeln!(text, "{}", events::line(event, read));
+        let _ = writeln!(text, "{}", events::line(event, fetched_at));
     }
     text
 }

@@ -97,7 +97,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
         elements.end(&mut text);
         text.push_str("]}\n");
     } else if !any {
-        text.push_str(arguments.nothing());
+        text.push_str(arguments.empty_message());
     }
     output.text(&text)?;
     output.flush()?;
@@ -133,7 +133,7 @@ impl LocksArguments {
                 .is_none_or(|name| fits_object(name, &part.object))
     }
 
-    const fn nothing(&self) -> &'static str {
+    const fn empty_message(&self) -> &'static str {
         match (
             self.waiting,
             self.name.is_some() || self.lockspace.is_some(),

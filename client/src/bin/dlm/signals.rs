@@ -48,10 +48,10 @@ impl Signals {
 /// Blocks those of the signals that are not ignored, and returns a descriptor to read them from without waiting.
 /// Threads and processes that this thread starts later inherit the mask.
 pub(crate) fn block(signals: &[Signal]) -> io::Result<SignalFd> {
-    let heard = set(&not_ignored(signals)?);
-    heard.thread_block()?;
+    let blocked = set(&not_ignored(signals)?);
+    blocked.thread_block()?;
     Ok(SignalFd::with_flags(
-        &heard,
+        &blocked,
         SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC,
     )?)
 }
@@ -64,8 +64,8 @@ pub(crate) fn set(signals: &[Signal]) -> SigSet {
 /// Leaves out the signals that this process ignores.
 fn not_ignored(signals: &[Signal]) -> io::Result<Vec<Signal>> {
     let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
-    let is_heard = |each: &Signal| ignored >> (each.as_raw() - 1) & 1 == 0;
-    Ok(signals.iter().copied().filter(is_heard).collect())
+    let is_delivered = |each: &Signal| ignored >> (each.as_raw() - 1) & 1 == 0;
+    Ok(signals.iter().copied().filter(is_delivered).collect())
 }
 
 /// Installs handlers that do nothing. In programs that this process starts, a handled signal reverts to its default

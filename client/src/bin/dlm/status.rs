@@ -8,7 +8,7 @@ use std::io::{IsTerminal, stdout};
 use std::mem::take;
 use std::time::Duration;
 
-use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Program};
+use dlm_admin::inspect::{self, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_mounts, nodes_lockspace};
@@ -70,7 +70,10 @@ pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), C
     let lines = Vec::from_iter(lines);
     if !arguments.json && !lines.is_empty() {
         let lines = lines.join("\n  ");
-        output::write(None, &fit(format!("this machine's mounts:\n  {lines}\n\n")))?;
+        output::write(
+            None,
+            &wrap_for_terminal(format!("this machine's mounts:\n  {lines}\n\n")),
+        )?;
     }
     let shown = show_cluster(servers, arguments, &here).await;
     if arguments.json && shown.is_err() {
@@ -85,12 +88,12 @@ async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<Foun
     if status.coverage.slots < SLOTS {
         return Vec::new();
     }
-    let (beside, mut mounts) = (nodes_lockspace(""), Vec::new());
+    let (suffix, mut mounts) = (nodes_lockspace(""), Vec::new());
     let finding = async {
         for volume in status
             .lockspaces
             .iter()
-            .filter_map(|name| name.strip_suffix(&beside))
+            .filter_map(|name| name.strip_suffix(&suffix))
         {
             // The caller may lack the right to look at a volume.
             mounts.extend(find_mounts(servers, volume).await.unwrap_or_default());
@@ -142,12 +145,14 @@ async fn show_cluster(
             mounts_here: here,
         })
     } else {
-        fit(text(&servers.to_string(), &status, cluster.as_ref())
-            + &troubles(&mounts)
-            + &machines(&status, &programs)
-            + &guards(&protection)
-            + &section("the servers' settings differ", &disagreements)
-            + &section("warnings", &warnings))
+        wrap_for_terminal(
+            text(&servers.to_string(), &status, cluster.as_ref())
+                + &mount_table(&mounts)
+                + &program_table(&status, &programs)
+                + &protection_table(&protection)
+                + &section("the servers' settings differ", &disagreements)
+                + &section("warnings", &warnings),
+        )
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -174,7 +179,7 @@ fn write_text(
     }
     let lockspaces = match &status.lockspaces[..] {
         [] => "none".into(),
-        open => fold(open, COLUMNS - 12).join("\n            "),
+        open => comma_lines(open, COLUMNS - 12).join("\n            "),
     };
     writeln!(text, "lockspaces  {lockspaces}")?;
     let (locks, resources, waiting) = (status.locks, status.resources, status.waiting);
@@ -190,11 +195,11 @@ fn write_text(
         writeln!(text, "sessions    {live} live, {dead} dead")?;
     }
     if let Some(cluster) = cluster {
-        write!(text, "\n{}\n{}", servers(cluster), loads(cluster))?;
+        write!(text, "\n{}\n{}", server_table(cluster), load_table(cluster))?;
         *text += &section("blocked", &cluster.blocked);
     }
     if !status.sessions.is_empty() {
-        write!(text, "\n{}", sessions(status))?;
+        write!(text, "\n{}", session_table(status))?;
     }
     Ok(())
 }
@@ -230,7 +235,7 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     writeln!(text, "slots       {said}")
 }
 
-fn servers(cluster: &ClusterStatus) -> Table {
+fn server_table(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new(&[
         "<SERVER", ">ROLE", ">STATE", ">ADDRESS", "<UP", "<LEASE", "<LAG", ">VERSION",
     ]);
@@ -255,7 +260,7 @@ fn servers(cluster: &ClusterStatus) -> Table {
     table
 }
 
-fn loads(cluster: &ClusterStatus) -> Table {
+fn load_table(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new(&[
         "<SERVER",
         "<SLOTS",
@@ -278,7 +283,7 @@ fn loads(cluster: &ClusterStatus) -> Table {
     table
 }
 
-fn sessions(status: &ServerStatus) -> Table {
+fn session_table(status: &ServerStatus) -> Table {
     let mut table = Table::new(&[
         "<SESSION",
         ">NAME",
@@ -300,7 +305,7 @@ fn sessions(status: &ServerStatus) -> Table {
     table
 }
 
-fn troubles(mounts: &[FoundMount]) -> String {
+fn mount_table(mounts: &[FoundMount]) -> String {
     let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">TROUBLE"]);
     for mount in mounts {
         let failure = mount.failure.as_ref().map(|why| format!("failed: {why}"));
@@ -311,7 +316,7 @@ fn troubles(mounts: &[FoundMount]) -> String {
 }
 
 /// Tabulates the lockspaces by what protects their data from a dead lock holder, and what that does not cover.
-fn guards(protection: &[Protection]) -> String {
+fn protection_table(protection: &[Protection]) -> String {
     let mut guarded: BTreeMap<Guard, Vec<&str>> = BTreeMap::new();
     for one in protection {
         guarded.entry(one.by).or_default().push(&one.lockspace);
@@ -321,7 +326,7 @@ fn guards(protection: &[Protection]) -> String {
     let room = COLUMNS - (0..2).flat_map(widest).map(|it| it + 2).sum::<usize>();
     for (guard, lockspaces) in &guarded {
         let [mut by, mut gap] = guard.words().map(String::from);
-        for line in fold(lockspaces, room) {
+        for line in comma_lines(lockspaces, room) {
             table.row([take(&mut by), take(&mut gap), line]);
         }
     }
@@ -337,7 +342,7 @@ fn section(title: &str, lines: &[impl ToString]) -> String {
 }
 
 /// Breaks long lines for a terminal. A script gets each sentence in one line.
-fn fit(text: String) -> String {
+fn wrap_for_terminal(text: String) -> String {
     match stdout().is_terminal() {
         true => text.lines().map(wrap).collect(),
         false => text,
@@ -358,7 +363,7 @@ fn wrap(line: &str) -> String {
 }
 
 /// Lists names in lines of at most `room` characters. A longer name gets a line of its own.
-fn fold(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
+fn comma_lines(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for (place, name) in names.iter().enumerate() {
         let comma = if place + 1 < names.len() { "," } else { "" };
@@ -373,7 +378,7 @@ fn fold(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
     lines
 }
 
-fn machines(status: &ServerStatus, programs: &[Program]) -> String {
+fn program_table(status: &ServerStatus, programs: &[Program]) -> String {
     let mut table = Table::new(&[">MACHINE", "<TASK", ">PROGRAM"]);
     for program in programs {
         let mut sessions = status.sessions.iter();
@@ -386,7 +391,7 @@ fn machines(status: &ServerStatus, programs: &[Program]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dlm_admin::inspect::{Blocked, Named, Report, SessionStatus, Slots};
+    use dlm_admin::inspect::{Blocked, ClusterServer, Named, Report, SessionStatus, Slots};
 
     use super::*;
 

@@ -34,7 +34,7 @@ pub(super) enum Action {
     },
 }
 
-fn ask(directory: &Path, call: Call) -> Result<Reply, CommandError> {
+fn call_agent(directory: &Path, call: Call) -> Result<Reply, CommandError> {
     let answer = dlm_socket::call_once(directory, call).map_err(|errno| match errno {
         Errno::BUSY => {
             "the lockspace has locks; stop their programs, or give --force for those of libdlm"
@@ -58,7 +58,7 @@ fn describe(directory: &Path) -> Result<(Option<u64>, Vec<Description>), Command
             lock: lockspaces.len() as u32,
             ..Call::of(Kind::Describe)
         };
-        let reply = ask(directory, call)?;
+        let reply = call_agent(directory, call)?;
         match reply.lockspace {
             Some(lockspace) => lockspaces.push(lockspace),
             None => return Ok(((reply.handle != 0).then_some(reply.handle), lockspaces)),
@@ -68,7 +68,7 @@ fn describe(directory: &Path) -> Result<(Option<u64>, Vec<Description>), Command
 
 pub(super) fn run(directory: &Path, action: &Action) -> Result<(), CommandError> {
     let (session, lockspaces) = describe(directory)?;
-    let complaint = match action {
+    let problem = match action {
         Action::Status { json } => {
             let render = if *json { document } else { text };
             output::write(None, &render(session, &lockspaces))?;
@@ -84,13 +84,13 @@ pub(super) fn run(directory: &Path, action: &Action) -> Result<(), CommandError>
                 flags: if *force { ALL | FORCE } else { ALL },
                 ..Call::of(Kind::Release)
             };
-            return ask(directory, call).map(drop);
+            return call_agent(directory, call).map(drop);
         }
         Action::Leave { .. } => {
             "this machine has no such lockspace; dlm agent status lists those that it has"
         }
     };
-    Err(CommandError::LocalAgent(complaint.into()))
+    Err(CommandError::LocalAgent(problem.into()))
 }
 
 fn document(session: Option<u64>, lockspaces: &[Description]) -> String {

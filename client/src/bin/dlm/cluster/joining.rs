@@ -13,13 +13,13 @@ use dlm_locks::{DEFAULT_PORT, Servers};
 
 use super::calls::{self, PORT, Reply, Request};
 use super::keys::{self, Authority, Token, digest, now};
-use super::progress::{advice, until};
 use super::roster::{Host, Membership, Roster};
 use super::store::Store;
 use super::units;
+use super::waiting::{retry_until_ok, server_count_advice};
 
 /// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
-const ELSEWHERE: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
+const UNASSIGNED_ADDRESSES: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 pub(super) async fn init(store: &Store, address: Option<&str>) -> Result<String> {
@@ -29,7 +29,7 @@ pub(super) async fn init(store: &Store, address: Option<&str>) -> Result<String>
             units::is_installed(units::SERVER),
             "the first host runs a lock server; install the package glockwork-server"
         );
-        let address = choose_address(address, &ELSEWHERE)?;
+        let address = choose_address(address, &UNASSIGNED_ADDRESSES)?;
         let authority = store.create_authority()?;
         let own = describe(&authority, address, Some(1))?;
         let roster = Roster {
@@ -46,7 +46,7 @@ pub(super) async fn invite(store: &Store, name: &str, valid: Duration) -> Result
     let own = store.membership()?.own;
     let cluster = inspect::cluster(&store.servers()?).await?;
     let highest = cluster.servers.iter().map(|one| one.server).max();
-    let token = Token::draw(&own.address, store.authority()?.id())?;
+    let token = Token::generate(&own.address, store.authority()?.id())?;
     let expires = now().saturating_add(valid.as_secs());
     store.change(|all| {
         // The operator may have added a server by hand.
@@ -74,7 +74,7 @@ pub(super) async fn join(store: &Store, token: &Token, address: Option<&str>) ->
     } else {
         check_machine(store)?;
         let address = choose_address(address, &[&token.address])?;
-        enter(
+        present_token(
             store,
             token,
             |authority| describe(authority, address, None),
@@ -86,7 +86,7 @@ pub(super) async fn join(store: &Store, token: &Token, address: Option<&str>) ->
 }
 
 /// Presents the token to the inviting host, and stores the roster that it returns.
-pub(super) async fn enter(
+pub(super) async fn present_token(
     store: &Store,
     token: &Token,
     describe: impl FnOnce(&Authority) -> Result<Host>,
@@ -186,7 +186,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     machine::sync()?;
     report += &format!("units      {}\n", enable[2..].join(", "));
     let servers = store.servers()?;
-    let cluster = until(async || ensure_member(&servers, &all.own).await).await;
+    let cluster = retry_until_ok(async || ensure_member(&servers, &all.own).await).await;
     let cluster = cluster.map_err(|why| {
         anyhow!("{why:#}; see journalctl -u dlm-server, open port {DEFAULT_PORT} on all hosts, and run this again")
     })?;
@@ -196,7 +196,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     };
     Ok(format!(
         "{report}{name} is in the cluster at {at}, and {role}.\n{}",
-        advice(&cluster)
+        server_count_advice(&cluster)
     ))
 }
 

@@ -146,7 +146,7 @@ pub(super) struct Token {
 }
 
 impl Token {
-    pub(super) fn draw(address: &str, authority: Digest) -> Result<Self> {
+    pub(super) fn generate(address: &str, authority: Digest) -> Result<Self> {
         Ok(Self {
             address: address.to_owned(),
             authority,
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn token_survives_line_breaks_but_not_truncation() {
         for at in ["10.0.0.1", "fd00::1", "one.example"] {
-            let text = Token::draw(at, digest(b"")).unwrap().to_string();
+            let text = Token::generate(at, digest(b"")).unwrap().to_string();
             let mailed = format!(
                 "\u{feff} {}\r\n{}\n",
                 &text[..70],

@@ -11,11 +11,11 @@ use dlm_locks::{DEFAULT_PORT, Servers};
 
 use super::calls::{self, Reply, Request};
 use super::keys;
-use super::progress::{advice, until};
 use super::roster::Host;
 use super::service::exchange;
 use super::store::Store;
 use super::units;
+use super::waiting::{retry_until_ok, server_count_advice};
 
 /// Removes a host. Revokes its key last, because its mounts and its server need the key to shut down cleanly.
 pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
@@ -41,7 +41,7 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
         }
     }
     let unfenced = end_sessions(&servers, name, is_off).await?;
-    let cluster = until(async || drop_server(&servers, host).await).await?;
+    let cluster = retry_until_ok(async || drop_server(&servers, host).await).await?;
 
     let mut next = roster.clone();
     next.remove(id);
@@ -72,7 +72,7 @@ pub(super) async fn remove(store: &Store, name: &str, is_off: bool) -> Result<St
             "Its files wait for its fence. Once it is powered off, run: dlm fence confirm {session}\n"
         );
     }
-    Ok(report + advice(&cluster))
+    Ok(report + server_count_advice(&cluster))
 }
 
 /// Finds a host's lock server by both number and address: two hosts that joined at once through different hosts can
@@ -114,13 +114,13 @@ fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
 /// Waits until the host has no live session, and returns its dead sessions that are not fenced yet. With `is_off`,
 /// confirms their fences instead.
 async fn end_sessions(servers: &Servers, name: &str, is_off: bool) -> Result<Vec<u64>> {
-    let is_its = |session: &ClusterSession| {
+    let is_on_host = |session: &ClusterSession| {
         let host = session.name.split(':').next().unwrap_or_default();
         keys::host_name(host).is_ok_and(|host| host == name)
     };
-    let sessions = until(async || {
+    let sessions = retry_until_ok(async || {
         let mut sessions = inspect::cluster(servers).await?.sessions;
-        sessions.retain(is_its);
+        sessions.retain(is_on_host);
         match sessions.iter().find(|one| one.state == "live") {
             Some(live) => Err(anyhow!(
                 "{name} still has the session {}; end that program or power the host off, and run this again",

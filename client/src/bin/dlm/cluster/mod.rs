@@ -5,13 +5,13 @@ mod calls;
 mod joining;
 mod keys;
 mod leaving;
-mod progress;
 mod roster;
 mod service;
 mod store;
 #[cfg(test)]
 mod tests;
 mod units;
+mod waiting;
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use dlm_admin::inspect;
 use dlm_admin::machine;
 use serde_json::json;
 
-use self::progress::advice;
 use self::store::Store;
+use self::waiting::server_count_advice;
 use crate::error::CommandError;
 use crate::table::{Table, or_dash};
 use crate::{duration, output, warning};
@@ -160,6 +160,6 @@ async fn list(store: &Store, is_json: bool) -> Result<String> {
     }
     Ok(match is_json {
         true => output::json(&json!({ "hosts": documents })),
-        false => table.to_string() + cluster.as_ref().map_or("", advice),
+        false => table.to_string() + cluster.as_ref().map_or("", server_count_advice),
     })
 }

@@ -117,20 +117,20 @@ impl Service {
     /// Sends each change of the roster to all hosts. Also sends the roster to one host in each round, in case that host
     /// has missed a change.
     async fn sync_roster(&self) -> Result<()> {
-        let mut told = Roster::default();
+        let mut last_sent = Roster::default();
         for round in 0.. {
             let roster = self.store.membership()?.roster;
             if roster.removed.contains(&self.own.id()) {
                 break;
             }
             publish(&self.store)?;
-            let is_news = roster != told;
+            let has_changed = roster != last_sent;
             let all = roster.hosts.iter().enumerate();
-            let due = all.filter(|(index, _)| is_news || *index == round % roster.hosts.len());
+            let due = all.filter(|(index, _)| has_changed || *index == round % roster.hosts.len());
             let due = Vec::from_iter(due.map(|(_, host)| host));
             exchange(&self.store, &self.own, &roster, due).await?;
-            told = roster;
-            if self.store.membership()?.roster == told {
+            last_sent = roster;
+            if self.store.membership()?.roster == last_sent {
                 let _ = timeout(ROUND, self.changed.notified()).await;
             }
         }
@@ -152,12 +152,12 @@ impl Service {
                 calls::receive::<Request>(&mut stream, MESSAGE_BYTES_MAX),
             )
             .await;
-            let mut verdict = Roster::default();
-            verdict.remove(&caller);
-            Reply::Done(verdict)
+            let mut removal = Roster::default();
+            removal.remove(&caller);
+            Reply::Done(removal)
         } else {
             let request = timeout(STEP_MAX, calls::receive(&mut stream, bytes_max)).await??;
-            let done = self.decide(caller, request).await;
+            let done = self.handle_request(caller, request).await;
             done.map_or_else(|why| Reply::Refused(format!("{why:#}")), Reply::Done)
         };
         let after = self.store.membership()?.roster;
@@ -173,7 +173,7 @@ impl Service {
         sent?
     }
 
-    async fn decide(&self, caller: Digest, request: Request) -> Result<Roster> {
+    async fn handle_request(&self, caller: Digest, request: Request) -> Result<Roster> {
         let is_host = self.store.membership()?.roster.hosts.contains_key(&caller);
         match request {
             Request::Join {
@@ -181,7 +181,7 @@ impl Service {
                 host,
                 can_serve,
             } => {
-                check(&host, &caller)?;
+                validate_host(&host, &caller)?;
                 let admitted = format!("admitted {} at {}", host.name, host.address);
                 let (secret, host) = (digest(secret.as_bytes()), (caller, host));
                 let store = &self.store;
@@ -197,11 +197,11 @@ impl Service {
 }
 
 /// Validates the entry that a joining host sends, because it goes into every host's settings.
-fn check(host: &Host, caller: &Digest) -> Result<()> {
-    let shown = CertificateDer::pem_slice_iter(host.authority.as_bytes());
-    let shown: Result<Vec<_>, _> = shown.map(|one| one.map(|one| digest(&one))).collect();
+fn validate_host(host: &Host, caller: &Digest) -> Result<()> {
+    let digests = CertificateDer::pem_slice_iter(host.authority.as_bytes());
+    let digests: Result<Vec<_>, _> = digests.map(|one| one.map(|one| digest(&one))).collect();
     ensure!(
-        shown.is_ok_and(|all| all == [caller.clone()])
+        digests.is_ok_and(|all| all == [caller.clone()])
             && dlm_locks::Tls::new(&host.authority, None).is_ok()
             && host.authority.ends_with('\n')
             && keys::host_name(&host.name).as_ref() == Ok(&host.name)

@@ -246,7 +246,7 @@ impl Store {
 
     /// Deletes the host's keys and membership. The membership goes first, so that a retry does not find a membership
     /// without keys.
-    pub(super) fn forget(&self) -> Result<()> {
+    pub(super) fn delete_membership(&self) -> Result<()> {
         let _lock = self.lock()?;
         machine::delete(&self.client_settings())?;
         machine::delete(&self.path(MEMBERSHIP))?;

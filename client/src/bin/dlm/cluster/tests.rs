@@ -14,9 +14,9 @@ use tokio::task::JoinHandle;
 
 use super::calls::{PORT, Reply, Request, call};
 use super::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
-use super::progress::until;
 use super::roster::{Host, Membership, Roster};
 use super::store::Store;
+use super::waiting::retry_until_ok;
 use super::{joining, service};
 
 struct Machine {
@@ -62,7 +62,7 @@ impl Machine {
     }
 
     fn invite(&self, name: &str, expires: u64) -> Token {
-        let token = Token::draw(&self.address, self.id()).unwrap();
+        let token = Token::generate(&self.address, self.id()).unwrap();
         let secret = digest(token.secret.as_bytes());
         let invited = self
             .store
@@ -72,7 +72,7 @@ impl Machine {
     }
 
     async fn join(&self, token: &Token) -> Result<()> {
-        joining::enter(&self.store, token, |own| Ok(self.describe(own)), true).await
+        joining::present_token(&self.store, token, |own| Ok(self.describe(own)), true).await
     }
 
     fn id(&self) -> String {
@@ -90,7 +90,7 @@ impl Machine {
     /// Waits until this host trusts the authority of `other`, or no longer does if `is_trusted` is false.
     async fn comes_to_trust(&self, other: &Self, is_trusted: bool) {
         let pem = other.store.authority().unwrap().pem;
-        let checked = until(async || {
+        let checked = retry_until_ok(async || {
             anyhow::ensure!(self.file("authorities.pem").contains(&pem) == is_trusted);
             Ok(())
         });

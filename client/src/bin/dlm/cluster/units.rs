@@ -59,7 +59,7 @@ pub(super) fn take_down(store: &Store) -> Result<()> {
         }
         store.reset_server_settings()?;
     }
-    store.forget()?;
+    store.delete_membership()?;
     systemctl(&["disable", HOST])?;
     Ok(())
 }

@@ -80,13 +80,13 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     if servers.tls().is_none() && !listen.ip().is_loopback() && !arguments.insecure {
         return Err(CommandError::PlainAgent { listen });
     }
-    log::redirect(tell);
+    log::redirect(log_line);
     files::raise_limit();
     // After a panic in any task the fencer may not work, so exit. The servers retry the fence once the fencer has
     // restarted.
     panic::set_hook(Box::new(|panic| {
         let panic = panic.to_string().replace('\n', " ");
-        tell(&format!("the container fencer {panic}; start it again"));
+        log_line(&format!("the container fencer {panic}; start it again"));
         process::exit(1);
     }));
     tokio::spawn(Tls::renew_on_hangup(servers.tls()).map_err(CommandError::Runtime)?);
@@ -102,25 +102,25 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
                 AgentOthers::Refuse => Others::Refuse,
             },
             cluster: arguments.cluster.clone(),
-            tell,
+            tell: log_line,
         },
     );
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::Runtime)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Runtime)?;
-    let door = AgentDoor::bind(listen).await?.guarded_by(servers);
-    let at = address::text(door.addr());
-    tell(&format!("the container fencer listens on {at}"));
+    let listener = AgentDoor::bind(listen).await?.guarded_by(servers);
+    let at = address::text(listener.addr());
+    log_line(&format!("the container fencer listens on {at}"));
     if let Err(error) = agent.engine().ping().await {
         // Not fatal: the engine may start later.
-        tell(&error.to_string());
+        log_line(&error.to_string());
     }
     tokio::select! {
-        ended = door.serve(agent, servers.tls()) => Ok(ended?),
+        ended = listener.serve(agent, servers.tls()) => Ok(ended?),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     }
 }
 
-fn tell(line: &str) {
+fn log_line(line: &str) {
     crate::warning::say(line);
 }

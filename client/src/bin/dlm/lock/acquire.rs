@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::arguments::LockArguments;
 use super::nesting;
 use crate::error::CommandError;
-use crate::joined;
+use crate::own_sessions;
 use crate::watchdog::processes::is_stopped;
 use crate::watchdog::watch::HEARTBEAT_INTERVAL;
 
@@ -29,20 +29,20 @@ const GOODBYE_MAX: Duration = Duration::from_millis(500);
 /// The pause before another session is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-struct Wanted<'a> {
+struct Acquisition<'a> {
     options: ConnectOptions,
     arguments: &'a LockArguments,
     /// On a terminal, the process that represents `dlm lock` in the shell's job. It stops when the job is stopped.
     front: Option<Pid>,
     /// The task's name in the lock graph, if this `dlm lock` runs within another.
-    within: Option<String>,
+    outer_task: Option<String>,
     /// Whether to fail instead of waiting for other locks.
-    tries: bool,
+    is_try: bool,
     /// Whether the current session has reached the lock request.
-    asked: bool,
+    has_requested: bool,
 }
 
-/// Joins the cluster and waits for the lock. The session stays until [`joined::leave`].
+/// Joins the cluster and waits for the lock. The session stays until [`own_sessions::close_all`].
 pub(super) async fn acquire(
     options: ConnectOptions,
     arguments: &LockArguments,
@@ -53,22 +53,28 @@ pub(super) async fn acquire(
     }
     let name = ResourceName::new(arguments.name.as_bytes()).map_err(LockError::from)?;
     let (name, servers) = (name.to_string(), options.servers.to_string());
-    let tries = arguments.r#try || arguments.timeout == Some(Duration::ZERO);
-    let mut wanted = Wanted {
+    let is_try = arguments.r#try || arguments.timeout == Some(Duration::ZERO);
+    let mut acquisition = Acquisition {
         options,
         arguments,
         front,
-        within: nesting::within(),
-        tries,
-        asked: false,
+        outer_task: nesting::outer_task_name(),
+        is_try,
+        has_requested: false,
     };
-    let Some(limit) = tries.then_some(TRY_MAX).or(arguments.timeout) else {
-        return wanted.in_one_session().await;
+    let Some(limit) = is_try.then_some(TRY_MAX).or(arguments.timeout) else {
+        return acquisition.attempt().await;
     };
-    let is_held = match timeout(limit, wanted.through_outages()).await {
+    let is_held = match timeout(limit, acquisition.retry_through_outages()).await {
         Ok(Err(CommandError::Lock(LockError::TryFailed))) => true,
         Ok(acquired) => return acquired,
-        Err(_) => timeout(GOODBYE_MAX, joined::leave()).await.is_ok() && wanted.asked && !tries,
+        Err(_) => {
+            timeout(GOODBYE_MAX, own_sessions::close_all())
+                .await
+                .is_ok()
+                && acquisition.has_requested
+                && !is_try
+        }
     };
     Err(match is_held {
         true => CommandError::NotAvailable { name },
@@ -80,13 +86,13 @@ pub(super) async fn acquire(
     })
 }
 
-impl Wanted<'_> {
+impl Acquisition<'_> {
     /// Retries with new sessions while the cluster is out of service. Fails if all servers refuse the first connection,
     /// because a wrong address or certificate must not look like a busy lock.
-    async fn through_outages(&mut self) -> Result<(Client, Guard), CommandError> {
+    async fn retry_through_outages(&mut self) -> Result<(Client, Guard), CommandError> {
         let mut is_first = true;
         loop {
-            match self.in_one_session().await {
+            match self.attempt().await {
                 Err(CommandError::Connect(
                     ConnectError::Silent { .. }
                     | ConnectError::Refused {
@@ -100,19 +106,19 @@ impl Wanted<'_> {
                 acquired => return acquired,
             }
             is_first = false;
-            self.asked = false;
-            joined::leave().await;
+            self.has_requested = false;
+            own_sessions::close_all().await;
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn in_one_session(&mut self) -> Result<(Client, Guard), CommandError> {
-        let client = joined::join(self.options.clone()).await?;
-        if let Some(name) = &self.within {
+    async fn attempt(&mut self) -> Result<(Client, Guard), CommandError> {
+        let client = own_sessions::connect(self.options.clone()).await?;
+        if let Some(name) = &self.outer_task {
             name_only_task(&client, name);
         }
-        let lockspace = joined::open(&client, &self.arguments.lockspace).await?;
-        self.asked = true;
+        let lockspace = own_sessions::open_lockspace(&client, &self.arguments.lockspace).await?;
+        self.has_requested = true;
         Ok((client, self.request(&lockspace).await?))
     }
 
@@ -120,7 +126,7 @@ impl Wanted<'_> {
     async fn request(&self, lockspace: &Lockspace) -> Result<Guard, LockError> {
         let (name, mode) = (self.arguments.name.as_bytes(), self.arguments.mode);
         let mut flags = RequestFlags::VALBLK;
-        flags.set(RequestFlags::NOQUEUE, self.tries);
+        flags.set(RequestFlags::NOQUEUE, self.is_try);
         loop {
             self.until_stopped_is(false).await;
             tokio::select! {

@@ -90,13 +90,13 @@ impl Caller {
                     Signal::TSTP => warning::say("dlm lock cannot be suspended without a terminal; it keeps running"),
                     signal => return Order::Signal(signal),
                 },
-                order = order_of(&mut self.front) => return order,
+                order = next_order_from(&mut self.front) => return order,
             }
         }
     }
 
     /// Waits for a signal that would end a process that does not handle it.
-    pub(super) async fn ends(&mut self) -> Signal {
+    pub(super) async fn next_fatal_signal(&mut self) -> Signal {
         loop {
             if let Order::Signal(signal) = self.next().await
                 && (ENDING.contains(&signal) || signal == Signal::KILL)
@@ -116,7 +116,7 @@ impl Caller {
     ///
     /// - The front stopped itself along with the command, and only the command was continued. This continues the front.
     /// - The front got STOP, which it cannot catch and pass on. This returns an order to stop the command too.
-    pub(super) fn keep_in_step(&self, command: Pid) -> Option<Order> {
+    pub(super) fn sync_stop_state(&self, command: Pid) -> Option<Order> {
         let front = self.front.as_ref()?;
         if is_stopped(command)? || !is_stopped(front.process)? {
             return None;
@@ -140,8 +140,8 @@ impl Caller {
     }
 }
 
-async fn order_of(place: &mut Option<Front>) -> Order {
-    let Some(front) = place else {
+async fn next_order_from(slot: &mut Option<Front>) -> Order {
+    let Some(front) = slot else {
         return pending().await;
     };
     while let Some(order) = front.link.receive().await.and_then(Order::parse) {
@@ -151,6 +151,6 @@ async fn order_of(place: &mut Option<Front>) -> Order {
         }
     }
     // The front was killed, and that signal was meant for the command.
-    *place = None;
+    *slot = None;
     Order::Signal(Signal::KILL)
 }

@@ -55,9 +55,9 @@ struct Front {
     /// The command gets the terminal whenever the job does.
     wants_terminal: bool,
     /// The command has the terminal, so the rest of the job does not receive Ctrl-C.
-    lent: bool,
-    /// The last signal that was passed on to end the command.
-    passed: Option<Signal>,
+    command_has_terminal: bool,
+    /// The last signal that was forwarded to end the command.
+    forwarded_signal: Option<Signal>,
 }
 
 /// Runs this command line again as the keeper, and represents the command until the keeper exits.
@@ -77,13 +77,20 @@ pub(super) async fn run() -> Result<ExitCode, CommandError> {
     };
     let (mut keeper, mut front) = start().map_err(CommandError::Watchdog)?;
     let ending = front.follow().await;
-    let Front { lent, passed, .. } = front;
+    let Front {
+        command_has_terminal,
+        forwarded_signal,
+        ..
+    } = front;
     drop(front);
     let status = keeper.wait().map_err(CommandError::Watchdog)?;
     if let Some(Ending::Killed(signal)) = ending
         && let Some(signal) = Signal::from_named_raw(signal)
     {
-        end_by(signal, lent && passed != Some(signal));
+        die_by(
+            signal,
+            command_has_terminal && forwarded_signal != Some(signal),
+        );
     }
     let code = status.code().ok_or(CommandError::WatchdogDied)?;
     Ok(Ending::Exited(code).exit_code())
@@ -113,8 +120,8 @@ impl Front {
             signals,
             command: None,
             wants_terminal: is_whole_job(getpid()),
-            lent: false,
-            passed: None,
+            command_has_terminal: false,
+            forwarded_signal: None,
         })
     }
 
@@ -125,14 +132,14 @@ impl Front {
                 biased;
                 Ok(mut ready) = self.signals.readable() => {
                     ready.clear_ready();
-                    self.take_signals();
+                    self.handle_pending_signals();
                 }
                 message = self.keeper.receive() => match Report::parse(message?).ok()? {
                     Report::Running(command) => self.command = Some(command),
                     Report::Stopped(signal) => {
                         // A pending signal may continue the command.
-                        self.take_signals();
-                        self.stopped(Signal::from_named_raw(signal).unwrap_or(Signal::STOP));
+                        self.handle_pending_signals();
+                        self.on_command_stopped(Signal::from_named_raw(signal).unwrap_or(Signal::STOP));
                     }
                     Report::Ended(ending) => return Some(ending),
                     _ => {}
@@ -143,18 +150,18 @@ impl Front {
 
     /// Handles pending signals, and returns whether there were any. Linux delivers lower numbers first, so a stopped
     /// command gets a shell's TERM or HUP before the CONT that follows it.
-    fn take_signals(&mut self) -> bool {
+    fn handle_pending_signals(&mut self) -> bool {
         let mut any = false;
         while let Ok(Some(arrived)) = self.signals.get_mut().read_signal() {
             any = true;
             if let Some(signal) = Signal::from_named_raw(arrived.ssi_signo.cast_signed()) {
-                self.signal(signal);
+                self.handle_signal(signal);
             }
         }
         any
     }
 
-    fn signal(&mut self, signal: Signal) {
+    fn handle_signal(&mut self, signal: Signal) {
         match signal {
             Signal::CONT => self.resume(),
             // Another process of the job was stopped for using the terminal.
@@ -164,18 +171,18 @@ impl Front {
             }
             Signal::TSTP | Signal::TTIN | Signal::TTOU => match self.command {
                 // The command decides whether it stops.
-                Some(command) if is_stopped(command) != Some(true) => self.pass_on(signal),
+                Some(command) if is_stopped(command) != Some(true) => self.forward(signal),
                 _ => self.suspend(signal, false),
             },
-            Signal::WINCH => self.pass_on(signal),
+            Signal::WINCH => self.forward(signal),
             _ => {
-                self.passed = Some(signal);
-                self.pass_on(signal);
+                self.forwarded_signal = Some(signal);
+                self.forward(signal);
             }
         }
     }
 
-    fn pass_on(&self, signal: Signal) {
+    fn forward(&self, signal: Signal) {
         // Once the command has ended, its process id may be reused while the watchdog still ends its descendants.
         let Some(command) = self.command.filter(|&it| descends(it, getpid())) else {
             return self.keeper.send(Order::Signal(signal).message());
@@ -192,12 +199,12 @@ impl Front {
     }
 
     /// Acts on the report that the command was stopped, unless it has been continued since.
-    fn stopped(&mut self, signal: Signal) {
+    fn on_command_stopped(&mut self, signal: Signal) {
         if self.command.and_then(is_stopped) == Some(false) {
             return;
         }
         let for_terminal = matches!(signal, Signal::TTIN | Signal::TTOU);
-        let by_key = signal == Signal::TSTP && self.borrower().is_some();
+        let by_key = signal == Signal::TSTP && self.command_foreground_group().is_some();
         self.wants_terminal |= for_terminal;
         if for_terminal && self.take_terminal_back() {
             self.resume();
@@ -214,7 +221,7 @@ impl Front {
             .send(Order::Suspended(self.command.is_some()).message());
         raise(signal, whole_job);
         self.keeper.send(Order::Suspended(false).message());
-        if !self.take_signals() {
+        if !self.handle_pending_signals() {
             // No CONT came, so this process never stopped: the kernel does not stop a job whose shell is gone.
             if signal == Signal::TSTP {
                 self.resume();
@@ -228,22 +235,22 @@ impl Front {
         if let Some(command) = self.command.filter(|_| self.wants_terminal) {
             terminal::hand_over(getpgrp(), command);
         }
-        self.lent = self.borrower().is_some();
-        self.pass_on(Signal::CONT);
+        self.command_has_terminal = self.command_foreground_group().is_some();
+        self.forward(Signal::CONT);
     }
 
     /// Returns the terminal's foreground process group if it is the command's, or one that the command has started.
-    fn borrower(&self) -> Option<Pid> {
+    fn command_foreground_group(&self) -> Option<Pid> {
         let command = self.command?;
         terminal::foreground().filter(|&group| descends(group, command))
     }
 
     /// Takes the terminal from the command, and returns whether the job has it now.
     fn take_terminal_back(&mut self) -> bool {
-        if let Some(borrower) = self.borrower() {
-            terminal::hand_over(borrower, getpgrp());
+        if let Some(group) = self.command_foreground_group() {
+            terminal::hand_over(group, getpgrp());
         }
-        self.lent = false;
+        self.command_has_terminal = false;
         terminal::foreground() == Some(getpgrp())
     }
 }
@@ -251,7 +258,7 @@ impl Front {
 /// Kills this process with the command's signal if a shell would treat that differently from an exit status: a shell
 /// leaves a loop only after a death by INT, and names the signal that ended a job. `job_missed_it` means that the
 /// command had the terminal and the job did not get the signal.
-fn end_by(signal: Signal, job_missed_it: bool) {
+fn die_by(signal: Signal, job_missed_it: bool) {
     if getsid(None) == Ok(getpid()) {
         return;
     }

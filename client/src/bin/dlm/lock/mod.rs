@@ -17,7 +17,7 @@ use self::supervise::{CommandOutcome, Supervised, VALUE, VALUE_VALID};
 use crate::error::CommandError;
 use crate::watchdog::link::Ending;
 use crate::watchdog::terminal;
-use crate::{joined, output, warning};
+use crate::{output, own_sessions, warning};
 
 mod acquire;
 mod arguments;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let mut caller = Caller::listen(is_keeper).map_err(CommandError::Watchdog)?;
     let ended = hold(servers(), arguments, &mut caller).await;
     // Further signals do not interrupt closing the session, because timeout(1) and a hang-up send their signal twice.
-    joined::leave().await;
+    own_sessions::close_all().await;
     caller.finish(ended.as_ref().ok().copied()).await;
     ended.map(Ending::exit_code)
 }
@@ -75,7 +75,7 @@ async fn hold(
     };
     let (client, mut guard) = tokio::select! {
         biased;
-        signal = caller.ends() => return Ok(Ending::Killed(signal.as_raw())),
+        signal = caller.next_fatal_signal() => return Ok(Ending::Killed(signal.as_raw())),
         acquired = acquire(options, arguments, front) => acquired?,
     };
     let lease = client.lease().map_err(LockError::SessionLost)?;
@@ -91,7 +91,7 @@ async fn hold(
                     Ok(Err(error)) => reason(&error),
                     Err(_) => "no answer came".into(),
                 },
-                _ = caller.ends() => return Ok(ending),
+                _ = caller.next_fatal_signal() => return Ok(ending),
             };
             warning::say(format_args!(
                 "warning: the command has ended, but the lock server at {servers} did not confirm the \

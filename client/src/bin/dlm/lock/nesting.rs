@@ -13,7 +13,7 @@ use crate::watchdog::{self, processes};
 
 /// Returns a task name that identifies the outer session, as in "within session 7 (backup)". This session reports that
 /// name to the wait-for graph. Returns `None` if no outer `dlm lock` waits for this process.
-pub(super) fn within() -> Option<String> {
+pub(super) fn outer_task_name() -> Option<String> {
     let lineage = Vec::from_iter(processes::lineage(getpid()));
     let pairs = lineage.iter().zip(&lineage[1..]);
     let mut outers =

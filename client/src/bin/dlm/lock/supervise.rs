@@ -17,7 +17,7 @@ use super::caller::Caller;
 use super::front::{self, THIS_PROGRAM};
 use crate::error::CommandError;
 use crate::warning;
-use crate::watchdog::descendants::{self, DYING_MAX, Descendants, LOOK_INTERVAL, Reach};
+use crate::watchdog::descendants::{self, DYING_MAX, Descendants, POLL_INTERVAL, Scope};
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
 use crate::watchdog::{self, terminal, watch};
 
@@ -54,6 +54,7 @@ pub(super) struct Supervised<'a> {
     group: Option<Pid>,
     /// The last lease that the session had.
     lease: Lease,
+    /// The heartbeats that the watchdog has not answered yet.
     unanswered: u32,
     /// The command has exited by itself; its children may still be running.
     finished: bool,
@@ -138,27 +139,27 @@ impl<'a> Supervised<'a> {
                 biased;
                 message = self.link.receive() => {
                     let Some(Ok(report)) = message.map(Report::parse) else { break };
-                    if let Some(outcome) = self.report(report)? {
+                    if let Some(outcome) = self.handle_report(report)? {
                         return Ok(outcome);
                     }
                 }
-                order = self.caller.next() => self.pass_on(order),
+                order = self.caller.next() => self.forward(order),
                 wanted = guard.blocked(), if !self.lost => {
                     // Ignore blocking callbacks: the command keeps the lock until it ends. `None` means that the
                     // session is over.
                     if wanted.is_none() {
-                        self.lost();
-                        self.beat(client);
+                        self.on_lock_lost();
+                        self.send_heartbeat(client);
                     }
                 }
-                _ = heartbeats.tick() => self.beat(client),
+                _ = heartbeats.tick() => self.send_heartbeat(client),
             }
         }
-        self.abandoned().await
+        self.kill_without_watchdog().await
     }
 
     /// Sends the watchdog a heartbeat. Also kills the command if the lock is lost and the lease has run out.
-    fn beat(&mut self, client: &Client) {
+    fn send_heartbeat(&mut self, client: &Client) {
         match client.lease() {
             Ok(lease) => self.lease = lease,
             Err(lost) => {
@@ -167,48 +168,48 @@ impl<'a> Supervised<'a> {
                 if lost.why == Loss::Lease.to_string() {
                     self.lease.ends = Duration::ZERO;
                 }
-                self.lost();
+                self.on_lock_lost();
             }
         }
-        self.order(heartbeat(self.lease));
+        self.send_order(heartbeat(self.lease));
         // Count no missed heartbeats before the command runs: starting it from a slow disk can take arbitrarily long.
         let Some(group) = self.group else { return };
         self.unanswered += 1;
         if self.lost && self.lease.left().is_zero() {
             // The watchdog kills the command too, unless it hangs.
-            let reach = if self.finished {
-                Reach::Group
+            let scope = if self.finished {
+                Scope::Group
             } else {
-                Reach::All
+                Scope::All
             };
             let watchdog = Pid::from_child(&self.watchdog);
-            self.descendants.kill(group, reach, Some(watchdog));
+            self.descendants.kill(group, scope, Some(watchdog));
             self.killed = true;
         }
         let is_ending = self.lost || self.silent || self.not_renewed;
-        if !is_ending && let Some(order) = self.caller.keep_in_step(group) {
-            self.order(order);
+        if !is_ending && let Some(order) = self.caller.sync_stop_state(group) {
+            self.send_order(order);
         }
     }
 
-    fn pass_on(&self, order: Order) {
-        self.order(order);
+    fn forward(&self, order: Order) {
+        self.send_order(order);
         if let Order::Signal(Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM) = order {
             // The signal's sender sees a running `dlm lock`, and cannot know that the command is stopped.
-            self.order(Order::Signal(Signal::CONT));
+            self.send_order(Order::Signal(Signal::CONT));
         }
     }
 
-    fn lost(&mut self) {
+    fn on_lock_lost(&mut self) {
         self.lost = true;
-        self.order(Order::Lost);
+        self.send_order(Order::Lost);
     }
 
-    fn order(&self, order: Order) {
+    fn send_order(&self, order: Order) {
         self.link.send(order.message());
     }
 
-    fn report(&mut self, report: Report) -> Result<Option<CommandOutcome>, CommandError> {
+    fn handle_report(&mut self, report: Report) -> Result<Option<CommandOutcome>, CommandError> {
         match report {
             Report::Running(group) => {
                 self.group = Some(group);
@@ -250,7 +251,7 @@ impl<'a> Supervised<'a> {
     }
 
     /// Kills the command, which must not outlive a dead or hung watchdog.
-    async fn abandoned(mut self) -> Result<CommandOutcome, CommandError> {
+    async fn kill_without_watchdog(mut self) -> Result<CommandOutcome, CommandError> {
         let _ = self.watchdog.kill();
         // If the watchdog has not reported the command's group, use an empty one. Each process is then signalled
         // singly.
@@ -258,17 +259,17 @@ impl<'a> Supervised<'a> {
             .group
             .unwrap_or_else(|| Pid::from_child(&self.watchdog));
         for signal in [Signal::TERM, Signal::CONT] {
-            self.descendants.signal(group, Reach::All, signal);
+            self.descendants.signal(group, Scope::All, signal);
         }
         sleep(self.lease.left().min(watch::TERM_TO_KILL)).await;
         let give_up_at = Instant::now() + DYING_MAX;
         let survivors = loop {
             descendants::reap();
-            let survivors = self.descendants.kill(group, Reach::All, None);
+            let survivors = self.descendants.kill(group, Scope::All, None);
             if !survivors.are_dying || Instant::now() >= give_up_at {
                 break survivors;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         };
         terminal::hand_over(group, self.caller.job);
         if !survivors.are_any() {

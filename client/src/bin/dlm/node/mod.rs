@@ -155,7 +155,7 @@ impl Status {
         matches!(self.lease_left_us, Some(0))
     }
 
-    fn hang(&self) -> Option<String> {
+    fn disk_hang(&self) -> Option<String> {
         let hangs = self.store_fault == StoreFault::Stall.to_string();
         hangs.then(|| format!("the disk {} hangs", self.volume))
     }
@@ -164,7 +164,7 @@ impl Status {
         match self.lease_left_us {
             None => Some("its session is over, and waits for its fence".into()),
             Some(0) => Some("paused until a leader renews its lease".into()),
-            Some(_) => self.hang(),
+            Some(_) => self.disk_hang(),
         }
     }
 }
@@ -222,7 +222,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
     let found = find(servers, &lockspace).await?;
     let said = match &arguments.command {
         NodeCommand::List { json } => {
-            let nodes = listed(servers, found).await?;
+            let nodes = fetch_statuses(servers, found).await?;
             let mounts = find_mounts(servers, &lockspace).await?;
             if *json {
                 output::json(&Listing { nodes, mounts })
@@ -230,10 +230,13 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
                 table(&nodes) + &mount_table(&mounts, &nodes)
             }
         }
-        NodeCommand::Glocks { node } => handle(servers, &found, node)?.glocks().await?,
+        NodeCommand::Glocks { node } => node_handle(servers, &found, node)?.glocks().await?,
         NodeCommand::Quotas { node, json } => {
-            let node = handle(servers, &found, node)?;
-            quotas::listed(&explained(&node, node.quotas().await).await?, *json)
+            let node = node_handle(servers, &found, node)?;
+            quotas::render(
+                &with_timeout_cause(&node, node.quotas().await).await?,
+                *json,
+            )
         }
         NodeCommand::SetQuota {
             node,
@@ -245,12 +248,12 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
                 bytes_max: *limit,
                 bytes_warn: *warn,
             };
-            let node = handle(servers, &found, node)?;
-            explained(&node, node.set_quota(owner.quota(), limits).await).await?;
+            let node = node_handle(servers, &found, node)?;
+            with_timeout_cause(&node, node.set_quota(owner.quota(), limits).await).await?;
             String::new()
         }
         NodeCommand::Withdraw { node, why } => {
-            handle(servers, &found, node)?.withdraw(why).await?;
+            node_handle(servers, &found, node)?.withdraw(why).await?;
             format!("{node} withdraws: it ends now, and the cluster fences its session.\n")
         }
         NodeCommand::Store {
@@ -269,7 +272,9 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
             };
             let for_us = lasts.map(duration::micros);
             let failure = StoreFailure { fault, for_us };
-            handle(servers, &found, node)?.fail_store(failure).await?;
+            node_handle(servers, &found, node)?
+                .fail_store(failure)
+                .await?;
             let lasts = lasts.map_or_else(String::new, |lasts| format!(", for {lasts:?}"));
             match fault {
                 StoreFault::None => format!("The storage of {node} works again.\n"),
@@ -280,22 +285,26 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
     output::write(None, &said)
 }
 
-fn handle(servers: &Servers, found: &[FoundNode], name: &str) -> Result<NodeHandle, CommandError> {
+fn node_handle(
+    servers: &Servers,
+    found: &[FoundNode],
+    name: &str,
+) -> Result<NodeHandle, CommandError> {
     let Some(node) = found.iter().find(|node| node.name == name) else {
-        let there: Vec<&str> = found.iter().map(|node| &node.name[..]).collect();
-        let there = if there.is_empty() {
+        let known: Vec<&str> = found.iter().map(|node| &node.name[..]).collect();
+        let known = if known.is_empty() {
             "none".into()
         } else {
-            there.join(", ")
+            known.join(", ")
         };
         let wanted = name.to_owned();
-        return Err(CommandError::NoNode { wanted, there });
+        return Err(CommandError::NoNode { wanted, known });
     };
     Ok(NodeHandle::new(&node.name, &node.address, servers.tls())?)
 }
 
 /// Adds the cause to the error of an order that has timed out, if the node still reports its status.
-async fn explained<T>(
+async fn with_timeout_cause<T>(
     node: &NodeHandle,
     result: Result<T, NodeCallError>,
 ) -> Result<T, CommandError> {
@@ -313,7 +322,10 @@ async fn explained<T>(
 }
 
 /// Fetches the status of all nodes concurrently.
-async fn listed(servers: &Servers, found: Vec<FoundNode>) -> Result<Vec<Listed>, CommandError> {
+async fn fetch_statuses(
+    servers: &Servers,
+    found: Vec<FoundNode>,
+) -> Result<Vec<Listed>, CommandError> {
     let mut asking = Vec::new();
     for node in found {
         let handle = NodeHandle::new(&node.name, &node.address, servers.tls())?;
@@ -367,7 +379,7 @@ fn table(nodes: &[Listed]) -> String {
             of(&|status| status.page_faults.to_string()),
             of(&|status| match &status.store_fault[..] {
                 "none" => "works".into(),
-                fault => status.hang().unwrap_or_else(|| fault.into()),
+                fault => status.disk_hang().unwrap_or_else(|| fault.into()),
             }),
         ]);
     }

@@ -56,7 +56,7 @@ impl ListedQuota {
 }
 
 /// Formats the quotas as a table or as JSON.
-pub(super) fn listed(quotas: &[Quota], json: bool) -> String {
+pub(super) fn render(quotas: &[Quota], json: bool) -> String {
     let quotas: Vec<ListedQuota> = quotas.iter().map(ListedQuota::new).collect();
     if json {
         return output::json(&BTreeMap::from([("quotas", quotas)]));

@@ -10,7 +10,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Widget};
 
 use super::model::Model;
-use super::spent::Shares;
+use super::time_by_state::Shares;
 
 pub(super) const TITLE: Style = Style::new().fg(Color::Cyan).add_modifier(Modifier::BOLD);
 pub(super) const FAINT: Style = Style::new().fg(Color::DarkGray);
@@ -27,14 +27,14 @@ pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: 
     )));
     lines.push(Line::default());
     if let Some(shares) = model.shares(object, now_us) {
-        spent(object, &shares, &mut lines);
+        add_time_bars(object, &shares, &mut lines);
         lines.push(Line::default());
     }
     match model.resource(object) {
         Some(resource) if !resource.locks.is_empty() => {
             let locks = resource.locks.iter();
             lines.push(Line::styled("Queues", TITLE));
-            locks.for_each(|lock| queued(object, lock, &mut lines));
+            locks.for_each(|lock| add_lock_lines(object, lock, &mut lines));
         }
         _ => {
             let why = model.left_out.complaint();
@@ -48,9 +48,9 @@ pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: 
 }
 
 /// Adds bars for the time held in each mode, the time free, and the time with waiters.
-fn spent(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
-    let looked = time(shares.looked_us);
-    let title = format!("Time by state, observed for {looked}");
+fn add_time_bars(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
+    let observed = time(shares.observed_us);
+    let title = format!("Time by state, observed for {observed}");
     lines.push(Line::styled(title, TITLE));
     for &(mode, share) in &shares.held {
         let color = if mode == Mode::Ex {
@@ -84,7 +84,7 @@ fn bar(what: &str, share: f64, color: Color) -> Line<'static> {
 }
 
 /// Adds lines for a lock and its tasks.
-fn queued(object: &Object, lock: &Lock, lines: &mut Vec<Line<'static>>) {
+fn add_lock_lines(object: &Object, lock: &Lock, lines: &mut Vec<Line<'static>>) {
     let word = |mode: Option<Mode>| mode.map(|mode| object.mode(mode)).unwrap_or_default();
     let (granted, requested) = (word(lock.granted), word(lock.requested));
     let (queue, modes, style) = match lock.queue {

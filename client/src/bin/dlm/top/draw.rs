@@ -20,26 +20,26 @@ const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const SORTED: Style = Style::new().add_modifier(Modifier::BOLD.union(Modifier::UNDERLINED));
 
 /// The maximum number of warnings shown, to leave room for the lists.
-const COMPLAINTS_MAX: usize = 3;
+const WARNINGS_MAX: usize = 3;
 
 /// Draws the whole screen.
 pub(super) fn screen(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
-    let complaints = model.complaints();
+    let warnings = model.warnings();
     let cycles = model.cycles();
-    let complained = complaints.len().min(COMPLAINTS_MAX) as u16;
-    let red = lines_of(&cycles).min(usize::from(area.height / 3)) as u16;
-    let [header, complaining, deadlocks, middle, help] = area.layout(&Layout::vertical([
+    let warning_rows = warnings.len().min(WARNINGS_MAX) as u16;
+    let deadlock_rows = lines_of(&cycles).min(usize::from(area.height / 3)) as u16;
+    let [header, warning_area, deadlocks, middle, help] = area.layout(&Layout::vertical([
         Constraint::Length(1),
-        Constraint::Length(complained),
-        Constraint::Length(red),
+        Constraint::Length(warning_rows),
+        Constraint::Length(deadlock_rows),
         Constraint::Min(0),
         Constraint::Length(1),
     ]));
     let title = Span::styled("dlm top  ", TITLE);
     Line::from(vec![title, Span::raw(model.header(now_us))]).render(header, to);
-    let complaints = complaints.into_iter().take(COMPLAINTS_MAX);
-    let complaints: Vec<Line<'_>> = complaints.map(|one| Line::styled(one, WARNING)).collect();
-    Paragraph::new(complaints).render(complaining, to);
+    let warnings = warnings.into_iter().take(WARNINGS_MAX);
+    let warnings: Vec<Line<'_>> = warnings.map(|one| Line::styled(one, WARNING)).collect();
+    Paragraph::new(warnings).render(warning_area, to);
     draw_cycles(&cycles, deadlocks, to);
     match &model.view.detail {
         Some(object) => detail::draw(model, object, now_us, middle, to),
@@ -55,7 +55,7 @@ pub(super) fn screen(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
 }
 
 /// Makes a cell from a client-chosen name, escaping invisible characters.
-fn named(name: &impl ToString) -> Cell<'static> {
+fn name_cell(name: &impl ToString) -> Cell<'static> {
     Cell::from(dlm_core::visible(&name.to_string()).into_owned())
 }
 
@@ -160,7 +160,7 @@ fn draw_hot(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
             number(rates.waits),
             number(rates.callbacks),
             number(rates.demotions),
-            named(&object),
+            name_cell(&object),
         ])
     });
     let selected = (model.view.list == List::Hot).then(|| model.selected_row(now_us, List::Hot));
@@ -183,13 +183,13 @@ fn draw_waiters(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let behind = format!("{} ({}){more}", one.behind, one.object.mode(one.holds));
+        let blocker = format!("{} ({}){more}", one.blocker, one.object.mode(one.holds));
         let row = Row::new([
             Cell::from(Line::from(time(one.waited_us)).right_aligned()),
-            named(&one.task),
+            name_cell(&one.task),
             Cell::from(one.object.mode(one.wants)),
-            named(&one.object),
-            named(&behind),
+            name_cell(&one.object),
+            name_cell(&blocker),
         ]);
         if one.in_cycle { row.style(RED) } else { row }
     });
@@ -226,7 +226,7 @@ fn draw_nodes(nodes: &[NodeRow], area: Rect, to: &mut Buffer) {
             return Row::new([format!("{} did not answer", node.name)]).style(WARNING);
         }
         Row::new([
-            named(&node.name),
+            name_cell(&node.name),
             Cell::from(Line::from(node.glocks.to_string()).right_aligned()),
             rate(node.requests),
             Cell::from(Line::from(percent(node.hits)).right_aligned()),

@@ -7,7 +7,7 @@ use dlm_admin::inspect::{
 };
 use dlm_locks::{GlockName, Mode, Role};
 
-use super::model::{Feed, Polled};
+use super::model::{Polled, Update};
 
 pub(super) fn inode(number: u64) -> Object {
     Object {
@@ -118,12 +118,12 @@ pub(super) fn deadlock() -> GraphSnapshot {
         edges: vec![edge(1, 2, 0x2), edge(2, 1, 0x102ab), edge(3, 1, 0x102ab)],
         cycles: vec![vec![0, 1]],
         silent: Vec::new(),
-        coverage: whole(),
+        coverage: full_coverage(),
     }
 }
 
 /// Builds the coverage of a reply to which all servers contributed, so that no slot of the lock table is missing.
-pub(super) fn whole() -> Coverage {
+pub(super) fn full_coverage() -> Coverage {
     Coverage {
         slots: SLOTS,
         unreachable: Vec::new(),
@@ -131,7 +131,7 @@ pub(super) fn whole() -> Coverage {
 }
 
 /// Builds a poll result that contains `graph`.
-pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
+pub(super) fn poll_update(graph: GraphSnapshot, requests: u64) -> Update {
     let cache = |session: u64| Cache {
         session,
         session_name: format!("node{session}"),
@@ -148,7 +148,7 @@ pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
         locks: 2,
         ..SessionStatus::default()
     };
-    Feed::Polled(Box::new(Polled {
+    Update::Polled(Box::new(Polled {
         graph,
         left_out: dlm_admin::graph::part::LeftOut::Nothing,
         caches: Caches {
@@ -160,7 +160,7 @@ pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
             sessions: [1, 2, 3].map(session).into(),
             locks: 5,
             waiting: 3,
-            coverage: whole(),
+            coverage: full_coverage(),
             ..ServerStatus::default()
         },
         cluster: None,
@@ -168,10 +168,10 @@ pub(super) fn polled(graph: GraphSnapshot, requests: u64) -> Feed {
 }
 
 /// Builds an item of the event stream that contains `events`.
-pub(super) fn heard(events: Vec<Event>) -> Feed {
-    Feed::News(News::Heard(Heard {
+pub(super) fn event_update(events: Vec<Event>) -> Update {
+    Update::News(News::Heard(Heard {
         events,
-        coverage: Some(whole()),
+        coverage: Some(full_coverage()),
         ..Heard::default()
     }))
 }

@@ -9,34 +9,34 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::model::{Feed, Polled};
+use super::model::{Polled, Update};
 
 /// The pause between polls, and before a retry.
-const EVERY: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The maximum number of queued updates. A slow display receives updates less often, with a notice of the events that
 /// it missed.
 const QUEUED_MAX: usize = 16;
 
 /// The updates from both tasks. Dropping it stops them.
-pub(super) struct Feeds {
-    feeds: mpsc::Receiver<Feed>,
+pub(super) struct Updates {
+    updates: mpsc::Receiver<Update>,
     tasks: JoinSet<()>,
 }
 
-impl Feeds {
+impl Updates {
     pub(super) fn begin(servers: &Servers) -> Self {
-        let (to, feeds) = mpsc::channel(QUEUED_MAX);
+        let (to, updates) = mpsc::channel(QUEUED_MAX);
         let mut tasks = JoinSet::new();
-        tasks.spawn(listen(servers.clone(), to.clone()));
-        tasks.spawn(ask(servers.clone(), to));
-        Self { feeds, tasks }
+        tasks.spawn(follow_events(servers.clone(), to.clone()));
+        tasks.spawn(poll_periodically(servers.clone(), to));
+        Self { updates, tasks }
     }
 
     /// Waits for the next update.
-    pub(super) async fn next(&mut self) -> Feed {
+    pub(super) async fn next(&mut self) -> Update {
         tokio::select! {
-            Some(feed) = self.feeds.recv() => feed,
+            Some(update) = self.updates.recv() => update,
             // The tasks end by themselves only because of a bug.
             Some(ended) = self.tasks.join_next() => match ended {
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -47,47 +47,47 @@ impl Feeds {
     }
 
     /// Returns a queued update without waiting.
-    pub(super) fn try_next(&mut self) -> Option<Feed> {
-        self.feeds.try_recv().ok()
+    pub(super) fn try_next(&mut self) -> Option<Update> {
+        self.updates.try_recv().ok()
     }
 }
 
-async fn listen(servers: Servers, to: mpsc::Sender<Feed>) {
+async fn follow_events(servers: Servers, to: mpsc::Sender<Update>) {
     loop {
         let failed = match inspect::watch(&servers, &WatchFilter::default()).await {
             Ok(mut watch) => loop {
-                let feed = match watch.next().await {
-                    Ok(news) => Feed::News(news),
+                let update = match watch.next().await {
+                    Ok(news) => Update::News(news),
                     // The next call retries.
-                    Err(error) => Feed::WatchFailed(error.to_string()),
+                    Err(error) => Update::WatchFailed(error.to_string()),
                 };
-                if to.send(feed).await.is_err() {
+                if to.send(update).await.is_err() {
                     return;
                 }
             },
             Err(error) => error.to_string(),
         };
-        if to.send(Feed::WatchFailed(failed)).await.is_err() {
+        if to.send(Update::WatchFailed(failed)).await.is_err() {
             return;
         }
-        sleep(EVERY).await;
+        sleep(PAUSE).await;
     }
 }
 
-async fn ask(servers: Servers, to: mpsc::Sender<Feed>) {
+async fn poll_periodically(servers: Servers, to: mpsc::Sender<Update>) {
     loop {
-        let feed = match look(&servers).await {
-            Ok(polled) => Feed::Polled(Box::new(polled)),
-            Err(error) => Feed::PollFailed(error.to_string()),
+        let update = match poll(&servers).await {
+            Ok(polled) => Update::Polled(Box::new(polled)),
+            Err(error) => Update::PollFailed(error.to_string()),
         };
-        if to.send(feed).await.is_err() {
+        if to.send(update).await.is_err() {
             return;
         }
-        sleep(EVERY).await;
+        sleep(PAUSE).await;
     }
 }
 
-async fn look(servers: &Servers) -> Result<Polled, InspectError> {
+async fn poll(servers: &Servers) -> Result<Polled, InspectError> {
     let cluster = async {
         match inspect::cluster(servers).await {
             // An older, standalone server does not have this method.

@@ -7,8 +7,8 @@ use ratatui::style::{Color, Modifier};
 use ratatui::text::Span;
 
 /// The width and height of a character in the SVG image, in pixels.
-const WIDE: usize = 8;
-const HIGH: usize = 17;
+const CELL_WIDTH: usize = 8;
+const CELL_HEIGHT: usize = 17;
 
 const BACKGROUND: &str = "#16181d";
 const FOREGROUND: &str = "#d5d8df";
@@ -29,7 +29,7 @@ pub(super) fn text(frame: &Buffer) -> String {
 pub(super) fn svg(frame: &Buffer) -> String {
     let area = frame.area;
     let (columns, rows) = (usize::from(area.width), usize::from(area.height));
-    let (width, height) = (columns * WIDE + 16, rows * HIGH + 16);
+    let (width, height) = (columns * CELL_WIDTH + 16, rows * CELL_HEIGHT + 16);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
          viewBox=\"0 0 {width} {height}\" font-family=\"DejaVu Sans Mono, Menlo, Consolas, monospace\" \
@@ -37,7 +37,7 @@ pub(super) fn svg(frame: &Buffer) -> String {
     );
     for (row, line) in lines(frame).enumerate() {
         for run in line
-            .chunk_by(|a, b| looks(a) == looks(b))
+            .chunk_by(|a, b| style_of(a) == style_of(b))
             .scan(0, |column, run| {
                 let at = *column;
                 *column += run.len();
@@ -67,26 +67,31 @@ fn lines(frame: &Buffer) -> impl Iterator<Item = &[Cell]> {
 }
 
 /// Returns a cell's style: foreground, background, bold, underlined.
-fn looks(cell: &Cell) -> (&'static str, &'static str, bool, bool) {
-    let (front, back) = (color(cell.fg, FOREGROUND), color(cell.bg, BACKGROUND));
+fn style_of(cell: &Cell) -> (&'static str, &'static str, bool, bool) {
+    let (foreground, background) = (color(cell.fg, FOREGROUND), color(cell.bg, BACKGROUND));
     let has = |modifier| cell.modifier.contains(modifier);
-    let (front, back) = if has(Modifier::REVERSED) {
-        (back, front)
+    let (foreground, background) = if has(Modifier::REVERSED) {
+        (background, foreground)
     } else {
-        (front, back)
+        (foreground, background)
     };
-    (front, back, has(Modifier::BOLD), has(Modifier::UNDERLINED))
+    (
+        foreground,
+        background,
+        has(Modifier::BOLD),
+        has(Modifier::UNDERLINED),
+    )
 }
 
 fn draw((column, run): (usize, &[Cell]), row: usize, to: &mut String) {
     let text = symbols(run);
-    let (front, back, bold, underlined) = looks(&run[0]);
-    let (x, y) = (8 + column * WIDE, 8 + row * HIGH);
-    if back != BACKGROUND {
-        let wide = run.len() * WIDE;
+    let (foreground, background, bold, underlined) = style_of(&run[0]);
+    let (x, y) = (8 + column * CELL_WIDTH, 8 + row * CELL_HEIGHT);
+    if background != BACKGROUND {
+        let width = run.len() * CELL_WIDTH;
         let _ = writeln!(
             to,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{wide}\" height=\"{HIGH}\" fill=\"{back}\"/>"
+            "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{CELL_HEIGHT}\" fill=\"{background}\"/>"
         );
     }
     let trimmed = text.trim_end();
@@ -99,14 +104,15 @@ fn draw((column, run): (usize, &[Cell]), row: usize, to: &mut String) {
     } else {
         ""
     };
-    let (base, wide) = (y + 13, Span::raw(trimmed).width() * WIDE);
+    let (base, width) = (y + 13, Span::raw(trimmed).width() * CELL_WIDTH);
     let text = trimmed
         .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;");
     let _ = writeln!(
         to,
-        "<text x=\"{x}\" y=\"{base}\" textLength=\"{wide}\" xml:space=\"preserve\" fill=\"{front}\"{weight}{line}>{text}</text>"
+        "<text x=\"{x}\" y=\"{base}\" textLength=\"{width}\" xml:space=\"preserve\" \
+         fill=\"{foreground}\"{weight}{line}>{text}</text>"
     );
 }
 

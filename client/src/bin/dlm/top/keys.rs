@@ -26,7 +26,7 @@ impl Model {
         if key == Key::Interrupt {
             self.view.ended = true;
         } else if self.view.is_typing() {
-            self.view.typed(key);
+            self.view.edit_filter(key);
         } else {
             self.command(now_us, key);
         }
@@ -41,7 +41,7 @@ impl Model {
             Key::Escape => view.ended = true,
             Key::Character('/') => {
                 view.detail = None;
-                view.before = Some(view.filter.clone());
+                view.filter_before_typing = Some(view.filter.clone());
             }
             Key::Character('g') => view.sort = Sort::Grants,
             Key::Character('w') => view.sort = Sort::Waits,
@@ -110,12 +110,12 @@ impl Model {
 }
 
 impl View {
-    fn typed(&mut self, key: Key) {
+    fn edit_filter(&mut self, key: Key) {
         match key {
             Key::Character(each) if self.filter.len() < FILTER_MAX => self.filter.push(each),
             Key::Backspace => drop(self.filter.pop()),
-            Key::Enter => self.before = None,
-            Key::Escape => self.filter = self.before.take().unwrap_or_default(),
+            Key::Enter => self.filter_before_typing = None,
+            Key::Escape => self.filter = self.filter_before_typing.take().unwrap_or_default(),
             _ => {}
         }
     }

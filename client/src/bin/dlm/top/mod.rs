@@ -3,7 +3,7 @@
 //! | file | topic |
 //! |---|---|
 //! | `feed.rs` | polls the servers and follows their events |
-//! | `model.rs`, `resources.rs`, `rates.rs`, `spent.rs`, `nodes.rs` | the state, as plain data |
+//! | `model.rs`, `resources.rs`, `rates.rs`, `time_by_state.rs`, `nodes.rs` | the state, as plain data |
 //! | `keys.rs` | key handling |
 //! | `draw.rs`, `detail.rs` | the screen, drawn into a buffer |
 //! | `frame.rs` | a buffer as text and as a picture |
@@ -19,9 +19,9 @@ mod model;
 mod nodes;
 mod rates;
 mod resources;
-mod spent;
 #[cfg(test)]
 mod tests;
+mod time_by_state;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ use tokio_stream::StreamExt;
 use crate::error::CommandError;
 use crate::output;
 use crate::signals::until_interrupted;
-use feed::Feeds;
+use feed::Updates;
 use keys::Key;
 use model::Model;
 
@@ -107,9 +107,9 @@ fn size(text: &str) -> Result<Size, String> {
 /// The redraw interval while no key is pressed.
 const DRAWN_EVERY: Duration = Duration::from_millis(250);
 
-/// `--once` collects data for `LOOK`, or for up to `ANSWERS_MAX` if replies are missing.
-const LOOK: Duration = Duration::from_secs(2);
-const ANSWERS_MAX: Duration = Duration::from_secs(10);
+/// `--once` collects data for `ONCE_MIN`, or for up to `ONCE_MAX` if replies are missing.
+const ONCE_MIN: Duration = Duration::from_secs(2);
+const ONCE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(
     servers: &Servers,
@@ -122,10 +122,10 @@ pub(crate) async fn run(
     // Report an unreachable cluster before taking over the screen.
     inspect::status(servers).await?;
     if arguments.once {
-        once(servers, arguments).await?;
+        print_one_frame(servers, arguments).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    until_interrupted(show(servers)).await
+    until_interrupted(run_interactive(servers)).await
 }
 
 /// Microseconds since monitoring began. Never zero, so that an earlier time always exists.
@@ -137,20 +137,20 @@ impl Clock {
     }
 }
 
-async fn once(servers: &Servers, arguments: &TopArguments) -> Result<(), CommandError> {
+async fn print_one_frame(servers: &Servers, arguments: &TopArguments) -> Result<(), CommandError> {
     let clock = Clock(Instant::now());
     let mut model = Model::new(clock.now_us());
-    let mut feeds = Feeds::begin(servers);
+    let mut updates = Updates::begin(servers);
     let begun = tokio::time::Instant::now();
     let until = |model: &Model| {
         if model.is_complete() {
-            begun + LOOK
+            begun + ONCE_MIN
         } else {
-            begun + ANSWERS_MAX
+            begun + ONCE_MAX
         }
     };
-    while let Ok(feed) = timeout_at(until(&model), feeds.next()).await {
-        model.learn(clock.now_us(), feed);
+    while let Ok(update) = timeout_at(until(&model), updates.next()).await {
+        model.apply(clock.now_us(), update);
     }
     let Size { columns, rows } = arguments.size;
     let area = Rect::new(0, 0, columns, rows);
@@ -189,10 +189,10 @@ impl Drop for Screen {
     }
 }
 
-async fn show(servers: &Servers) -> Result<(), CommandError> {
+async fn run_interactive(servers: &Servers) -> Result<(), CommandError> {
     let clock = Clock(Instant::now());
     let mut model = Model::new(clock.now_us());
-    let mut feeds = Feeds::begin(servers);
+    let mut updates = Updates::begin(servers);
     let mut screen = Screen::take().map_err(CommandError::Terminal)?;
     let mut keys = EventStream::new();
     let mut every = interval(DRAWN_EVERY);
@@ -209,10 +209,10 @@ async fn show(servers: &Servers) -> Result<(), CommandError> {
                 // The terminal is gone.
                 None => return Ok(()),
             },
-            feed = feeds.next() => {
-                model.learn(clock.now_us(), feed);
-                while let Some(feed) = feeds.try_next() {
-                    model.learn(clock.now_us(), feed);
+            update = updates.next() => {
+                model.apply(clock.now_us(), update);
+                while let Some(update) = updates.try_next() {
+                    model.apply(clock.now_us(), update);
                 }
                 continue;
             }

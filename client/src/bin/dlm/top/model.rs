@@ -12,14 +12,14 @@ use dlm_locks::Mode;
 use super::nodes::{NodeRow, Nodes};
 use super::rates::Window;
 use super::resources::{Rates, Resources};
-use super::spent::Shares;
+use super::time_by_state::Shares;
 
 /// The limit on deadlocks kept from the event stream: more than fit on a screen.
 const CYCLES_MAX: usize = 64;
 
 /// An input from the servers.
 #[derive(Debug)]
-pub(super) enum Feed {
+pub(super) enum Update {
     /// An item of the event stream.
     News(News),
     /// The event stream failed for this reason.
@@ -67,7 +67,7 @@ pub(super) struct View {
     pub(super) list: List,
     pub(super) filter: String,
     /// While the user types a filter: the previous one, which Escape restores.
-    pub(super) before: Option<String>,
+    pub(super) filter_before_typing: Option<String>,
     /// The selection in the list of hottest resources. It is a resource and not a row number, because sorting moves the
     /// rows.
     pub(super) hot: Option<Object>,
@@ -80,7 +80,7 @@ pub(super) struct View {
 
 impl View {
     pub(super) const fn is_typing(&self) -> bool {
-        self.before.is_some()
+        self.filter_before_typing.is_some()
     }
 }
 
@@ -93,14 +93,14 @@ pub(super) struct Model {
     events: Window,
     missed: u64,
     /// The deadlocks from the event stream.
-    streamed: Vec<Cycle>,
+    streamed_cycles: Vec<Cycle>,
     graph: GraphSnapshot,
     pub(super) left_out: LeftOut,
     has_polled: bool,
     status: ServerStatus,
     cluster: Option<ClusterStatus>,
     /// The part of the lock table that the event stream covers. `None` until the stream has reported it.
-    heard: Option<Coverage>,
+    stream_coverage: Option<Coverage>,
     watch_error: Option<String>,
     poll_error: Option<String>,
     pub(super) view: View,
@@ -114,7 +114,7 @@ pub(super) struct Waiter {
     pub(super) wants: Mode,
     pub(super) waited_us: u64,
     /// The first task that blocks it.
-    pub(super) behind: Task,
+    pub(super) blocker: Task,
     pub(super) holds: Mode,
     /// The number of further tasks that block it.
     pub(super) more: usize,
@@ -131,16 +131,16 @@ impl Model {
     }
 
     /// Applies an input.
-    pub(super) fn learn(&mut self, now_us: u64, feed: Feed) {
-        match feed {
-            Feed::News(News::Heard(heard)) => self.record_events(now_us, heard),
-            Feed::News(News::Lost { endpoint, why }) => {
+    pub(super) fn apply(&mut self, now_us: u64, update: Update) {
+        match update {
+            Update::News(News::Heard(heard)) => self.record_events(now_us, heard),
+            Update::News(News::Lost { endpoint, why }) => {
                 self.watch_error = Some(format!("lost the connection to {endpoint}: {why}"));
             }
-            Feed::News(News::Back { .. }) => self.watch_error = None,
-            Feed::WatchFailed(why) => self.watch_error = Some(why),
-            Feed::Polled(polled) => self.record_poll(now_us, *polled),
-            Feed::PollFailed(why) => self.poll_error = Some(why),
+            Update::News(News::Back { .. }) => self.watch_error = None,
+            Update::WatchFailed(why) => self.watch_error = Some(why),
+            Update::Polled(polled) => self.record_poll(now_us, *polled),
+            Update::PollFailed(why) => self.poll_error = Some(why),
         }
     }
 
@@ -156,10 +156,11 @@ impl Model {
             self.missed += missed.events;
         }
         let is_gone = |one: &Cycle| heard.gone.iter().any(|gone| gone.is_same(one));
-        self.streamed.retain(|one| !is_gone(one));
-        let room = CYCLES_MAX.saturating_sub(self.streamed.len());
-        self.streamed.extend(heard.appeared.into_iter().take(room));
-        self.heard = heard.coverage.or_else(|| self.heard.take());
+        self.streamed_cycles.retain(|one| !is_gone(one));
+        let room = CYCLES_MAX.saturating_sub(self.streamed_cycles.len());
+        self.streamed_cycles
+            .extend(heard.appeared.into_iter().take(room));
+        self.stream_coverage = heard.coverage.or_else(|| self.stream_coverage.take());
     }
 
     fn record_poll(&mut self, now_us: u64, polled: Polled) {
@@ -176,7 +177,7 @@ impl Model {
 
     /// Returns whether every part of the screen has data.
     pub(super) const fn is_complete(&self) -> bool {
-        self.has_polled && self.heard.is_some()
+        self.has_polled && self.stream_coverage.is_some()
     }
 
     /// Returns the top line.
@@ -212,12 +213,12 @@ impl Model {
     }
 
     /// Returns the warnings, one per line.
-    pub(super) fn complaints(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
         lines.extend(self.poll_error.clone());
         lines.extend(self.watch_error.clone());
         lines.extend(dlm_admin::nodes::stalls(&self.graph));
-        let heard = self.heard.iter().flat_map(Coverage::complaints);
+        let heard = self.stream_coverage.iter().flat_map(Coverage::complaints);
         for complaint in self.graph.coverage.complaints().into_iter().chain(heard) {
             if !lines.contains(&complaint) {
                 lines.push(complaint);
@@ -240,7 +241,7 @@ impl Model {
     pub(super) fn cycles(&self) -> Vec<Cycle> {
         let mut cycles: Vec<Cycle> = self.graph.rings().collect();
         let seen = cycles.len();
-        for streamed in &self.streamed {
+        for streamed in &self.streamed_cycles {
             if !cycles[..seen].iter().any(|one| one.is_same(streamed)) {
                 cycles.push(streamed.clone());
             }
@@ -256,7 +257,7 @@ impl Model {
             .filter(|(object, rates)| busy(rates) && self.is_wanted(object))
             .collect();
         let sort = self.view.sort;
-        rows.sort_by(|a, b| by(sort, a, b));
+        rows.sort_by(|a, b| compare(sort, a, b));
         rows.into_iter()
             .map(|(object, rates)| (object.clone(), rates))
             .collect()
@@ -326,7 +327,7 @@ fn waiter(edge: &Edge, in_cycle: bool) -> Waiter {
         object: edge.object.clone(),
         wants: edge.wants,
         waited_us: edge.waited_us,
-        behind: edge.holder.clone(),
+        blocker: edge.holder.clone(),
         holds: edge.holds,
         more: 0,
         in_cycle,
@@ -334,7 +335,7 @@ fn waiter(edge: &Edge, in_cycle: bool) -> Waiter {
 }
 
 /// Orders the busiest first, and ties by name.
-fn by(sort: Sort, a: &(&Object, Rates), b: &(&Object, Rates)) -> Ordering {
+fn compare(sort: Sort, a: &(&Object, Rates), b: &(&Object, Rates)) -> Ordering {
     let key = |rates: &Rates| match sort {
         Sort::Grants => rates.grants,
         Sort::Waits => rates.waits,

@@ -7,7 +7,7 @@ use dlm_admin::graph::part::LeftOut;
 use dlm_admin::graph::{GraphSnapshot, Object};
 
 use super::rates::Window;
-use super::spent::{Shares, Spent};
+use super::time_by_state::{Shares, TimeByState};
 
 /// The maximum number of tracked resources. On overflow, the least recently active half is dropped.
 pub(super) const RESOURCES_MAX: usize = 4096;
@@ -38,7 +38,7 @@ struct ResourceActivity {
     callbacks: Window,
     demotions: Window,
     last_us: u64,
-    spent: Spent,
+    times: TimeByState,
 }
 
 impl Resources {
@@ -54,16 +54,16 @@ impl Resources {
         let Some(object) = object(event) else {
             return;
         };
-        let seen = self.seen(object, at_us);
-        seen.last_us = seen.last_us.max(at_us);
+        let activity = self.activity_of(object, at_us);
+        activity.last_us = activity.last_us.max(at_us);
         match event.kind {
-            EventKind::Granted | EventKind::Converted => seen.grants.add(at_us, 1),
-            EventKind::Waits => seen.waits.add(at_us, 1),
-            EventKind::Callback => seen.callbacks.add(at_us, 1),
-            EventKind::Demoted => seen.demotions.add(at_us, 1),
+            EventKind::Granted | EventKind::Converted => activity.grants.add(at_us, 1),
+            EventKind::Waits => activity.waits.add(at_us, 1),
+            EventKind::Callback => activity.callbacks.add(at_us, 1),
+            EventKind::Demoted => activity.demotions.add(at_us, 1),
             _ => {}
         }
-        seen.spent.record(at_us, event);
+        activity.times.record(at_us, event);
     }
 
     /// Updates the lock states from a graph snapshot.
@@ -75,45 +75,45 @@ impl Resources {
             .collect();
         // A resource that is missing from a partial graph may still be locked.
         if graph.coverage.is_whole() && left_out == LeftOut::Nothing {
-            for (object, seen) in &mut self.all {
+            for (object, activity) in &mut self.all {
                 let locks = shown.get(object).copied().unwrap_or_default();
-                seen.spent.update(now_us, locks);
+                activity.times.update(now_us, locks);
             }
         }
         for resource in graph.resources.iter().filter(|one| one.is_contended()) {
-            let seen = self.seen(resource.object.clone(), now_us);
-            seen.last_us = now_us;
-            seen.spent.update(now_us, &resource.locks);
+            let activity = self.activity_of(resource.object.clone(), now_us);
+            activity.last_us = now_us;
+            activity.times.update(now_us, &resource.locks);
         }
     }
 
-    fn seen(&mut self, object: Object, now_us: u64) -> &mut ResourceActivity {
+    fn activity_of(&mut self, object: Object, now_us: u64) -> &mut ResourceActivity {
         if self.all.len() >= RESOURCES_MAX && !self.all.contains_key(&object) {
-            self.forget_half();
+            self.evict_older_half();
         }
         self.all.entry(object).or_insert_with(|| ResourceActivity {
             last_us: now_us,
-            spent: Spent::new(now_us),
+            times: TimeByState::new(now_us),
             ..ResourceActivity::default()
         })
     }
 
-    fn forget_half(&mut self) {
-        let mut ages: Vec<u64> = self.all.values().map(|seen| seen.last_us).collect();
+    fn evict_older_half(&mut self) {
+        let mut ages: Vec<u64> = self.all.values().map(|activity| activity.last_us).collect();
         let middle = ages.len() / 2;
         let (_, &mut median, _) = ages.select_nth_unstable(middle);
-        self.all.retain(|_, seen| seen.last_us > median);
+        self.all.retain(|_, activity| activity.last_us > median);
     }
 
     /// Returns each resource with its rates.
     pub(super) fn rates(&self, now_us: u64) -> impl Iterator<Item = (&Object, Rates)> {
-        self.all.iter().map(move |(object, seen)| {
+        self.all.iter().map(move |(object, activity)| {
             let rate = |window: &Window| window.rate(now_us, self.since_us);
             let rates = Rates {
-                grants: rate(&seen.grants),
-                waits: rate(&seen.waits),
-                callbacks: rate(&seen.callbacks),
-                demotions: rate(&seen.demotions),
+                grants: rate(&activity.grants),
+                waits: rate(&activity.waits),
+                callbacks: rate(&activity.callbacks),
+                demotions: rate(&activity.demotions),
             };
             (object, rates)
         })
@@ -121,7 +121,7 @@ impl Resources {
 
     /// Returns a resource's time breakdown.
     pub(super) fn shares(&self, object: &Object, now_us: u64) -> Option<Shares> {
-        Some(self.all.get(object)?.spent.shares(now_us))
+        Some(self.all.get(object)?.times.shares(now_us))
     }
 }
 

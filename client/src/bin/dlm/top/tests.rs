@@ -8,9 +8,9 @@ use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 use ratatui::style::Color;
 
-use super::examples::{deadlock, event, heard, inode, polled, whole};
+use super::examples::{deadlock, event, event_update, full_coverage, inode, poll_update};
 use super::keys::Key;
-use super::model::{Feed, Model, Sort};
+use super::model::{Model, Sort, Update};
 use super::{draw, frame};
 
 const SECOND: u64 = 1_000_000;
@@ -29,8 +29,8 @@ fn model(graph: GraphSnapshot) -> (Model, u64) {
             events.push(event(EventKind::Callback, 2, 2));
         }
         events.push(event(EventKind::Waits, 2, 3));
-        model.learn(now, heard(events));
-        model.learn(now, polled(graph.clone(), 1000 * second));
+        model.apply(now, event_update(events));
+        model.apply(now, poll_update(graph.clone(), 1000 * second));
     }
     (model, 5 * SECOND)
 }
@@ -48,7 +48,7 @@ fn drawn_on(screen: TestBackend, model: &Model, now_us: u64) -> Buffer {
     drawn.expect("drawing succeeds").buffer.clone()
 }
 
-fn shown(model: &Model, now_us: u64) -> String {
+fn screen_text(model: &Model, now_us: u64) -> String {
     frame::text(&drawn(model, now_us))
 }
 
@@ -89,10 +89,10 @@ fn a_deadlock_is_red_and_on_top() {
     // Nothing is red once the deadlock is gone.
     let mut model = model;
     let graph = GraphSnapshot {
-        coverage: whole(),
+        coverage: full_coverage(),
         ..GraphSnapshot::default()
     };
-    model.learn(now, polled(graph, 5000));
+    model.apply(now, poll_update(graph, 5000));
     let frame = drawn(&model, now);
     assert!(!frame::text(&frame).contains("DEADLOCK"));
     assert!(frame.content().iter().all(|cell| cell.fg != Color::Red));
@@ -101,24 +101,24 @@ fn a_deadlock_is_red_and_on_top() {
 #[test]
 fn deadlock_stays_on_top_if_a_poll_misses_it() {
     let (mut model, now) = model(deadlock());
-    let told = |appeared: Vec<Cycle>, gone: Vec<Cycle>| {
-        Feed::News(News::Heard(Heard {
+    let cycle_update = |appeared: Vec<Cycle>, gone: Vec<Cycle>| {
+        Update::News(News::Heard(Heard {
             appeared,
             gone,
             ..Heard::default()
         }))
     };
     let ring = model.cycles();
-    model.learn(now, told(ring.clone(), Vec::new()));
+    model.apply(now, cycle_update(ring.clone(), Vec::new()));
     assert_eq!(model.cycles(), ring, "each is shown once");
     let graph = GraphSnapshot {
         silent: vec!["node1".into()],
-        coverage: whole(),
+        coverage: full_coverage(),
         ..GraphSnapshot::default()
     };
-    model.learn(now, polled(graph, 5000));
+    model.apply(now, poll_update(graph, 5000));
     assert_eq!(model.cycles(), ring);
-    model.learn(now, told(Vec::new(), ring));
+    model.apply(now, cycle_update(Vec::new(), ring));
     assert_eq!(model.cycles(), []);
 }
 
@@ -153,7 +153,7 @@ fn longest_waiter_comes_first() {
 fn a_filter_is_typed_kept_and_dropped() {
     let (mut model, now) = model(deadlock());
     press(&mut model, now, "/0x2");
-    assert!(shown(&model, now).contains("/0x2_"));
+    assert!(screen_text(&model, now).contains("/0x2_"));
     assert_eq!(names(&model, now), ["inode 0x2"]);
     assert_eq!(model.waiters().len(), 1);
     model.press(now, Key::Escape);
@@ -162,7 +162,7 @@ fn a_filter_is_typed_kept_and_dropped() {
     model.press(now, Key::Backspace);
     model.press(now, Key::Enter);
     assert_eq!(names(&model, now).len(), 3);
-    assert!(shown(&model, now).contains("Hottest resources like 2/? (3)"));
+    assert!(screen_text(&model, now).contains("Hottest resources like 2/? (3)"));
     model.press(now, Key::Escape);
     assert!(!model.view.ended && model.view.filter.is_empty());
     model.press(now, Key::Escape);
@@ -191,7 +191,7 @@ fn selection_follows_its_resource_when_rows_move() {
 fn one_resource_is_shown_with_its_queue_and_its_time() {
     let (mut model, now) = model(deadlock());
     model.view.detail = Some(inode(0x102ab));
-    let text = shown(&model, now);
+    let text = screen_text(&model, now);
     let has = |line: &str| assert!(text.contains(line), "{line} is missing:\n{text}");
     has("volume inode 0x102ab");
     has("held in CW (DF)   ████████████████████████████████████████ 100.0 %");
@@ -201,13 +201,13 @@ fn one_resource_is_shown_with_its_queue_and_its_time() {
     has("3 pages pinned");
     has("waiting     node3             EX");
     model.view.detail = Some(inode(0x77));
-    assert!(shown(&model, now).contains("This resource has no locks."));
+    assert!(screen_text(&model, now).contains("This resource has no locks."));
 }
 
 #[test]
 fn node_cache_counters_are_shown_as_rates() {
     let (model, now) = model(GraphSnapshot::default());
-    let text = shown(&model, now);
+    let text = screen_text(&model, now);
     let line = text
         .lines()
         .find(|line| line.starts_with("node2"))
@@ -221,9 +221,9 @@ fn missing_data_is_shown_as_warnings() {
     let (mut model, now) = model(deadlock());
     let endpoint = "10.0.0.1:7170".to_owned();
     let why = "it stopped".to_owned();
-    model.learn(now, Feed::News(News::Lost { endpoint, why }));
-    model.learn(now, Feed::PollFailed("nobody answers".into()));
-    let text = shown(&model, now);
+    model.apply(now, Update::News(News::Lost { endpoint, why }));
+    model.apply(now, Update::PollFailed("nobody answers".into()));
+    let text = screen_text(&model, now);
     assert!(
         text.contains("lost the connection to 10.0.0.1:7170: it stopped"),
         "{text}"
@@ -232,21 +232,19 @@ fn missing_data_is_shown_as_warnings() {
         text.contains("nobody answers") && text.contains("DEADLOCK"),
         "{text}"
     );
-    let mut all = match heard(Vec::new()) {
-        Feed::News(News::Heard(heard)) => heard,
+    let mut all = match event_update(Vec::new()) {
+        Update::News(News::Heard(heard)) => heard,
         other => panic!("{other:?}"),
     };
     all.missed.push(Missed {
         server: 2,
         events: 77,
     });
-    model.learn(now, Feed::News(News::Heard(all)));
-    model.learn(now, polled(GraphSnapshot::default(), 1));
-    let complaints = model.complaints();
-    assert_eq!(complaints.len(), 2, "{complaints:?}");
-    assert!(
-        complaints[0].starts_with("256 of 256 slots") && complaints[1].starts_with("77 events")
-    );
+    model.apply(now, Update::News(News::Heard(all)));
+    model.apply(now, poll_update(GraphSnapshot::default(), 1));
+    let warnings = model.warnings();
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].starts_with("256 of 256 slots") && warnings[1].starts_with("77 events"));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use rustix::process::{
 use super::processes::{self, Process};
 
 /// How often the caller repeats KILL, and checks whether the processes have ended.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a killed process may take to end, as in a write to a slow disk, before it is reported instead.
 pub(crate) const DYING_MAX: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const NAMED_MAX: usize = 16;
 
 /// Which processes a signal is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum Scope {
     /// The command's process group.
     Group,
     /// All descendants.
@@ -46,7 +46,7 @@ pub(crate) struct Descendants {
 
 /// The processes that were still running when they were sent KILL.
 pub(crate) struct Survivors {
-    seen: Vec<Process>,
+    running: Vec<Process>,
     /// Some descendants are not in `/proc`.
     are_hidden: bool,
     /// Whether another KILL may find fewer or other processes.
@@ -54,8 +54,8 @@ pub(crate) struct Survivors {
 }
 
 fn has_child(which: WaitId<'_>) -> bool {
-    let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    waitid(which, look).is_ok()
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    waitid(which, options).is_ok()
 }
 
 /// Reaps the children that have ended, and lists them and those that have stopped.
@@ -69,10 +69,10 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
     has_child(WaitId::Pgid(Some(group))) && kill_process_group(group, signal).is_ok()
 }
 
-/// Returns whether no process is left within reach. Does not read `/proc`.
-pub(super) fn are_gone(group: Pid, reach: Reach) -> bool {
+/// Returns whether no process is left in scope. Does not read `/proc`.
+pub(super) fn are_gone(group: Pid, scope: Scope) -> bool {
     !has_child(WaitId::All)
-        || (reach == Reach::Group && test_kill_process_group(group) == Err(Errno::SRCH))
+        || (scope == Scope::Group && test_kill_process_group(group) == Err(Errno::SRCH))
 }
 
 impl Descendants {
@@ -85,46 +85,50 @@ impl Descendants {
         })
     }
 
-    /// Sends a signal once to each process within reach. `group` is the command's.
-    pub(crate) fn signal(&self, group: Pid, reach: Reach, signal: Signal) {
-        let has_group_got_it = signal_group(group, signal);
-        if (has_group_got_it && reach == Reach::Group) || are_gone(group, reach) {
+    /// Sends a signal once to each process in scope. `group` is the command's.
+    pub(crate) fn signal(&self, group: Pid, scope: Scope, signal: Signal) {
+        let group_was_signalled = signal_group(group, signal);
+        if (group_was_signalled && scope == Scope::Group) || are_gone(group, scope) {
             return;
         }
-        for process in self.find(group, reach).0 {
-            if !has_group_got_it || process.group != Some(group) {
+        for process in self.find(group, scope).0 {
+            if !group_was_signalled || process.group != Some(group) {
                 // The later KILL reaches any process that this misses.
                 let _ = process.signal(signal);
             }
         }
     }
 
-    /// Sends KILL to each process within reach, apart from `but`. Repeat it, and [`reap`], while some are dying.
-    pub(crate) fn kill(&self, group: Pid, reach: Reach, but: Option<Pid>) -> Survivors {
+    /// Sends KILL to each process in scope, apart from `except`. Repeat it, and [`reap`], while some are dying.
+    pub(crate) fn kill(&self, group: Pid, scope: Scope, except: Option<Pid>) -> Survivors {
         let are_dying = signal_group(group, Signal::KILL);
-        let (found, rest) = self.find(group, reach);
-        let are_hidden = reach == Reach::All
+        let (found, rest) = self.find(group, scope);
+        let are_hidden = scope == Scope::All
             && found.is_empty()
             && self.spared.is_empty()
             && has_child(WaitId::All);
         let mut survivors = Survivors {
-            seen: Vec::new(),
+            running: Vec::new(),
             are_hidden,
             are_dying,
         };
-        let mut passed: HashSet<_> = rest.iter().map(|it| it.group).collect();
-        for process in found.into_iter().rev().filter(|it| Some(it.id) != but) {
+        // A group that also has a process outside the command must not be signalled, and no group twice.
+        let mut handled_groups: HashSet<_> = rest.iter().map(|it| it.group).collect();
+        for process in found.into_iter().rev().filter(|it| Some(it.id) != except) {
             if !process.has_ended {
                 let killed = process.signal(Signal::KILL);
                 survivors.are_dying |= killed != Err(Errno::PERM);
                 survivors
-                    .seen
+                    .running
                     .extend((killed != Err(Errno::SRCH)).then_some(process));
             } else if process.parent == Some(getpid()) {
                 survivors.are_dying = true;
                 // A process that keeps forking and exiting is gone before it is found, but cannot escape a signal
                 // to its group.
-                if let Some(group) = process.group.filter(|_| passed.insert(process.group)) {
+                if let Some(group) = process
+                    .group
+                    .filter(|_| handled_groups.insert(process.group))
+                {
                     signal_group(group, Signal::KILL);
                 }
             }
@@ -132,25 +136,25 @@ impl Descendants {
         survivors
     }
 
-    /// Returns the descendants within reach, and the processes that are not the command's.
-    fn find(&self, group: Pid, reach: Reach) -> (Vec<Process>, Vec<Process>) {
+    /// Returns the descendants in scope, and the processes that are not the command's.
+    fn find(&self, group: Pid, scope: Scope) -> (Vec<Process>, Vec<Process>) {
         let (mut found, rest) = processes::split(processes::all(), getpid(), &self.spared);
-        found.retain(|it| reach == Reach::All || it.group == Some(group));
+        found.retain(|it| scope == Scope::All || it.group == Some(group));
         (found, rest)
     }
 }
 
 impl Survivors {
     pub(crate) const fn are_any(&self) -> bool {
-        !self.seen.is_empty() || self.are_hidden || self.are_dying
+        !self.running.is_empty() || self.are_hidden || self.are_dying
     }
 }
 
 impl fmt::Display for Survivors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |it: &Process| format!("{} ({})", it.id.as_raw_pid(), it.name.escape_debug());
-        let mut names = Vec::from_iter(self.seen.iter().take(NAMED_MAX).map(name));
-        match self.seen.len() {
+        let mut names = Vec::from_iter(self.running.iter().take(NAMED_MAX).map(name));
+        match self.running.len() {
             0 => names.push("some that /proc does not show".into()),
             1..=NAMED_MAX => {}
             count => names.push(format!("and {} more", count - NAMED_MAX)),

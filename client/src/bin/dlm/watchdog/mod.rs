@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-use self::descendants::{Descendants, LOOK_INTERVAL, Survivors};
+use self::descendants::{Descendants, POLL_INTERVAL, Survivors};
 use self::link::{Ending, Order, Report};
 use self::watch::{Action, Input, Watch};
 use crate::{signals, warning};
@@ -37,7 +37,7 @@ pub(crate) mod watch;
 /// Started under this name, the program runs as the watchdog and skips the normal command-line parsing.
 pub(crate) const NAME: &str = "dlm-watchdog";
 
-/// An event from the `read` or `wait` thread.
+/// An event from the `read_orders` or `wait_for_children` thread.
 enum ThreadEvent {
     Order(Order),
     Closed,
@@ -57,7 +57,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     };
     let mut command = Command::new(program);
     command.args(arguments);
-    match guard(command, group) {
+    match supervise(command, group) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{NAME}: {error}");
@@ -67,7 +67,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Starts the command and supervises it until it ends. The socket to `dlm lock` is this process's standard input.
-fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
+fn supervise(mut command: Command, job_group: Pid) -> io::Result<()> {
     let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (stdin, Order::Heartbeat(limits)) = link::receive_stdin(&link)? else {
         return Err(io::ErrorKind::InvalidData.into());
@@ -93,31 +93,31 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     // If `dlm lock` is gone, the reading thread detects that.
     let _ = Report::Running(group).send(&link);
 
-    let (sender, seen) = mpsc::channel();
+    let (sender, events) = mpsc::channel();
     // Keep `sender` alive, so that `recv_timeout` still blocks after both threads have ended.
     let (reading, waiting) = (sender.clone(), sender.clone());
-    thread::spawn(move || read(&orders, &reading));
-    thread::spawn(move || wait(&waiting));
-    Guard {
+    thread::spawn(move || read_orders(&orders, &reading));
+    thread::spawn(move || wait_for_children(&waiting));
+    Supervisor {
         link,
         group,
-        lender,
+        job_group,
         descendants,
         interrupts,
         survivors: None,
         ending: None,
         watch: Watch::new(now(), limits),
     }
-    .run(&seen);
+    .run(&events);
     Ok(())
 }
 
 /// Makes a panic in any thread kill the command and exit, because the watchdog needs all its threads.
 fn end_on_panic(group: Pid) {
-    let say = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         descendants::signal_group(group, Signal::KILL);
-        say(panic);
+        default_hook(panic);
         std::process::exit(1);
     }));
 }
@@ -128,7 +128,7 @@ fn now() -> Duration {
     Duration::try_from(now).expect("boot time is not negative")
 }
 
-fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
+fn read_orders(link: &UnixStream, to: &Sender<ThreadEvent>) {
     while let Ok(order) = Order::receive(link) {
         if to.send(ThreadEvent::Order(order)).is_err() {
             return;
@@ -140,7 +140,7 @@ fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
 
 /// Reports each time that a child stops or ends, until none is left. Only the main thread reaps children, so that a
 /// process id cannot be reused while that thread signals it.
-fn wait(to: &Sender<ThreadEvent>) {
+fn wait_for_children(to: &Sender<ThreadEvent>) {
     let either = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     while process::waitid(WaitId::All, either).err() != Some(Errno::CHILD) {
         let (busy, done) = mpsc::channel();
@@ -152,11 +152,11 @@ fn wait(to: &Sender<ThreadEvent>) {
 }
 
 /// The main thread's state. It feeds events to `watch`, and carries out the resulting actions.
-struct Guard {
+struct Supervisor {
     link: UnixStream,
     group: Pid,
     /// The group that has lent the command the terminal.
-    lender: Pid,
+    job_group: Pid,
     descendants: Descendants,
     /// These signals come from the front, or from a process that signals the whole job.
     interrupts: SignalFd,
@@ -166,16 +166,16 @@ struct Guard {
     watch: Watch,
 }
 
-impl Guard {
-    fn run(mut self, seen: &Receiver<ThreadEvent>) {
+impl Supervisor {
+    fn run(mut self, events: &Receiver<ThreadEvent>) {
         while !self.watch.is_over() {
             // The channel's timeout excludes system sleep, so wait in short intervals.
             let longest = match self.ending {
-                Some(_) => LOOK_INTERVAL,
+                Some(_) => POLL_INTERVAL,
                 None => watch::HEARTBEAT_INTERVAL,
             };
             let left = self.watch.deadline().saturating_sub(now());
-            match seen.recv_timeout(left.min(longest)) {
+            match events.recv_timeout(left.min(longest)) {
                 Ok(ThreadEvent::Order(order)) => {
                     if let Order::Heartbeat(_) = order {
                         self.report(Report::Alive);
@@ -186,7 +186,7 @@ impl Guard {
                 Ok(ThreadEvent::Child(_busy)) => self.reap(),
                 Err(_) => self.step(Input::Clock),
             }
-            if self.ending.is_some() && descendants::are_gone(self.group, self.watch.reach()) {
+            if self.ending.is_some() && descendants::are_gone(self.group, self.watch.scope()) {
                 self.survivors = None;
                 self.step(Input::Settled);
             } else if self.survivors.as_ref().is_some_and(|it| !it.are_dying) {
@@ -227,9 +227,9 @@ impl Guard {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Signal(reach, signal) => self.descendants.signal(self.group, reach, signal),
-            Action::Kill(reach) => {
-                self.survivors = Some(self.descendants.kill(self.group, reach, None));
+            Action::Signal(scope, signal) => self.descendants.signal(self.group, scope, signal),
+            Action::Kill(scope) => {
+                self.survivors = Some(self.descendants.kill(self.group, scope, None));
             }
             Action::NameSurvivors => {
                 if let Some(survivors) = self.survivors.take().filter(Survivors::are_any) {
@@ -244,7 +244,7 @@ impl Guard {
                 // The leader of a group cannot begin a session, so this process joins the keeper's group first.
                 let _ = process::setpgid(None, process::getppid()).and_then(|()| process::setsid());
             }
-            Action::ReturnTerminal => _ = terminal::hand_over(self.group, self.lender),
+            Action::ReturnTerminal => _ = terminal::hand_over(self.group, self.job_group),
         }
     }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::descendants::{DYING_MAX, LOOK_INTERVAL, Reach};
+use super::descendants::{DYING_MAX, POLL_INTERVAL, Scope};
 use super::link::{Ending, Limits, Order};
 
 /// How often `dlm lock` sends a heartbeat.
@@ -65,7 +65,7 @@ pub(crate) struct Watch {
     command_ended: bool,
     /// The job was asked to end.
     interrupted: bool,
-    reach: Reach,
+    scope: Scope,
     /// A TERM for `dlm lock` was passed on.
     term_passed: bool,
 }
@@ -92,7 +92,7 @@ pub(crate) enum Input {
     Interrupted,
     /// The command has ended.
     CommandEnded(Ending),
-    /// No process is left within reach, or none that KILL can end.
+    /// No process is left in scope, or none that KILL can end.
     Settled,
     /// Time has passed.
     Clock,
@@ -100,8 +100,8 @@ pub(crate) enum Input {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    Signal(Reach, Signal),
-    Kill(Reach),
+    Signal(Scope, Signal),
+    Kill(Scope),
     /// List the processes that KILL has not ended for the user, if there are any.
     NameSurvivors,
     /// Report to `dlm lock` that its heartbeats timed out.
@@ -125,7 +125,7 @@ impl Watch {
             phase: Escalation::Guarding,
             command_ended: false,
             interrupted: false,
-            reach: Reach::All,
+            scope: Scope::All,
             term_passed: false,
         }
     }
@@ -141,8 +141,8 @@ impl Watch {
     }
 
     /// Returns which processes have to end with the command.
-    pub(crate) const fn reach(&self) -> Reach {
-        self.reach
+    pub(crate) const fn scope(&self) -> Scope {
+        self.scope
     }
 
     /// Returns whether the command has ended, and the other processes have ended or were listed for the user.
@@ -160,11 +160,11 @@ impl Watch {
                 self.term_passed |= signal == Signal::TERM;
                 self.interrupted |= INTERRUPTS.contains(&signal);
                 if !self.command_ended {
-                    actions.push(Action::Signal(Reach::Group, signal));
+                    actions.push(Action::Signal(Scope::Group, signal));
                 }
             }
             Input::Order(Order::Orphaned) => {
-                let wake = Action::Signal(Reach::Group, Signal::CONT);
+                let wake = Action::Signal(Scope::Group, Signal::CONT);
                 actions.extend([Action::LeaveSession, wake]);
             }
             Input::Order(Order::Suspended(_)) | Input::Clock => {}
@@ -180,7 +180,7 @@ impl Watch {
                 if self.phase == Escalation::Guarding {
                     actions.push(Action::ReportFinished);
                     if !self.interrupted && !is_by_signal(ending) {
-                        self.reach = Reach::Group;
+                        self.scope = Scope::Group;
                     }
                 }
                 self.command_ended = true;
@@ -208,19 +208,19 @@ impl Watch {
         if self.phase == Escalation::Guarding {
             // A stopped process handles TERM only after CONT.
             let signals = [Signal::TERM, Signal::CONT];
-            actions.extend(signals.map(|signal| Action::Signal(self.reach, signal)));
+            actions.extend(signals.map(|signal| Action::Signal(self.scope, signal)));
             let kill_at = self.limits.kill_at.min(now + TERM_TO_KILL);
             self.phase = Escalation::Ending { kill_at };
         }
     }
 
     fn kill(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        actions.push(Action::Kill(self.reach));
+        actions.push(Action::Kill(self.scope));
         let until = match self.phase {
             Escalation::Killing { until, .. } => until,
             _ => now + DYING_MAX,
         };
-        let again_at = now + LOOK_INTERVAL;
+        let again_at = now + POLL_INTERVAL;
         self.phase = Escalation::Killing { again_at, until };
         if now >= until {
             self.settle(actions);
@@ -248,9 +248,9 @@ mod tests {
 
     use super::*;
 
-    const TERM: Action = Action::Signal(Reach::All, Signal::TERM);
-    const CONT: Action = Action::Signal(Reach::All, Signal::CONT);
-    const KILL: Action = Action::Kill(Reach::All);
+    const TERM: Action = Action::Signal(Scope::All, Signal::TERM);
+    const CONT: Action = Action::Signal(Scope::All, Signal::CONT);
+    const KILL: Action = Action::Kill(Scope::All);
     const FINISHED: Input = Input::CommandEnded(Ending::Exited(3));
 
     fn ms(ms: u64) -> Duration {
@@ -359,7 +359,7 @@ mod tests {
         let last = step(&mut watch, kill_at, FINISHED);
         assert_eq!(last, [Action::ReturnTerminal]);
         assert_eq!(
-            step(&mut watch, kill_at + LOOK_INTERVAL, Input::Clock),
+            step(&mut watch, kill_at + POLL_INTERVAL, Input::Clock),
             [KILL]
         );
         assert!(!watch.is_over());
@@ -412,29 +412,29 @@ mod tests {
     #[test]
     fn only_a_command_that_finishes_undisturbed_may_leave_a_daemon() {
         let passed = |signal| Input::Order(Order::Signal(signal));
-        for (before, end, reach) in [
-            (Input::Clock, FINISHED, Reach::Group),
-            (passed(Signal::USR1), FINISHED, Reach::Group),
-            (passed(Signal::HUP), FINISHED, Reach::All),
-            (Input::Interrupted, FINISHED, Reach::All),
+        for (before, end, scope) in [
+            (Input::Clock, FINISHED, Scope::Group),
+            (passed(Signal::USR1), FINISHED, Scope::Group),
+            (passed(Signal::HUP), FINISHED, Scope::All),
+            (Input::Interrupted, FINISHED, Scope::All),
             (
                 Input::Clock,
                 Input::CommandEnded(Ending::Exited(130)),
-                Reach::All,
+                Scope::All,
             ),
             (
                 Input::Clock,
                 Input::CommandEnded(Ending::Killed(11)),
-                Reach::All,
+                Scope::All,
             ),
         ] {
             let mut watch = watch();
             step(&mut watch, ms(1), before);
-            let [term, cont] = [Signal::TERM, Signal::CONT].map(|it| Action::Signal(reach, it));
+            let [term, cont] = [Signal::TERM, Signal::CONT].map(|it| Action::Signal(scope, it));
             let ended = [Action::ReportFinished, term, cont, Action::ReturnTerminal];
             assert_eq!(step(&mut watch, ms(1), end), ended);
             let killed = step(&mut watch, ms(1) + TERM_TO_KILL, Input::Closed);
-            assert_eq!(killed, [Action::Kill(reach)]);
+            assert_eq!(killed, [Action::Kill(scope)]);
         }
     }
 
@@ -449,7 +449,7 @@ mod tests {
     fn signals_are_forwarded_until_the_command_ends() {
         let mut watch = watch();
         let hangup = Input::Order(Order::Signal(Signal::HUP));
-        let passed = [Action::Signal(Reach::Group, Signal::HUP)];
+        let passed = [Action::Signal(Scope::Group, Signal::HUP)];
         assert_eq!(step(&mut watch, ms(1), hangup), passed);
         step(&mut watch, ms(2), FINISHED);
         assert_eq!(step(&mut watch, ms(3), hangup), []);

@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const WAIT_STEP: Duration = Duration::from_millis(300);
 
 /// Returns advice if the cluster has too few servers to survive the loss of one.
-pub(super) const fn advice(cluster: &ClusterStatus) -> &'static str {
+pub(super) const fn server_count_advice(cluster: &ClusterStatus) -> &'static str {
     match cluster.servers.len() {
         1 => "Add two more hosts with dlm cluster invite, so that one of them may fail.\n",
         2 => machine::TWO_SERVERS,
@@ -22,7 +22,7 @@ pub(super) const fn advice(cluster: &ClusterStatus) -> &'static str {
 }
 
 /// Repeats an attempt until it succeeds, or returns its last error after [`WAIT_MAX`].
-pub(super) async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub(super) async fn retry_until_ok<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let end = Instant::now() + WAIT_MAX;
     loop {
         match attempt().await {

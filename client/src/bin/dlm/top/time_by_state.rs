@@ -14,11 +14,11 @@ const MODES: usize = Mode::ALL.len();
 
 /// A resource's accumulated times, in microseconds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Spent {
+pub(super) struct TimeByState {
     since_us: u64,
     at_us: u64,
     /// By session and lock.
-    locks: BTreeMap<(u64, u64), Standing>,
+    locks: BTreeMap<(u64, u64), LockState>,
     held_us: [u64; MODES],
     waited_us: u64,
     waits: Waits,
@@ -26,7 +26,7 @@ pub(super) struct Spent {
 
 /// A lock's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Standing {
+struct LockState {
     mode: Option<Mode>,
     waits: bool,
 }
@@ -43,7 +43,7 @@ pub(super) struct Waits {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Shares {
     /// The length of the observation.
-    pub(super) looked_us: u64,
+    pub(super) observed_us: u64,
     /// The fraction during which each mode was the strongest one held.
     pub(super) held: Vec<(Mode, f64)>,
     /// The fraction with no lock held above NL.
@@ -53,7 +53,7 @@ pub(super) struct Shares {
     pub(super) waits: Waits,
 }
 
-impl Spent {
+impl TimeByState {
     pub(super) fn new(now_us: u64) -> Self {
         Self {
             since_us: now_us,
@@ -66,16 +66,16 @@ impl Spent {
     pub(super) fn record(&mut self, at_us: u64, event: &Event) {
         self.advance(at_us);
         let lock = (event.session.0, event.lock.0);
-        let standing = match event.kind {
-            EventKind::Waits => Some(Standing {
+        let state = match event.kind {
+            EventKind::Waits => Some(LockState {
                 mode: event.had,
                 waits: true,
             }),
-            EventKind::Granted | EventKind::Converted | EventKind::Demoted => Some(Standing {
+            EventKind::Granted | EventKind::Converted | EventKind::Demoted => Some(LockState {
                 mode: event.mode,
                 waits: false,
             }),
-            EventKind::Cancelled | EventKind::Denied => event.had.map(|had| Standing {
+            EventKind::Cancelled | EventKind::Denied => event.had.map(|had| LockState {
                 mode: Some(had),
                 waits: false,
             }),
@@ -87,9 +87,9 @@ impl Spent {
             self.waits.sum_us += us;
             self.waits.longest_us = self.waits.longest_us.max(us);
         }
-        match standing {
+        match state {
             None => drop(self.locks.remove(&lock)),
-            Some(standing) => self.stand(lock, standing),
+            Some(state) => self.set_state(lock, state),
         }
     }
 
@@ -98,17 +98,17 @@ impl Spent {
         self.advance(now_us);
         self.locks.clear();
         for lock in locks {
-            let standing = Standing {
+            let state = LockState {
                 mode: lock.granted,
                 waits: lock.requested.is_some(),
             };
-            self.stand((lock.session, lock.lock), standing);
+            self.set_state((lock.session, lock.lock), state);
         }
     }
 
-    fn stand(&mut self, lock: (u64, u64), standing: Standing) {
+    fn set_state(&mut self, lock: (u64, u64), state: LockState) {
         if self.locks.len() < LOCKS_MAX || self.locks.contains_key(&lock) {
-            self.locks.insert(lock, standing);
+            self.locks.insert(lock, state);
         }
     }
 
@@ -117,7 +117,7 @@ impl Spent {
         let us = to_us.saturating_sub(self.at_us);
         self.at_us += us;
         let modes = self.locks.values().filter_map(|lock| lock.mode);
-        if let Some(strongest) = modes.map(place).max() {
+        if let Some(strongest) = modes.map(strength).max() {
             self.held_us[strongest] += us;
         }
         if self.locks.values().any(|lock| lock.waits) {
@@ -127,30 +127,30 @@ impl Spent {
 
     /// Returns the breakdown up to `now_us`.
     pub(super) fn shares(&self, now_us: u64) -> Shares {
-        let mut spent = self.clone();
-        spent.advance(now_us);
-        let looked_us = spent.at_us - spent.since_us;
-        let share = |us: u64| us as f64 / looked_us.max(1) as f64;
+        let mut times = self.clone();
+        times.advance(now_us);
+        let observed_us = times.at_us - times.since_us;
+        let share = |us: u64| us as f64 / observed_us.max(1) as f64;
         let held = Mode::ALL.into_iter().rev().filter(|&mode| mode != Mode::Nl);
         let held: Vec<(Mode, f64)> = held
-            .map(|mode| (mode, share(spent.held_us[place(mode)])))
+            .map(|mode| (mode, share(times.held_us[strength(mode)])))
             .filter(|&(_, share)| share > 0.0)
             .collect();
         let sum: f64 = held.iter().map(|&(_, share)| share).sum();
         Shares {
-            looked_us,
+            observed_us,
             free: (1.0 - sum).max(0.0),
-            waited: share(spent.waited_us),
-            waits: spent.waits,
+            waited: share(times.waited_us),
+            waits: times.waits,
             held,
         }
     }
 }
 
 /// Returns the mode's index, weakest first.
-fn place(mode: Mode) -> usize {
-    let place = Mode::ALL.into_iter().position(|each| each == mode);
-    place.expect("every mode is listed")
+fn strength(mode: Mode) -> usize {
+    let strength = Mode::ALL.into_iter().position(|each| each == mode);
+    strength.expect("every mode is listed")
 }
 
 #[cfg(test)]
@@ -162,13 +162,13 @@ mod tests {
 
     #[test]
     fn time_goes_to_the_strongest_mode_that_is_held() {
-        let mut spent = Spent::new(10 * SECOND);
+        let mut times = TimeByState::new(10 * SECOND);
         let at = |kind, session, modes, tenths: u64| {
             let mut event = event(kind, session, 1);
             (event.had, event.mode) = modes;
             (10 * SECOND + tenths * SECOND / 10, event)
         };
-        let story = [
+        let events = [
             // Free for 1 s, EX for 4 s (2 s of them with a waiter), then PR for 3 s.
             at(EventKind::Granted, 1, (None, Some(Mode::Ex)), 10),
             at(EventKind::Waits, 2, (None, Some(Mode::Pr)), 30),
@@ -178,13 +178,13 @@ mod tests {
             at(EventKind::Released, 1, (Some(Mode::Pr), None), 60),
             at(EventKind::Released, 2, (Some(Mode::Pr), None), 80),
         ];
-        for (at, mut event) in story {
+        for (at, mut event) in events {
             event.waited_us =
                 (event.session.0 == 2 && event.kind == EventKind::Granted).then_some(2 * SECOND);
-            spent.record(at, &event);
+            times.record(at, &event);
         }
-        let shares = spent.shares(20 * SECOND);
-        assert_eq!(shares.looked_us, 10 * SECOND);
+        let shares = times.shares(20 * SECOND);
+        assert_eq!(shares.observed_us, 10 * SECOND);
         assert_eq!(shares.held, [(Mode::Ex, 0.4), (Mode::Pr, 0.3)]);
         assert!((shares.free - 0.3).abs() < 1e-9 && (shares.waited - 0.2).abs() < 1e-9);
         let waits = Waits {
@@ -197,24 +197,24 @@ mod tests {
 
     #[test]
     fn graph_snapshots_supply_locks_that_had_no_event() {
-        let mut spent = Spent::new(0);
+        let mut times = TimeByState::new(0);
         let held = lock(1, (Some(Mode::Ex), None));
-        spent.update(0, &[held, lock(2, (None, Some(Mode::Ex)))]);
-        let shares = spent.shares(SECOND);
+        times.update(0, &[held, lock(2, (None, Some(Mode::Ex)))]);
+        let shares = times.shares(SECOND);
         assert_eq!((shares.held, shares.waited), (vec![(Mode::Ex, 1.0)], 1.0));
-        spent.update(SECOND, &[]);
-        assert_eq!(spent.shares(2 * SECOND).free, 0.5);
+        times.update(SECOND, &[]);
+        assert_eq!(times.shares(2 * SECOND).free, 0.5);
         // NL locks count as free.
-        spent.update(2 * SECOND, &[lock(1, (Some(Mode::Nl), None))]);
-        assert!(spent.shares(4 * SECOND).free > 0.7);
+        times.update(2 * SECOND, &[lock(1, (Some(Mode::Nl), None))]);
+        assert!(times.shares(4 * SECOND).free > 0.7);
     }
 
     #[test]
     fn tracked_locks_are_limited() {
-        let mut spent = Spent::new(0);
+        let mut times = TimeByState::new(0);
         for session in 0..2000 {
-            spent.record(1, &event(EventKind::Granted, session, 1));
+            times.record(1, &event(EventKind::Granted, session, 1));
         }
-        assert_eq!(spent.locks.len(), LOCKS_MAX);
+        assert_eq!(times.locks.len(), LOCKS_MAX);
     }
 }

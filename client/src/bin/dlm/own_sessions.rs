@@ -13,35 +13,35 @@ use tokio::time::timeout;
 
 use crate::error::CommandError;
 
-/// How long [`leave`] waits for a session that is still joining. Such a session has no lockspace, so it blocks no other
-/// session and is not fenced.
+/// How long [`close_all`] waits for a session that is still joining. Such a session has no lockspace, so it blocks no
+/// other session and is not fenced.
 const JOINING_MAX: Duration = Duration::from_millis(100);
 
 static SESSIONS: Mutex<Vec<JoinHandle<Option<Client>>>> = Mutex::new(Vec::new());
 
-/// Begins a session that lasts until [`leave`], even if this future is dropped.
-pub(crate) async fn join(options: ConnectOptions) -> Result<Client, ConnectError> {
-    let (tell, told) = oneshot::channel();
+/// Begins a session that lasts until [`close_all`], even if this future is dropped.
+pub(crate) async fn connect(options: ConnectOptions) -> Result<Client, ConnectError> {
+    let (sender, receiver) = oneshot::channel();
     let joining = tokio::spawn(async move {
         let joined = Client::connect(options).await;
-        let _ = tell.send(joined.clone());
+        let _ = sender.send(joined.clone());
         joined.ok()
     });
     SESSIONS
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .push(joining);
-    told.await.expect("connecting does not panic")
+    receiver.await.expect("connecting does not panic")
 }
 
 /// Opens a lockspace. If an access right is missing, the error contains the server's message.
-pub(crate) async fn open(client: &Client, name: &str) -> Result<Lockspace, CommandError> {
+pub(crate) async fn open_lockspace(client: &Client, name: &str) -> Result<Lockspace, CommandError> {
     let opened = client.lockspace(name).await;
     opened.map_err(|error| client.denial().map_or_else(|| error.into(), Into::into))
 }
 
 /// Closes all sessions, and waits for the cluster as long as [`Client::close`] does.
-pub(crate) async fn leave() {
+pub(crate) async fn close_all() {
     let sessions = std::mem::take(&mut *SESSIONS.lock().unwrap_or_else(PoisonError::into_inner));
     let mut closing = JoinSet::new();
     for joining in sessions {
