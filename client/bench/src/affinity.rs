@@ -18,18 +18,18 @@ impl Pinned {
     /// Pins all threads of this process and of `others` to the same processor.
     pub(crate) fn together(others: &[u32]) -> io::Result<Self> {
         let pinned = Self::new(others)?;
-        let (last, _) = parted(&pinned.before);
-        Self::put(&pinned.processes, &last)?;
+        let (last, _) = split_off_last(&pinned.before);
+        Self::set_affinity(&pinned.processes, &last)?;
         Ok(pinned)
     }
 
     /// Pins this process to one processor and `others` to the rest, if there are several.
     pub(crate) fn apart(others: &[u32]) -> io::Result<Self> {
         let pinned = Self::new(others)?;
-        let (last, rest) = parted(&pinned.before);
+        let (last, rest) = split_off_last(&pinned.before);
         if rest.count() > 0 {
-            Self::put(&[std::process::id()], &last)?;
-            Self::put(others, &rest)?;
+            Self::set_affinity(&[std::process::id()], &last)?;
+            Self::set_affinity(others, &rest)?;
         }
         Ok(pinned)
     }
@@ -43,12 +43,12 @@ impl Pinned {
     }
 
     /// Sets the affinity of all existing threads. New threads inherit it.
-    fn put(processes: &[u32], to: &CpuSet) -> io::Result<()> {
+    fn set_affinity(processes: &[u32], to: &CpuSet) -> io::Result<()> {
         for thread in processes.iter().flat_map(|&one| threads(one)) {
             match sched_setaffinity(Some(thread), to) {
                 // The thread has exited.
                 Err(rustix::io::Errno::SRCH) => {}
-                put => put?,
+                result => result?,
             }
         }
         Ok(())
@@ -58,12 +58,12 @@ impl Pinned {
 impl Drop for Pinned {
     fn drop(&mut self) {
         // This needs no permission that pinning did not need.
-        let _ = Self::put(&self.processes, &self.before);
+        let _ = Self::set_affinity(&self.processes, &self.before);
     }
 }
 
 /// Splits off the last processor, because the kernel's own work tends to run on the first.
-fn parted(all: &CpuSet) -> (CpuSet, CpuSet) {
+fn split_off_last(all: &CpuSet) -> (CpuSet, CpuSet) {
     let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
     let last = last.expect("the set has a processor");
     let (mut one, mut rest) = (CpuSet::new(), *all);

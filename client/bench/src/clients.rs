@@ -65,17 +65,17 @@ pub(crate) trait ManyLocks: LockClient {
 pub(crate) async fn run<C: LockClient>(
     clients: &mut Vec<C>,
     scenario: Scenario,
-    lasts: Duration,
+    duration: Duration,
 ) -> io::Result<Tally> {
-    let until = Instant::now() + lasts;
+    let until = Instant::now() + duration;
     let last = Arc::new(AtomicU32::new(CONTENDED));
     let working = scenario.clients(clients.len());
     let work = |number, client| pairs(client, scenario, number, last.clone(), until);
-    at_once(clients, working, work).await
+    run_concurrently(clients, working, work).await
 }
 
 /// Runs `work` concurrently on the first `working` clients, and sums their tallies.
-pub(crate) async fn at_once<C, Work>(
+pub(crate) async fn run_concurrently<C, Work>(
     clients: &mut Vec<C>,
     working: usize,
     work: impl Fn(u32, C) -> Work,
@@ -135,7 +135,7 @@ async fn pairs<C: LockClient>(
             held = Some(lock);
         }
         if !is_handoff || last.swap(number, Ordering::Relaxed) != number {
-            tally.took(began);
+            tally.record(began);
         }
         if Instant::now() >= until {
             break;

@@ -86,11 +86,11 @@ impl Echo {
         &mut self,
         transport: Transport,
         scenario: Scenario,
-        lasts: Duration,
+        duration: Duration,
     ) -> io::Result<Tally> {
         match transport {
-            Transport::Grpc => clients::run(&mut self.grpc, scenario, lasts).await,
-            Transport::Tcp => clients::run(&mut self.tcp, scenario, lasts).await,
+            Transport::Grpc => clients::run(&mut self.grpc, scenario, duration).await,
+            Transport::Tcp => clients::run(&mut self.tcp, scenario, duration).await,
         }
     }
 

@@ -76,7 +76,7 @@ pub(crate) fn answer() -> wire::FromServerFrame {
 }
 
 /// Builds a typical frame that requests a lock.
-pub(crate) fn question() -> wire::ToServerFrame {
+pub(crate) fn request() -> wire::ToServerFrame {
     render::to_server_frame(ToServerFrame {
         messages: vec![ToServer::Operation {
             number: 1 << 20,
@@ -97,8 +97,8 @@ pub(crate) fn question() -> wire::ToServerFrame {
 }
 
 pub(crate) struct EchoClient {
-    question: wire::ToServerFrame,
-    questions: mpsc::Sender<wire::ToServerFrame>,
+    request: wire::ToServerFrame,
+    requests: mpsc::Sender<wire::ToServerFrame>,
     answers: Streaming<wire::FromServerFrame>,
 }
 
@@ -108,17 +108,17 @@ impl EchoClient {
         let endpoint = endpoint.map_err(io::Error::other)?;
         let channel = endpoint.connect().await.map_err(io::Error::other)?;
         let mut client = LinkClient::new(channel);
-        let (questions, queue) = mpsc::channel(WAITING_MAX);
+        let (requests, queue) = mpsc::channel(WAITING_MAX);
         let opened = client.stream(ReceiverStream::new(queue)).await;
         Ok(Self {
-            question: question(),
-            questions,
+            request: request(),
+            requests,
             answers: opened.map_err(io::Error::other)?.into_inner(),
         })
     }
 
-    async fn trip(&mut self) -> io::Result<()> {
-        let sent = self.questions.send(self.question.clone()).await;
+    async fn round_trip(&mut self) -> io::Result<()> {
+        let sent = self.requests.send(self.request.clone()).await;
         sent.map_err(io::Error::other)?;
         let answer = self.answers.message().await.map_err(io::Error::other)?;
         answer.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -130,10 +130,10 @@ impl LockClient for EchoClient {
     type Handle = ();
 
     async fn lock(&mut self, _name: u32, _mode: Mode) -> io::Result<()> {
-        self.trip().await
+        self.round_trip().await
     }
 
     async fn unlock(&mut self, (): ()) -> io::Result<()> {
-        self.trip().await
+        self.round_trip().await
     }
 }

@@ -40,13 +40,13 @@ impl Load {
         Ok(Self { spaces })
     }
 
-    /// Runs the scenario for `lasts`. Leaves nothing held or in flight.
+    /// Runs the scenario for `duration`. Leaves nothing held or in flight.
     pub(crate) async fn run(
         &self,
         scenario: Scenario,
-        lasts: Duration,
+        duration: Duration,
     ) -> Result<Tally, BenchError> {
-        let until = Instant::now() + lasts;
+        let until = Instant::now() + duration;
         let mut tasks = JoinSet::new();
         let last = Arc::new(AtomicUsize::new(usize::MAX));
         let clients = scenario.clients(self.spaces.len());
@@ -54,16 +54,18 @@ impl Load {
             let own = format!("lock {number}");
             let many = || (0..NAMES).map(|name| format!("{own}, {name}")).collect();
             match scenario {
-                Scenario::Seq | Scenario::Waited => tasks.spawn(waited(space, vec![own], until)),
-                Scenario::Failover => tasks.spawn(waited(space, many(), until)),
-                Scenario::Spread => tasks.spawn(dropped(space, many(), until)),
-                Scenario::Pipelined => tasks.spawn(pipelined::again(space, until)),
+                Scenario::Seq | Scenario::Waited => {
+                    tasks.spawn(lock_and_await_unlock(space, vec![own], until))
+                }
+                Scenario::Failover => tasks.spawn(lock_and_await_unlock(space, many(), until)),
+                Scenario::Spread => tasks.spawn(lock_and_drop(space, many(), until)),
+                Scenario::Pipelined => tasks.spawn(pipelined::run(space, until)),
                 Scenario::Cached => tasks.spawn(threads::cached(space, 1, until)),
                 Scenario::Threads => tasks.spawn(threads::cached(space, threads::count(), until)),
                 Scenario::Handoff => tasks.spawn(handoffs(space, number, last.clone(), until)),
                 Scenario::Shared => tasks.spawn(shared(space, number, until)),
                 Scenario::Convert => tasks.spawn(converts(space, own, until)),
-                _ => tasks.spawn(dropped(space, vec![own], until)),
+                _ => tasks.spawn(lock_and_drop(space, vec![own], until)),
             };
         }
         let mut all = Tally::default();
@@ -110,7 +112,11 @@ pub(crate) async fn release(held: Vec<Guard>) -> Result<(), BenchError> {
 }
 
 /// Locks each name in turn and waits for each unlock: two round trips per pair.
-async fn waited(space: Lockspace, names: Vec<String>, until: Instant) -> Result<Tally, LockError> {
+async fn lock_and_await_unlock(
+    space: Lockspace,
+    names: Vec<String>,
+    until: Instant,
+) -> Result<Tally, LockError> {
     let mut tally = Tally::default();
     for name in names.iter().cycle() {
         if Instant::now() >= until {
@@ -118,19 +124,23 @@ async fn waited(space: Lockspace, names: Vec<String>, until: Instant) -> Result<
         }
         let began = Instant::now();
         space.lock(name, Mode::Ex).await?.unlock().await?;
-        tally.took(began);
+        tally.record(began);
     }
     Ok(tally)
 }
 
 /// Unlocks by dropping the guard, as programs do, so that the unlock travels with the next request. Waits only for the
 /// last unlock, which confirms all earlier ones at that server.
-async fn dropped(space: Lockspace, names: Vec<String>, until: Instant) -> Result<Tally, LockError> {
+async fn lock_and_drop(
+    space: Lockspace,
+    names: Vec<String>,
+    until: Instant,
+) -> Result<Tally, LockError> {
     let mut tally = Tally::default();
     for name in names.iter().cycle() {
         let began = Instant::now();
         let guard = space.lock(name, Mode::Ex).await?;
-        tally.took(began);
+        tally.record(began);
         if Instant::now() >= until {
             guard.unlock().await?;
             break;
@@ -146,7 +156,7 @@ async fn converts(space: Lockspace, name: String, until: Instant) -> Result<Tall
         let began = Instant::now();
         guard.convert(Mode::Ex).await?;
         guard.convert(Mode::Pr).await?;
-        tally.took(began);
+        tally.record(began);
     }
     guard.unlock().await?;
     Ok(tally)
@@ -159,7 +169,7 @@ async fn shared(space: Lockspace, number: usize, until: Instant) -> Result<Tally
     for mode in modes {
         let began = Instant::now();
         let guard = space.lock("shared", mode).await?;
-        tally.took(began);
+        tally.record(began);
         if Instant::now() >= until {
             guard.unlock().await?;
             break;
@@ -180,7 +190,7 @@ async fn handoffs(
         let began = Instant::now();
         let guard = space.lock("handoff", Mode::Ex).await?;
         if last.swap(number, Ordering::Relaxed) != number {
-            tally.took(began);
+            tally.record(began);
         }
         if Instant::now() >= until {
             guard.unlock().await?;

@@ -18,24 +18,24 @@ struct Slot {
     /// next grant.
     lock: LockId,
     next: LockId,
-    asked: Instant,
+    requested_at: Instant,
 }
 
 /// Releases each lock on its grant and requests it again at once.
-pub(crate) async fn again(space: Lockspace, until: Instant) -> Result<Tally, LockError> {
+pub(crate) async fn run(space: Lockspace, until: Instant) -> Result<Tally, LockError> {
     let (asts, mut events) = space.client().asts();
     // The IDs are consecutive, because no other task allocates any meanwhile.
     let numbers: Vec<LockId> = (0..2 * LOCKS).map(|_| asts.new_lock()).collect();
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     let slot = |at: usize| Slot {
         name: format!("lock {at}"),
         lock: numbers[at],
         next: numbers[at + LOCKS],
-        asked,
+        requested_at,
     };
     let mut slots: Vec<Slot> = (0..LOCKS).map(slot).collect();
     for slot in &slots {
-        ask(&asts, &space, slot)?;
+        request(&asts, &space, slot)?;
     }
     let mut tally = Tally::default();
     let mut left = LOCKS;
@@ -49,11 +49,11 @@ pub(crate) async fn again(space: Lockspace, until: Instant) -> Result<Tally, Loc
             Status::Granted => {
                 asts.unlock(lock, RequestFlags::empty(), None)?;
                 let now = Instant::now();
-                tally.took_until(slot.asked, now);
+                tally.record_until(slot.requested_at, now);
                 if now < until {
                     std::mem::swap(&mut slot.lock, &mut slot.next);
-                    slot.asked = now;
-                    ask(&asts, &space, slot)?;
+                    slot.requested_at = now;
+                    request(&asts, &space, slot)?;
                 }
             }
             Status::Unlocked if slot.lock == lock => left -= 1,
@@ -64,7 +64,7 @@ pub(crate) async fn again(space: Lockspace, until: Instant) -> Result<Tally, Loc
     Ok(tally)
 }
 
-fn ask(asts: &Asts, space: &Lockspace, slot: &Slot) -> Result<(), LockError> {
+fn request(asts: &Asts, space: &Lockspace, slot: &Slot) -> Result<(), LockError> {
     let flags = RequestFlags::empty();
     asts.request(space, slot.lock, &slot.name, Mode::Ex, flags, Owner(0))?;
     Ok(())

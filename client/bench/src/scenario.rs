@@ -69,7 +69,7 @@ impl Scenario {
 
     /// Returns the scenario that the echo servers run as a baseline, always with two round trips per lock and unlock.
     /// Returns `None` if round trips do not determine the result.
-    pub(crate) const fn floor(self) -> Option<Self> {
+    pub(crate) const fn baseline(self) -> Option<Self> {
         match self {
             Self::Seq => Some(Self::Seq),
             Self::Conc | Self::Waited | Self::Convert => Some(Self::Waited),

@@ -15,11 +15,11 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn took(&mut self, since: Instant) {
-        self.took_until(since, Instant::now());
+    pub(crate) fn record(&mut self, since: Instant) {
+        self.record_until(since, Instant::now());
     }
 
-    pub(crate) fn took_until(&mut self, since: Instant, now: Instant) {
+    pub(crate) fn record_until(&mut self, since: Instant, now: Instant) {
         self.done += 1;
         let us = now.duration_since(since).as_micros();
         self.latencies.push(us.try_into().unwrap_or(u32::MAX));

@@ -16,8 +16,8 @@ const HEADS: usize = 9 + 5;
 
 /// Returns the bytes of a request and of its reply.
 fn sizes() -> (usize, usize) {
-    let (question, answer) = (grpc::question(), grpc::answer());
-    (HEADS + question.encoded_len(), HEADS + answer.encoded_len())
+    let (request, answer) = (grpc::request(), grpc::answer());
+    (HEADS + request.encoded_len(), HEADS + answer.encoded_len())
 }
 
 /// Accepts connections and serves each in its own task.
@@ -31,17 +31,17 @@ pub(crate) async fn serve(listener: TcpListener) -> io::Result<()> {
 
 /// Replies to every request until the client disconnects.
 async fn answer(mut socket: TcpStream) -> io::Result<()> {
-    let (question, answer) = sizes();
-    let (mut question, answer) = (vec![0; question], vec![0; answer]);
+    let (request, answer) = sizes();
+    let (mut request, answer) = (vec![0; request], vec![0; answer]);
     loop {
-        socket.read_exact(&mut question).await?;
+        socket.read_exact(&mut request).await?;
         socket.write_all(&answer).await?;
     }
 }
 
 pub(crate) struct EchoClient {
     socket: TcpStream,
-    question: Vec<u8>,
+    request: Vec<u8>,
     answer: Vec<u8>,
 }
 
@@ -49,16 +49,16 @@ impl EchoClient {
     pub(crate) async fn open(address: &str) -> io::Result<Self> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        let (question, answer) = sizes();
+        let (request, answer) = sizes();
         Ok(Self {
             socket,
-            question: vec![0; question],
+            request: vec![0; request],
             answer: vec![0; answer],
         })
     }
 
-    async fn trip(&mut self) -> io::Result<()> {
-        self.socket.write_all(&self.question).await?;
+    async fn round_trip(&mut self) -> io::Result<()> {
+        self.socket.write_all(&self.request).await?;
         self.socket.read_exact(&mut self.answer).await.map(drop)
     }
 }
@@ -67,10 +67,10 @@ impl LockClient for EchoClient {
     type Handle = ();
 
     async fn lock(&mut self, _name: u32, _mode: Mode) -> io::Result<()> {
-        self.trip().await
+        self.round_trip().await
     }
 
     async fn unlock(&mut self, (): ()) -> io::Result<()> {
-        self.trip().await
+        self.round_trip().await
     }
 }

@@ -12,7 +12,7 @@ use crate::tally::Tally;
 
 const THREADS_MAX: usize = 4;
 /// Acquisitions between two readings of the clock.
-const AT_ONCE: u64 = 1000;
+const BATCH: u64 = 1000;
 
 /// Returns the number of threads for the `threads` scenario.
 pub(crate) fn count() -> usize {
@@ -29,10 +29,10 @@ pub(crate) async fn cached(
     let mut working = Vec::with_capacity(threads);
     for number in 0..threads {
         let lock = space.cached(format!("cached {number}"))?;
-        let (tell, done) = oneshot::channel();
+        let (sender, done) = oneshot::channel();
         let runtime = runtime.clone();
         // Detached, so that an interrupted benchmark does not wait for the thread.
-        thread::spawn(move || tell.send(runtime.block_on(again(lock, until))));
+        thread::spawn(move || sender.send(runtime.block_on(lock_repeatedly(lock, until))));
         working.push(done);
     }
     let mut all = Tally::default();
@@ -42,13 +42,13 @@ pub(crate) async fn cached(
     Ok(all)
 }
 
-async fn again(lock: CachedLock, until: Instant) -> Result<u64, LockError> {
+async fn lock_repeatedly(lock: CachedLock, until: Instant) -> Result<u64, LockError> {
     let mut done = 0;
     while Instant::now() < until {
-        for _ in 0..AT_ONCE {
+        for _ in 0..BATCH {
             drop(lock.lock(Access::Exclusive).await?);
         }
-        done += AT_ONCE;
+        done += BATCH;
     }
     Ok(done)
 }

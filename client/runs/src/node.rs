@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::LIVES_MAX;
 use crate::observations::{Life, LifeEnd, NodeSeen};
 use crate::summary::{Summary, ratio, rounded};
-use crate::timeline::Line;
+use crate::timeline::Series;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeRun {
@@ -43,19 +43,19 @@ pub struct LifeRun {
 
 impl NodeRun {
     /// Summarizes the observations of a node.
-    pub(crate) fn of(seen: &NodeSeen, line: Line, elapsed_us: u64, all_ops: u64) -> Self {
-        let (tally, untold) = tally(seen);
-        let summary = Summary::of(&tally, untold, elapsed_us);
+    pub(crate) fn of(seen: &NodeSeen, series: Series, elapsed_us: u64, all_ops: u64) -> Self {
+        let (tally, unreported_ops) = tally(seen);
+        let summary = Summary::of(&tally, unreported_ops, elapsed_us);
         let stall = seen.lives.iter().map(stall).max_by_key(|&(us, at_us)| {
             // On a tie, take the earliest.
             (us, std::cmp::Reverse(at_us))
         });
         let (stall_us, stall_at_us) = stall.unwrap_or_default();
         let mut witness = Witnessed::default();
-        for told in seen.lives.iter().filter_map(Life::result) {
-            witness.grants += told.witness.grants;
-            witness.violations.merge(&told.witness.violations);
-            witness.stall_us = witness.stall_us.max(told.witness.stall_us);
+        for reported in seen.lives.iter().filter_map(Life::result) {
+            witness.grants += reported.witness.grants;
+            witness.violations.merge(&reported.witness.violations);
+            witness.stall_us = witness.stall_us.max(reported.witness.stall_us);
         }
         Self {
             name: seen.name.clone(),
@@ -65,9 +65,9 @@ impl NodeRun {
             stall_at_us,
             witness,
             // The last life shows whether the node came back.
-            lives: kept(&seen.lives).map(LifeRun::of).collect(),
+            lives: first_and_last(&seen.lives).map(LifeRun::of).collect(),
             lives_dropped: seen.lives.len().saturating_sub(LIVES_MAX) as u64,
-            ops_per_interval: line,
+            ops_per_interval: series,
         }
     }
 
@@ -85,28 +85,28 @@ impl NodeRun {
 }
 
 /// Returns the earliest lives and the last one.
-fn kept(lives: &[Life]) -> impl Iterator<Item = &Life> {
+fn first_and_last(lives: &[Life]) -> impl Iterator<Item = &Life> {
     let first = lives.len().min(LIVES_MAX).saturating_sub(1);
     lives[..first].iter().chain(lives.last())
 }
 
 /// Returns the sum of the reported statistics, and the operation count of the lives that reported none.
 pub(crate) fn tally(seen: &NodeSeen) -> (Tally, u64) {
-    let (mut tally, mut untold) = (Tally::default(), 0);
+    let (mut tally, mut unreported_ops) = (Tally::default(), 0);
     for life in &seen.lives {
         match life.result() {
-            Some(told) => tally.merge(&told.tally),
-            None => untold += life.ops(),
+            Some(reported) => tally.merge(&reported.tally),
+            None => unreported_ops += life.ops(),
         }
     }
-    (tally, untold)
+    (tally, unreported_ops)
 }
 
 /// Returns the length and start of a life's longest gap between operations. For a lost life, both are accurate only to
 /// an interval.
 fn stall(life: &Life) -> (u64, u64) {
-    if let Some(told) = life.result() {
-        return (told.stall_us, life.from_us + told.stall_at_us);
+    if let Some(reported) = life.result() {
+        return (reported.stall_us, life.from_us + reported.stall_at_us);
     }
     let (mut longest, mut at, mut since) = (0, 0, 0);
     for (number, &ops) in life.ops.iter().enumerate() {
@@ -142,7 +142,7 @@ mod tests {
     use crate::sample::report_ops;
     use glockwork_proto::node::WorkloadResult;
 
-    fn told(ops: u64, stall_us: u64) -> WorkloadResult {
+    fn reported(ops: u64, stall_us: u64) -> WorkloadResult {
         WorkloadResult {
             tally: Tally {
                 ops,
@@ -161,7 +161,7 @@ mod tests {
         report_ops(&mut first, 0, vec![4, 0, 0, 1]);
         first.lost(450_000, "its process ended");
         let mut second = Life::new(2_000_000);
-        second.ended(told(15, 150_000));
+        second.ended(reported(15, 150_000));
         let seen = NodeSeen {
             name: "node1".into(),
             lives: vec![first, second],
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn the_last_of_many_lives_is_kept() {
         let mut lives: Vec<Life> = (0..250).map(Life::new).collect();
-        lives.last_mut().unwrap().ended(told(1, 0));
+        lives.last_mut().unwrap().ended(reported(1, 0));
         let name = "node1".into();
         let node = NodeRun::of(&NodeSeen { name, lives }, vec![], 1, 1);
         assert_eq!((node.lives.len(), node.lives_dropped), (LIVES_MAX, 150));

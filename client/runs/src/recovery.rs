@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::event::Event;
 use crate::node::NodeRun;
-use crate::timeline::{Quiet, quiet};
+use crate::timeline::{Gap, gaps};
 use crate::trouble::{Member, Trouble};
 
 /// One node's recovery from one fault. Times are accurate to an interval.
@@ -34,26 +34,26 @@ pub(crate) fn recoveries(
     interval_us: u64,
     elapsed_us: u64,
 ) -> Vec<Recovery> {
-    let quiets: Vec<Vec<Quiet>> = nodes
+    let node_gaps: Vec<Vec<Gap>> = nodes
         .iter()
         .map(|node| {
-            quiet(
+            gaps(
                 &node.ops_per_interval,
                 interval_us,
                 end_us(node, elapsed_us),
             )
         })
         .collect();
-    let mut hurts: Vec<usize> = troubles.iter().map(|one| one.event).collect();
-    hurts.dedup();
+    let mut fault_events: Vec<usize> = troubles.iter().map(|one| one.event).collect();
+    fault_events.dedup();
     let mut found = Vec::new();
-    for (number, &event) in hurts.iter().enumerate() {
-        let next = hurts.get(number + 1);
+    for (number, &event) in fault_events.iter().enumerate() {
+        let next = fault_events.get(number + 1);
         let until_us = next.map_or(u64::MAX, |&next| events[next].at_us);
-        for (node, quiets) in nodes.iter().zip(&quiets) {
+        for (node, node_gaps) in nodes.iter().zip(&node_gaps) {
             let end_us = end_us(node, elapsed_us);
             let from_us = events[event].at_us;
-            let pause = pause(quiets, from_us, until_us.max(from_us + 1));
+            let pause = pause(node_gaps, from_us, until_us.max(from_us + 1));
             found.push(recovery(event, from_us, node, pause, end_us, troubles));
         }
     }
@@ -69,12 +69,12 @@ fn end_us(node: &NodeRun, elapsed_us: u64) -> u64 {
     }
 }
 
-/// Returns the longest quiet period that begins before `until_us`, counting only its part after `from_us`.
-fn pause(quiets: &[Quiet], from_us: u64, until_us: u64) -> Option<Quiet> {
-    let after = quiets
+/// Returns the longest gap that begins before `until_us`, counting only its part after `from_us`.
+fn pause(node_gaps: &[Gap], from_us: u64, until_us: u64) -> Option<Gap> {
+    let after = node_gaps
         .iter()
         .filter(|one| one.to_us > from_us && one.from_us < until_us);
-    let after = after.map(|one| Quiet {
+    let after = after.map(|one| Gap {
         from_us: one.from_us.max(from_us),
         to_us: one.to_us,
     });
@@ -85,7 +85,7 @@ fn recovery(
     event: usize,
     at_us: u64,
     node: &NodeRun,
-    pause: Option<Quiet>,
+    pause: Option<Gap>,
     end_us: u64,
     troubles: &[Trouble],
 ) -> Recovery {

@@ -11,7 +11,7 @@ use crate::node::{NodeRun, tally};
 use crate::observations::{Deadlock, NodeSeen, Observations};
 use crate::recovery::{Recovery, recoveries};
 use crate::summary::Summary;
-use crate::timeline::lines;
+use crate::timeline::series_by_node;
 use crate::trouble::{Trouble, troubles};
 
 /// The version of the document format. A program reads all versions up to its own.
@@ -103,7 +103,7 @@ impl Run {
         } = seen;
         events.sort_by_key(|event| event.at_us);
         let events_dropped = events.len().saturating_sub(EVENTS_MAX) as u64;
-        let (total, nodes, interval_us) = counted(&seen_nodes, elapsed_us);
+        let (total, nodes, interval_us) = summarize(&seen_nodes, elapsed_us);
         let recoveries = recoveries(&events, &troubles(&events), &nodes, interval_us, elapsed_us);
         let mut run = Self {
             format: FORMAT,
@@ -139,17 +139,17 @@ impl Run {
     }
 }
 
-/// Returns the totals of all nodes, each node's statistics, and the length of their time intervals. *Untold* operations
-/// are only counted, because their node was lost before it reported their details.
-fn counted(seen: &[NodeSeen], elapsed_us: u64) -> (Summary, Vec<NodeRun>, u64) {
-    let (mut all, mut all_untold) = (Tally::default(), 0);
+/// Returns the totals of all nodes, each node's statistics, and the length of their time intervals. *Unreported*
+/// operations are only counted, because their node was lost before it reported their details.
+fn summarize(seen: &[NodeSeen], elapsed_us: u64) -> (Summary, Vec<NodeRun>, u64) {
+    let (mut all, mut all_unreported_ops) = (Tally::default(), 0);
     for node in seen {
-        let (tally, untold) = tally(node);
+        let (tally, unreported_ops) = tally(node);
         all.merge(&tally);
-        all_untold += untold;
+        all_unreported_ops += unreported_ops;
     }
-    let total = Summary::of(&all, all_untold, elapsed_us);
-    let (interval_us, lines) = lines(seen, elapsed_us);
+    let total = Summary::of(&all, all_unreported_ops, elapsed_us);
+    let (interval_us, lines) = series_by_node(seen, elapsed_us);
     let nodes = seen
         .iter()
         .zip(lines)

@@ -11,9 +11,9 @@ use crate::settings::Settings;
 pub(crate) const SECOND: u64 = 1_000_000;
 
 /// A pseudo-random number generator.
-struct Chance(u64);
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self
             .0
@@ -46,7 +46,7 @@ pub(crate) fn seen(policy: Policy, nodes: usize, seconds: u64) -> Observations {
 
 /// Builds a *life*: one uninterrupted period of a node's work. `from` and `to` are in tenths of a second.
 pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
-    let mut chance = Chance(node * 7 + from + policy as u64 * 100 + 1);
+    let mut random = Random(node * 7 + from + policy as u64 * 100 + 1);
     let pace = match policy {
         Policy::Block => 6,
         Policy::Nofault => 12,
@@ -56,7 +56,7 @@ pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     let pace = pace + node % 3 * 3;
     let mut life = Life::new(from * SECOND / 10);
     let ops: Vec<u32> = (from..to)
-        .map(|_| (pace / 2 + chance.below(pace)) as u32)
+        .map(|_| (pace / 2 + random.below(pace)) as u32)
         .collect();
     let mut tally = Tally {
         ops: ops.iter().map(|&ops| u64::from(ops)).sum(),
@@ -64,10 +64,10 @@ pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
         ..Tally::default()
     };
     for _ in 0..tally.ops {
-        let slow = 1 << chance.below(if policy == Policy::Nofault { 9 } else { 5 });
+        let slow = 1 << random.below(if policy == Policy::Nofault { 9 } else { 5 });
         tally
             .latency_us
-            .record((300 + chance.below(1800)) * slow / (1 + chance.below(3)));
+            .record((300 + random.below(1800)) * slow / (1 + random.below(3)));
     }
     tally.retries = tally.ops * (5 - policy as u64) / 3;
     tally.trylock_failed = tally.retries;

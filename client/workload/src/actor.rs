@@ -1,5 +1,5 @@
 //! Injects the faults of a scenario (a timed list of actions such as kill, partition and heal) while `dlm workload`
-//! runs, and undoes the remaining faults at the end. A member (`Who`) is a lock server or a filesystem node. A verb is
+//! runs, and undoes the remaining faults at the end. A member is a lock server or a filesystem node. A verb is
 //! the kind of an action.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dlm_admin::inspect;
 use dlm_admin::nodes::NodeHandle;
-use glockwork_runs::{Action, Event, Member as Who, Scenario, Target, Verb};
+use glockwork_runs::{Action, Event, Member, Scenario, Target, Verb};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::WorkloadError;
@@ -18,13 +18,13 @@ use crate::shared::{ANSWER_MAX, Shared};
 /// How long a member may take to recover in a rolling restart.
 const RECOVERY_MAX: Duration = Duration::from_secs(90);
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(300);
 
 pub(crate) struct Actor {
     shared: Arc<Shared>,
     injector: Injector,
     /// The active faults: the member, and the verb that undoes the fault.
-    outstanding: BTreeSet<(Who, &'static str)>,
+    active_faults: BTreeSet<(Member, &'static str)>,
 }
 
 impl Actor {
@@ -32,99 +32,101 @@ impl Actor {
         Self {
             shared,
             injector,
-            outstanding: BTreeSet::new(),
+            active_faults: BTreeSet::new(),
         }
     }
 
     /// Performs each action at its time.
-    pub(crate) async fn act(&mut self, scenario: &Scenario) -> Result<(), WorkloadError> {
-        let mut chosen: Vec<Vec<Who>> = Vec::new();
+    pub(crate) async fn run(&mut self, scenario: &Scenario) -> Result<(), WorkloadError> {
+        let mut chosen: Vec<Vec<Member>> = Vec::new();
         for action in &scenario.actions {
             sleep_until(self.shared.at(Duration::from_micros(action.at_us))).await;
             let failed = |why| WorkloadError::Action {
                 what: format!("{} {}", action.verb, action.target),
                 why,
             };
-            let whom = if action.undoes.is_empty() {
-                self.choose(&action.target).await.map_err(failed)?
+            let members = if action.undoes.is_empty() {
+                self.resolve(&action.target).await.map_err(failed)?
             } else {
                 let undone = action
                     .undoes
                     .iter()
                     .flat_map(|&number| chosen[number].clone());
-                undone.collect::<BTreeSet<Who>>().into_iter().collect()
+                undone.collect::<BTreeSet<Member>>().into_iter().collect()
             };
-            self.perform(action, &whom).await.map_err(failed)?;
-            chosen.push(whom);
+            self.perform(action, &members).await.map_err(failed)?;
+            chosen.push(members);
         }
         Ok(())
     }
 
     /// Undoes the active faults. Servers come first, because nodes need them to recover.
     pub(crate) async fn restore(&mut self) {
-        let mut left: Vec<(Who, &str)> =
-            std::mem::take(&mut self.outstanding).into_iter().collect();
-        left.sort_by_key(|(who, _)| matches!(who, Who::Node(_)));
-        for (who, undo) in left {
+        let mut left: Vec<(Member, &str)> = std::mem::take(&mut self.active_faults)
+            .into_iter()
+            .collect();
+        left.sort_by_key(|(member, _)| matches!(member, Member::Node(_)));
+        for (member, undo) in left {
             let Some(verb) = UNDOING.into_iter().find(|verb| verb.name() == undo) else {
                 continue;
             };
-            let handle = self.handle(&who);
-            if let Err(why) = self.injector.act(verb, &who, handle).await {
+            let handle = self.handle(&member);
+            if let Err(why) = self.injector.act(verb, &member, handle).await {
                 self.shared
                     .display
-                    .print(&format!("cannot undo the fault of {who}: {undo}: {why}"));
+                    .print(&format!("cannot undo the fault of {member}: {undo}: {why}"));
             }
         }
     }
 
-    async fn perform(&mut self, action: &Action, whom: &[Who]) -> Result<(), String> {
+    async fn perform(&mut self, action: &Action, members: &[Member]) -> Result<(), String> {
         let verb = action.verb;
         let rolling = verb == Verb::RestartRolling;
         // Record the event first: a command takes a while, and its effects show before it exits.
         if !rolling {
-            self.record(verb, whom);
+            self.record(verb, members);
         }
-        for who in whom {
-            let before = self.session(who).await;
+        for member in members {
+            let before = self.session(member).await;
             if rolling {
-                self.record(verb, std::slice::from_ref(who));
+                self.record(verb, std::slice::from_ref(member));
             }
             // Note the fault before injecting it, so that a cancelled, partial injection is undone too.
             if let Some(undone_by) = verb.undone_by() {
-                self.outstanding.insert((who.clone(), undone_by.name()));
+                self.active_faults
+                    .insert((member.clone(), undone_by.name()));
             }
-            self.injector.act(verb, who, self.handle(who)).await?;
-            self.outstanding.remove(&(who.clone(), verb.name()));
+            self.injector.act(verb, member, self.handle(member)).await?;
+            self.active_faults.remove(&(member.clone(), verb.name()));
             if rolling {
-                self.until_recovered(who, before).await?;
+                self.until_recovered(member, before).await?;
             }
         }
         Ok(())
     }
 
-    fn record(&self, verb: Verb, whom: &[Who]) {
+    fn record(&self, verb: Verb, members: &[Member]) {
         let mut event = Event::of_all(self.shared.now_us(), verb.event(), describe(verb));
-        for who in whom {
-            match who {
-                Who::Node(name) => event.nodes.push(name.clone()),
-                Who::Server(number) => event.servers.push(*number),
+        for member in members {
+            match member {
+                Member::Node(name) => event.nodes.push(name.clone()),
+                Member::Server(number) => event.servers.push(*number),
             }
         }
         self.shared.record(event);
     }
 
     /// Resolves a target to the members that currently match it.
-    async fn choose(&self, target: &Target) -> Result<Vec<Who>, String> {
-        let nodes = || self.shared.config.nodes.iter().cloned().map(Who::Node);
-        let servers = || self.injector.servers.keys().copied().map(Who::Server);
+    async fn resolve(&self, target: &Target) -> Result<Vec<Member>, String> {
+        let nodes = || self.shared.config.nodes.iter().cloned().map(Member::Node);
+        let servers = || self.injector.servers.keys().copied().map(Member::Server);
         Ok(match target {
-            Target::Node(name) => vec![Who::Node(name.clone())],
-            Target::Server(number) => vec![Who::Server(*number)],
+            Target::Node(name) => vec![Member::Node(name.clone())],
+            Target::Server(number) => vec![Member::Server(*number)],
             Target::Nodes => nodes().collect(),
             Target::Servers => servers().collect(),
             Target::Everything => servers().chain(nodes()).collect(),
-            Target::Leader => vec![Who::Server(self.leader().await?)],
+            Target::Leader => vec![Member::Server(self.leader().await?)],
             Target::Follower => {
                 let leader = self.leader().await?;
                 let follower = self
@@ -132,7 +134,9 @@ impl Actor {
                     .servers
                     .keys()
                     .find(|&&number| number != leader);
-                vec![Who::Server(*follower.ok_or("the cluster has no follower")?)]
+                vec![Member::Server(
+                    *follower.ok_or("the cluster has no follower")?,
+                )]
             }
         })
     }
@@ -149,13 +153,15 @@ impl Actor {
             if Instant::now() >= until {
                 return Err("no server knows of a leader".into());
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
     /// Returns the member's handle if it is a node.
-    fn handle(&self, who: &Who) -> Option<NodeHandle> {
-        let Who::Node(name) = who else { return None };
+    fn handle(&self, member: &Member) -> Option<NodeHandle> {
+        let Member::Node(name) = member else {
+            return None;
+        };
         let index = self
             .shared
             .config
@@ -165,31 +171,33 @@ impl Actor {
         Some(self.shared.state().handles[index].0.clone())
     }
 
-    async fn session(&self, who: &Who) -> Option<u64> {
-        let Who::Node(name) = who else { return None };
+    async fn session(&self, member: &Member) -> Option<u64> {
+        let Member::Node(name) = member else {
+            return None;
+        };
         Some(self.shared.live_node(name).await?.session)
     }
 
     /// Waits until a restarted member has rejoined. A node needs a new session. A server needs to be the master of some
     /// slots (shards of the lock table), and all other slots must be served too.
-    async fn until_recovered(&self, who: &Who, before: Option<u64>) -> Result<(), String> {
+    async fn until_recovered(&self, member: &Member, before: Option<u64>) -> Result<(), String> {
         let until = Instant::now() + RECOVERY_MAX;
         loop {
-            sleep(LOOK_EVERY).await;
-            let well = match who {
-                Who::Node(_) => self
-                    .session(who)
+            sleep(POLL_EVERY).await;
+            let has_recovered = match member {
+                Member::Node(_) => self
+                    .session(member)
                     .await
                     .is_some_and(|now| Some(now) != before),
-                Who::Server(number) => self.serves(*number).await,
+                Member::Server(number) => self.serves(*number).await,
             };
-            if well {
+            if has_recovered {
                 return Ok(());
             }
             if Instant::now() >= until {
                 let most = RECOVERY_MAX.as_secs();
                 return Err(format!(
-                    "{who} has not recovered {most} s after its restart"
+                    "{member} has not recovered {most} s after its restart"
                 ));
             }
         }

@@ -24,7 +24,7 @@ use crate::shared::Shared;
 /// How long tasks may take to stop.
 const END_MAX: Duration = Duration::from_secs(10);
 /// The polling interval while tasks stop.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The refresh interval of the progress line.
 const TICK: Duration = Duration::from_millis(250);
 /// The maximum number of nodes that fit on the progress line.
@@ -54,7 +54,7 @@ impl Plan {
         let shared = Arc::new(shared);
         self.start(&shared).await?;
         let mut actor = Actor::new(Arc::clone(&shared), injector);
-        let ended = self.watched(&shared, &mut actor, interrupt).await;
+        let ended = self.supervise(&shared, &mut actor, interrupt).await;
         actor.restore().await;
         if !matches!(ended, Ok(false)) {
             wait_until_idle(&shared).await;
@@ -162,7 +162,9 @@ impl Plan {
     async fn start(&self, shared: &Shared) -> Result<(), WorkloadError> {
         let config = &shared.config;
         let (policy, group) = (config.policy, config.group);
-        shared.display.show(&format!("{group} {policy}: preparing"));
+        shared
+            .display
+            .set_progress(&format!("{group} {policy}: preparing"));
         let handles = shared.state().handles.clone();
         let mut preparing = JoinSet::new();
         for (index, (handle, _)) in handles.iter().enumerate() {
@@ -188,7 +190,7 @@ impl Plan {
     }
 
     /// Follows the nodes and performs the scenario. Returns whether the run was interrupted.
-    async fn watched(
+    async fn supervise(
         &self,
         shared: &Arc<Shared>,
         actor: &mut Actor,
@@ -203,27 +205,27 @@ impl Plan {
         helpers.spawn(show_progress(Arc::clone(shared)));
         let acts = async {
             match &self.scenario {
-                Some(scenario) => actor.act(scenario).await,
+                Some(scenario) => actor.run(scenario).await,
                 None => Ok(()),
             }
         };
         let ended = tokio::select! {
-            ended = all_end(&mut followers) => ended.map(|()| false),
-            Err(error) = all_end(&mut helpers) => Err(error),
+            ended = wait_for_tasks(&mut followers) => ended.map(|()| false),
+            Err(error) = wait_for_tasks(&mut helpers) => Err(error),
             () = interrupt => Ok(true),
             Err(error) = acts => Err(error),
         };
         if !matches!(ended, Ok(false)) {
             deadlock::stop(shared).await;
             // A node that takes longer contributes no result.
-            let _ = timeout(END_MAX, all_end(&mut followers)).await;
+            let _ = timeout(END_MAX, wait_for_tasks(&mut followers)).await;
         }
         ended
     }
 }
 
 /// Waits for all the tasks, and fails as soon as one has panicked: a run that was not watched has no verdict.
-async fn all_end(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
+async fn wait_for_tasks(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
     while let Some(ended) = tasks.join_next().await {
         ended.map_err(|error| WorkloadError::Action {
             what: "watching the run".to_owned(),
@@ -244,17 +246,17 @@ async fn wait_until_idle(shared: &Shared) {
             while let Ok(status) = handle.status().await
                 && (status.phase, status.run) == (Phase::Running, run)
             {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_EVERY).await;
             }
         });
     }
     // A node that takes longer refuses the next run as busy.
-    let _ = timeout(END_MAX, all_end(&mut ending)).await;
+    let _ = timeout(END_MAX, wait_for_tasks(&mut ending)).await;
 }
 
 /// Has each node read what another one wrote.
 async fn verify(shared: &Arc<Shared>) {
-    shared.display.show("verifying the written data");
+    shared.display.set_progress("verifying the written data");
     let (handles, ledgers) = {
         let mut state = shared.state();
         (state.handles.clone(), std::mem::take(&mut state.ledgers))
@@ -307,7 +309,7 @@ async fn show_progress(shared: Arc<Shared>) {
     loop {
         ticks.tick().await;
         let line = progress_line(&shared);
-        shared.display.show(&line);
+        shared.display.set_progress(&line);
     }
 }
 

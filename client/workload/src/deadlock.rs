@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::shared::{ANSWER_MAX, Shared};
 
 /// The interval between checks of the lock graph.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(300);
 /// Only the direct I/O policy `Block` is expected to deadlock. Under any other, the graph is checked only after this
 /// long without a completed operation.
 const SUSPICIOUS: Duration = Duration::from_secs(2);
@@ -20,8 +20,8 @@ const SUSPICIOUS: Duration = Duration::from_secs(2);
 /// Waits for a deadlock, then orders all nodes to interrupt their tasks.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
-        sleep(LOOK_EVERY).await;
-        let idle = shared.state().moved.elapsed();
+        sleep(POLL_EVERY).await;
+        let idle = shared.state().last_progress.elapsed();
         if shared.config.policy != Policy::Block && idle < SUSPICIOUS {
             continue;
         }

@@ -28,7 +28,7 @@ impl Display {
     }
 
     /// Replaces the progress line, if standard error is a terminal.
-    pub(crate) fn show(&self, line: &str) {
+    pub(crate) fn set_progress(&self, line: &str) {
         if self.terminal {
             self.write(line, true);
         }
@@ -41,10 +41,10 @@ impl Display {
         }
     }
 
-    fn write(&self, text: &str, changes: bool) {
+    fn write(&self, text: &str, is_progress: bool) {
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        let clear = if *shown || changes { CLEAR } else { "" };
-        *shown = changes;
+        let clear = if *shown || is_progress { CLEAR } else { "" };
+        *shown = is_progress;
         let text = dlm_core::visible(text);
         let mut to = std::io::stderr().lock();
         // A failure of standard error cannot be reported anywhere.

@@ -30,7 +30,7 @@ const GRACE: Duration = Duration::from_secs(30);
 /// dying node answers EIO shortly before it exits.
 const SETTLE: Duration = Duration::from_secs(3);
 /// The polling interval for a node whose program has failed.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_EVERY: Duration = Duration::from_millis(300);
 
 /// Runs `command` until it has ended everywhere or `interrupt` completes. Also returns whether it was interrupted.
 pub(crate) async fn run(
@@ -67,7 +67,7 @@ pub(crate) async fn run(
     let mut actor = Actor::new(Arc::clone(&shared), injector);
     let whole = async {
         if let Some(scenario) = &plan.scenario {
-            actor.act(scenario).await?;
+            actor.run(scenario).await?;
         }
         // Each runner holds a receiver until it is done.
         stop.closed().await;
@@ -116,7 +116,7 @@ impl Runner {
     }
 
     /// Waits for the deadline, or for the order to stop.
-    async fn over(&self) {
+    async fn deadline_or_stop(&self) {
         let length = Duration::from_secs(self.shared.config.seconds);
         let mut stopping = self.stopping.clone();
         tokio::select! {
@@ -129,7 +129,7 @@ impl Runner {
         let (mut attempts, mut next) = (Vec::new(), Some(first));
         while let Some(program) = next.take() {
             let from_us = self.shared.now_us();
-            let mut attempt = program.finish(self.over()).await;
+            let mut attempt = program.finish(self.deadline_or_stop()).await;
             attempt.node = self.name().to_owned();
             (attempt.from_us, attempt.to_us) = (from_us, self.shared.now_us());
             self.record(EventKind::Note, format!("the program {}", attempt.ending()));
@@ -144,7 +144,7 @@ impl Runner {
                 };
                 next = tokio::select! {
                     program = again => program,
-                    () = self.over() => None,
+                    () = self.deadline_or_stop() => None,
                 };
             }
             attempts.push(attempt);
@@ -167,7 +167,7 @@ impl Runner {
                     return true;
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
@@ -180,7 +180,7 @@ impl Runner {
             );
             return None;
         }
-        let mut told = false;
+        let mut reported_failure = false;
         loop {
             if let Some(node) = self.shared.live_node(self.name()).await
                 && let Ok(handle) =
@@ -192,17 +192,17 @@ impl Runner {
                         self.record(EventKind::Back, "the program starts again");
                         return Some(program);
                     }
-                    Err(why) if !told => self.record(EventKind::Note, why),
+                    Err(why) if !reported_failure => self.record(EventKind::Note, why),
                     Err(_) => {}
                 }
-                told = true;
+                reported_failure = true;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
     fn record(&self, kind: EventKind, text: impl Into<String>) {
-        self.shared.node(self.index, kind, text);
+        self.shared.record_for_node(self.index, kind, text);
     }
 }
 

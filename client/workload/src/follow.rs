@@ -16,17 +16,17 @@ const GRACE: Duration = Duration::from_secs(25);
 /// After this long without a report a node counts as missing. It normally sends ten per second.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The polling interval for a missing node.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 /// The minimum running time of a node that returns late.
 const LAST_PART_US: u64 = 500_000;
 
 /// Follows a started node until it finishes or fails to return in time.
 pub(crate) async fn follow(shared: Arc<Shared>, index: usize) {
     let follower = Follower { shared, index };
-    follower.begins();
+    follower.begin_life();
     let mut why = follower.watch().await;
     while let Some(reason) = why {
-        if !follower.comes_back(&reason).await {
+        if !follower.wait_for_return(&reason).await {
             return;
         }
         why = follower.watch().await;
@@ -40,7 +40,7 @@ struct Follower {
 
 impl Follower {
     /// Records the start of a new life.
-    fn begins(&self) {
+    fn begin_life(&self) {
         let life = Life::new(self.shared.now_us());
         self.with_lives(|lives| lives.push(life));
     }
@@ -69,7 +69,7 @@ impl Follower {
             match timeout(SILENCE_MAX, reports.next()).await {
                 Ok(Ok(Some(Report::Progress(progress)))) => {
                     if progress.ops.iter().any(|&ops| ops > 0) {
-                        self.shared.state().moved = std::time::Instant::now();
+                        self.shared.state().last_progress = std::time::Instant::now();
                     }
                     self.with_life(|life| life.progress(&progress));
                 }
@@ -90,46 +90,50 @@ impl Follower {
     }
 
     /// Waits until the same process answers again or a new one resumes the workload. Returns false on timeout.
-    async fn comes_back(&self, why: &str) -> bool {
-        let broke_us = self.shared.now_us();
+    async fn wait_for_return(&self, why: &str) -> bool {
+        let silent_since_us = self.shared.now_us();
         let until = self
             .shared
             .at(Duration::from_micros(self.shared.config.length_us()) + GRACE);
-        let mut told = false;
+        let mut reported_gone = false;
         let name = &self.shared.config.nodes[self.index];
         loop {
             let found = self.shared.live_node(name).await;
             let (handle, session) = self.handle();
             match found {
                 Some(node) if node.session == session && handle.status().await.is_ok() => {
-                    if told {
-                        self.shared
-                            .node(self.index, EventKind::Back, "it answers again");
+                    if reported_gone {
+                        self.shared.record_for_node(
+                            self.index,
+                            EventKind::Back,
+                            "it answers again",
+                        );
                     }
                     return true;
                 }
                 Some(node) => {
-                    self.is_lost(broke_us, why);
+                    self.record_loss(silent_since_us, why);
                     if self.start_again(&node).await {
                         return true;
                     }
                 }
                 None => {}
             }
-            if !told {
-                told = true;
-                self.shared.node(self.index, EventKind::Gone, why);
+            if !reported_gone {
+                reported_gone = true;
+                self.shared
+                    .record_for_node(self.index, EventKind::Gone, why);
             }
             if tokio::time::Instant::now() >= until {
-                self.is_lost(broke_us, why);
+                self.record_loss(silent_since_us, why);
                 return false;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
     /// Records the loss of the current life, once.
-    fn is_lost(&self, at_us: u64, why: &str) {
+    fn record_loss(&self, at_us: u64, why: &str) {
         let was_open = self.with_life(|life| {
             let open = life.is_open();
             if open {
@@ -179,8 +183,8 @@ impl Follower {
                 return false;
             }
         }
-        self.begins();
-        self.shared.node(
+        self.begin_life();
+        self.shared.record_for_node(
             self.index,
             EventKind::Back,
             "a new session resumes the workload",

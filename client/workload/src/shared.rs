@@ -41,7 +41,7 @@ pub(crate) struct State {
     pub(crate) checked: Option<Errors>,
     pub(crate) last_result_us: u64,
     /// When a node last reported a completed operation.
-    pub(crate) moved: Instant,
+    pub(crate) last_progress: Instant,
 }
 
 impl Shared {
@@ -66,7 +66,7 @@ impl Shared {
             deadlock: None,
             checked: None,
             last_result_us: 0,
-            moved: now,
+            last_progress: now,
         };
         Self {
             servers,
@@ -125,7 +125,7 @@ impl Shared {
     }
 
     /// Records an event of one node at the current time.
-    pub(crate) fn node(&self, index: usize, kind: EventKind, text: impl Into<String>) {
+    pub(crate) fn record_for_node(&self, index: usize, kind: EventKind, text: impl Into<String>) {
         let name = &self.config.nodes[index];
         self.record(Event::of_node(self.now_us(), kind, name, text));
     }

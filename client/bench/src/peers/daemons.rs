@@ -20,7 +20,7 @@ const TRY_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Daemons {
     processes: Vec<Child>,
     /// The signal that stops the servers.
-    pub(super) ends: Signal,
+    pub(super) stop_signal: Signal,
     files: TempDir,
 }
 
@@ -28,7 +28,7 @@ impl Daemons {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             processes: Vec::new(),
-            ends: Signal::KILL,
+            stop_signal: Signal::KILL,
             files: TempDir::new()?,
         })
     }
@@ -109,7 +109,7 @@ impl Drop for Daemons {
             let id = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
             // The kernel cannot reuse the ID of a child that has not been reaped.
             if let (Ok(None), Some(id)) = (process.try_wait(), id) {
-                let _ = kill_process(id, self.ends);
+                let _ = kill_process(id, self.stop_signal);
             }
         }
         for process in &mut self.processes {

@@ -21,7 +21,7 @@ use tonic_prost::ProstCodec;
 
 use super::daemons::Daemons;
 use super::failover::FailoverClient;
-use crate::clients::{self, LockClient, ManyLocks, at_once};
+use crate::clients::{self, LockClient, ManyLocks, run_concurrently};
 use crate::host::free_addresses;
 use crate::scenario::{IN_FLIGHT, Scenario};
 use crate::tally::Tally;
@@ -142,7 +142,7 @@ async fn connect(url: &str) -> io::Result<Channel> {
 async fn call<Question, Answer>(
     channel: &Channel,
     method: &'static str,
-    question: Question,
+    request: Question,
 ) -> io::Result<Answer>
 where
     Question: Message + 'static,
@@ -152,7 +152,7 @@ where
     grpc.ready().await.map_err(io::Error::other)?;
     let codec = ProstCodec::<Question, Answer>::default();
     let method = PathAndQuery::from_static(method);
-    let answer = grpc.unary(Request::new(question), method, codec).await;
+    let answer = grpc.unary(Request::new(request), method, codec).await;
     let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
     Ok(answer.into_inner())
 }
@@ -218,8 +218,8 @@ impl LockClient for Client {
 impl ManyLocks for Client {
     async fn pipelined(&mut self, until: Instant) -> io::Result<Tally> {
         let mut all = vec![self.clone(); IN_FLIGHT as usize];
-        let lasts = until.saturating_duration_since(Instant::now());
-        clients::run(&mut all, Scenario::Conc, lasts).await
+        let duration = until.saturating_duration_since(Instant::now());
+        clients::run(&mut all, Scenario::Conc, duration).await
     }
 
     async fn hold(&mut self, locks: u32) -> io::Result<()> {
@@ -232,7 +232,7 @@ impl ManyLocks for Client {
             Ok((client, Tally::default()))
         };
         let working = all.len();
-        at_once(&mut all, working, hold).await.map(drop)
+        run_concurrently(&mut all, working, hold).await.map(drop)
     }
 }
 

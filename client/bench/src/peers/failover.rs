@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use dlm_locks::Mode;
 use tokio::time::{sleep, timeout};
 
-use crate::clients::{LockClient, at_once};
+use crate::clients::{LockClient, run_concurrently};
 use crate::tally::Tally;
 
 /// How long a client waits before it tries the next server. This is shorter than in the services' own clients, because
@@ -23,14 +23,14 @@ pub(super) trait FailoverClient: LockClient {
     fn reconnect(&mut self, name: u32) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// Has each client lock and unlock its own lock for `lasts`, and reconnect after every failure.
+/// Has each client lock and unlock its own lock for `duration`, and reconnect after every failure.
 pub(super) async fn run<C: FailoverClient>(
     clients: &mut Vec<C>,
-    lasts: Duration,
+    duration: Duration,
 ) -> io::Result<Tally> {
-    let until = Instant::now() + lasts;
+    let until = Instant::now() + duration;
     let working = clients.len();
-    at_once(clients, working, |name, client| pairs(client, name, until)).await
+    run_concurrently(clients, working, |name, client| pairs(client, name, until)).await
 }
 
 async fn pairs<C: FailoverClient>(
@@ -47,7 +47,7 @@ async fn pairs<C: FailoverClient>(
                 sleep(PAUSE).await;
             }
         }
-        tally.took(began);
+        tally.record(began);
     }
     Ok((client, tally))
 }

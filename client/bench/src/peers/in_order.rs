@@ -19,29 +19,29 @@ pub(crate) trait InOrder: Send + 'static {
     type Handle: Send;
 
     /// Creates the locks, if the service requires that before locking.
-    fn make(&mut self, _names: Range<u32>) -> impl Future<Output = io::Result<()>> + Send {
+    fn create_locks(&mut self, _names: Range<u32>) -> impl Future<Output = io::Result<()>> + Send {
         ready(Ok(()))
     }
 
     /// Queues a lock request.
-    fn ask_lock(&mut self, name: u32, mode: Mode);
+    fn queue_lock(&mut self, name: u32, mode: Mode);
 
     /// Queues an unlock request.
-    fn ask_unlock(&mut self, held: Self::Handle);
+    fn queue_unlock(&mut self, held: Self::Handle);
 
     /// Sends the queued requests.
     fn send(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Waits for the grant of the oldest request, which must be for this lock. The lock may be contended only if no
     /// other request is in flight.
-    fn locked(
+    fn read_grant(
         &mut self,
         name: u32,
         mode: Mode,
     ) -> impl Future<Output = io::Result<Self::Handle>> + Send;
 
     /// Waits for the reply to the oldest request, which must be an unlock.
-    fn unlocked(&mut self) -> impl Future<Output = io::Result<()>> + Send;
+    fn read_unlock_reply(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Returns whether unread replies are buffered.
     fn has_more(&self) -> bool;
@@ -51,19 +51,19 @@ impl<Client: InOrder> LockClient for Client {
     type Handle = <Self as InOrder>::Handle;
 
     async fn prepare(&mut self, name: u32) -> io::Result<()> {
-        self.make(name..name + 1).await
+        self.create_locks(name..name + 1).await
     }
 
     async fn lock(&mut self, name: u32, mode: Mode) -> io::Result<<Self as InOrder>::Handle> {
-        self.ask_lock(name, mode);
+        self.queue_lock(name, mode);
         self.send().await?;
-        self.locked(name, mode).await
+        self.read_grant(name, mode).await
     }
 
     async fn unlock(&mut self, held: <Self as InOrder>::Handle) -> io::Result<()> {
-        self.ask_unlock(held);
+        self.queue_unlock(held);
         self.send().await?;
-        self.unlocked().await
+        self.read_unlock_reply().await
     }
 
     async fn relock(
@@ -72,16 +72,16 @@ impl<Client: InOrder> LockClient for Client {
         name: u32,
         mode: Mode,
     ) -> io::Result<<Self as InOrder>::Handle> {
-        self.ask_unlock(held);
-        self.ask_lock(name, mode);
+        self.queue_unlock(held);
+        self.queue_lock(name, mode);
         self.send().await?;
-        self.unlocked().await?;
-        self.locked(name, mode).await
+        self.read_unlock_reply().await?;
+        self.read_grant(name, mode).await
     }
 }
 
 /// A request in flight.
-enum Asked {
+enum Pending {
     Lock { name: u32, since: Instant },
     Unlock,
 }
@@ -89,27 +89,27 @@ enum Asked {
 impl<Client: InOrder> ManyLocks for Client {
     /// Sends the queued requests whenever all received replies are read, like a client that many programs share.
     async fn pipelined(&mut self, until: Instant) -> io::Result<Tally> {
-        self.make(0..IN_FLIGHT).await?;
+        self.create_locks(0..IN_FLIGHT).await?;
         let since = Instant::now();
-        let mut asked = VecDeque::new();
+        let mut pending = VecDeque::new();
         for name in 0..IN_FLIGHT {
-            self.ask_lock(name, Mode::Ex);
-            asked.push_back(Asked::Lock { name, since });
+            self.queue_lock(name, Mode::Ex);
+            pending.push_back(Pending::Lock { name, since });
         }
         self.send().await?;
         let mut tally = Tally::default();
-        while let Some(oldest) = asked.pop_front() {
+        while let Some(oldest) = pending.pop_front() {
             match oldest {
-                Asked::Unlock => self.unlocked().await?,
-                Asked::Lock { name, since } => {
-                    let held = self.locked(name, Mode::Ex).await?;
+                Pending::Unlock => self.read_unlock_reply().await?,
+                Pending::Lock { name, since } => {
+                    let held = self.read_grant(name, Mode::Ex).await?;
                     let now = Instant::now();
-                    tally.took_until(since, now);
-                    self.ask_unlock(held);
-                    asked.push_back(Asked::Unlock);
+                    tally.record_until(since, now);
+                    self.queue_unlock(held);
+                    pending.push_back(Pending::Unlock);
                     if now < until {
-                        self.ask_lock(name, Mode::Ex);
-                        asked.push_back(Asked::Lock { name, since: now });
+                        self.queue_lock(name, Mode::Ex);
+                        pending.push_back(Pending::Lock { name, since: now });
                     }
                 }
             }
@@ -123,13 +123,13 @@ impl<Client: InOrder> ManyLocks for Client {
     async fn hold(&mut self, locks: u32) -> io::Result<()> {
         for first in (0..locks).step_by(IN_FLIGHT as usize) {
             let names = first..locks.min(first + IN_FLIGHT);
-            self.make(names.clone()).await?;
+            self.create_locks(names.clone()).await?;
             for name in names.clone() {
-                self.ask_lock(name, Mode::Ex);
+                self.queue_lock(name, Mode::Ex);
             }
             self.send().await?;
             for name in names {
-                self.locked(name, Mode::Ex).await?;
+                self.read_grant(name, Mode::Ex).await?;
             }
         }
         Ok(())

@@ -117,15 +117,15 @@ pub(crate) fn installed(kinds: &[Kind]) -> Vec<Installed> {
     all
 }
 
-/// Starts a service and warms it up for `rehearsal`. If that fails, prints why and removes the service from `all`.
+/// Starts a service and warms it up for `warm_up`. If that fails, prints why and removes the service from `all`.
 pub(crate) async fn start(
     all: &mut Vec<Installed>,
     one: &Installed,
     clients: usize,
-    rehearsal: Duration,
+    warm_up: Duration,
 ) -> Option<Peer> {
     eprintln!("{one}");
-    match Peer::start(one, clients, rehearsal).await {
+    match Peer::start(one, clients, warm_up).await {
         Ok(peer) => Some(peer),
         Err(error) => {
             let name = one.kind.name();
@@ -159,8 +159,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Starts the service and warms it up for `rehearsal`, because Java is slow until its JIT compiler has run.
-    async fn start(one: &Installed, clients: usize, rehearsal: Duration) -> io::Result<Self> {
+    /// Starts the service and warms it up for `warm_up`, because Java is slow until its JIT compiler has run.
+    async fn start(one: &Installed, clients: usize, warm_up: Duration) -> io::Result<Self> {
         let (program, servers) = (&one.program, one.servers);
         let mut daemons = Daemons::new()?;
         let (version, leader, clients) = match one.kind {
@@ -192,7 +192,7 @@ impl Peer {
             daemons,
             leader,
         };
-        peer.run(Scenario::Conc, rehearsal).await?;
+        peer.run(Scenario::Conc, warm_up).await?;
         Ok(peer)
     }
 
@@ -209,21 +209,27 @@ impl Peer {
         has && scenario.is_common()
     }
 
-    /// Runs the scenario for `lasts`.
-    pub(crate) async fn run(&mut self, scenario: Scenario, lasts: Duration) -> io::Result<Tally> {
+    /// Runs the scenario for `duration`.
+    pub(crate) async fn run(
+        &mut self,
+        scenario: Scenario,
+        duration: Duration,
+    ) -> io::Result<Tally> {
         let work = async {
             match &mut self.clients {
-                Clients::Redis(all) => work(all, scenario, lasts).await,
-                Clients::Postgresql(all) => work(all, scenario, lasts).await,
-                Clients::Etcd(all) => work(all, scenario, lasts).await,
-                Clients::Zookeeper(all) => work(all, scenario, lasts).await,
+                Clients::Redis(all) => work(all, scenario, duration).await,
+                Clients::Postgresql(all) => work(all, scenario, duration).await,
+                Clients::Etcd(all) => work(all, scenario, duration).await,
+                Clients::Zookeeper(all) => work(all, scenario, duration).await,
             }
         };
         let late = || {
             let late = LATE_MAX.as_secs();
             io::Error::other(format!("a client has waited for a lock for {late} s"))
         };
-        timeout(lasts + LATE_MAX, work).await.map_err(|_| late())?
+        timeout(duration + LATE_MAX, work)
+            .await
+            .map_err(|_| late())?
     }
 
     /// Acquires and keeps `locks` locks. Returns by how many bytes the servers grew.
@@ -253,19 +259,19 @@ impl Peer {
         Ok(bytes)
     }
 
-    /// Runs the clients for `lasts`, and kills the leader once `after` has passed.
+    /// Runs the clients for `duration`, and kills the leader once `after` has passed.
     pub(crate) async fn fail_over(
         &mut self,
         after: Duration,
-        lasts: Duration,
+        duration: Duration,
     ) -> io::Result<Tally> {
         let work = async {
             match &mut self.clients {
                 Clients::Redis(_) | Clients::Postgresql(_) => {
                     Err(io::Error::other("its locks end with its only server"))
                 }
-                Clients::Etcd(all) => failover::run(all, lasts).await,
-                Clients::Zookeeper(all) => failover::run(all, lasts).await,
+                Clients::Etcd(all) => failover::run(all, duration).await,
+                Clients::Zookeeper(all) => failover::run(all, duration).await,
             }
         };
         let killed = async {
@@ -274,7 +280,9 @@ impl Peer {
         };
         let both = async { tokio::join!(work, killed) };
         let late = || io::Error::other("its clients find no working server");
-        let (tally, ()) = timeout(lasts + LATE_MAX, both).await.map_err(|_| late())?;
+        let (tally, ()) = timeout(duration + LATE_MAX, both)
+            .await
+            .map_err(|_| late())?;
         tally
     }
 
@@ -289,14 +297,14 @@ impl Peer {
 async fn work<C: ManyLocks>(
     all: &mut Vec<C>,
     scenario: Scenario,
-    lasts: Duration,
+    duration: Duration,
 ) -> io::Result<Tally> {
     if scenario == Scenario::Pipelined {
         let mut tally = Tally::default();
-        tally.add(all[0].pipelined(Instant::now() + lasts).await?);
+        tally.add(all[0].pipelined(Instant::now() + duration).await?);
         return Ok(tally);
     }
-    clients::run(all, scenario, lasts).await
+    clients::run(all, scenario, duration).await
 }
 
 fn version_of(program: &Path) -> io::Result<Option<String>> {

@@ -60,7 +60,7 @@ pub(super) async fn start(
     clients: usize,
 ) -> io::Result<Vec<Client>> {
     // SIGKILL would leave children and shared memory behind. SIGQUIT is the fastest shutdown that does not.
-    daemons.ends = Signal::QUIT;
+    daemons.stop_signal = Signal::QUIT;
     let owner = owner()?;
     if let Some((user, group)) = owner {
         chown(daemons.files(), Some(user), Some(group))?;
@@ -142,7 +142,7 @@ fn owner() -> io::Result<Option<(u32, u32)>> {
 /// One connection.
 pub(super) struct Client {
     socket: BufReader<TcpStream>,
-    questions: Vec<u8>,
+    requests: Vec<u8>,
     answer: Vec<u8>,
 }
 
@@ -152,12 +152,12 @@ impl Client {
         socket.set_nodelay(true)?;
         let mut client = Self {
             socket: BufReader::new(socket),
-            questions: Vec::new(),
+            requests: Vec::new(),
             answer: Vec::new(),
         };
         // The startup message has no type byte.
         let user = b"user\0bench\0database\0postgres\0\0";
-        client.ask(None, &[&PROTOCOL.to_be_bytes(), user]);
+        client.queue(None, &[&PROTOCOL.to_be_bytes(), user]);
         client.write().await?;
         client.answer(READY_FOR_QUERY).await?;
         let statements: [(&[u8], &[u8]); 4] = [
@@ -168,21 +168,21 @@ impl Client {
         ];
         for (name, query) in statements {
             let (one, bigint) = (1_i16.to_be_bytes(), BIGINT.to_be_bytes());
-            client.ask(Some(b'P'), &[name, query, &one, &bigint]);
+            client.queue(Some(b'P'), &[name, query, &one, &bigint]);
         }
         client.send().await?;
         client.answer(READY_FOR_QUERY).await?;
         Ok(client)
     }
 
-    fn ask(&mut self, kind: Option<u8>, parts: &[&[u8]]) {
-        self.questions.extend(kind);
+    fn queue(&mut self, kind: Option<u8>, parts: &[&[u8]]) {
+        self.requests.extend(kind);
         let length: usize = 4 + parts.iter().map(|part| part.len()).sum::<usize>();
-        self.questions
+        self.requests
             .extend_from_slice(&(length as i32).to_be_bytes());
         parts
             .iter()
-            .for_each(|part| self.questions.extend_from_slice(part));
+            .for_each(|part| self.requests.extend_from_slice(part));
     }
 
     /// Queues `Bind` and `Execute` for a prepared statement, in binary format.
@@ -191,7 +191,7 @@ impl Client {
         let (count, length) = (1_i16.to_be_bytes(), 8_i32.to_be_bytes());
         let value = i64::from(name).to_be_bytes();
         let unnamed = b"\0".as_slice();
-        self.ask(
+        self.queue(
             Some(b'B'),
             &[
                 unnamed,
@@ -203,12 +203,12 @@ impl Client {
                 &ONE_BINARY,
             ],
         );
-        self.ask(Some(b'E'), &[unnamed, &0_i32.to_be_bytes()]);
+        self.queue(Some(b'E'), &[unnamed, &0_i32.to_be_bytes()]);
     }
 
     async fn write(&mut self) -> io::Result<()> {
-        self.socket.write_all(&self.questions).await?;
-        self.questions.clear();
+        self.socket.write_all(&self.requests).await?;
+        self.requests.clear();
         Ok(())
     }
 
@@ -235,31 +235,31 @@ impl Client {
 impl InOrder for Client {
     type Handle = (u32, Mode);
 
-    fn ask_lock(&mut self, name: u32, mode: Mode) {
+    fn queue_lock(&mut self, name: u32, mode: Mode) {
         let is_shared = mode == Mode::Pr;
         self.run(if is_shared { LOCK_SHARED } else { LOCK }, name);
     }
 
-    fn ask_unlock(&mut self, (name, mode): (u32, Mode)) {
+    fn queue_unlock(&mut self, (name, mode): (u32, Mode)) {
         let is_shared = mode == Mode::Pr;
         self.run(if is_shared { UNLOCK_SHARED } else { UNLOCK }, name);
     }
 
     /// Ends the batch with `Sync`, so that the server sends its replies.
     async fn send(&mut self) -> io::Result<()> {
-        if !self.questions.is_empty() {
-            self.ask(Some(b'S'), &[]);
+        if !self.requests.is_empty() {
+            self.queue(Some(b'S'), &[]);
             self.write().await?;
         }
         Ok(())
     }
 
-    async fn locked(&mut self, name: u32, mode: Mode) -> io::Result<(u32, Mode)> {
+    async fn read_grant(&mut self, name: u32, mode: Mode) -> io::Result<(u32, Mode)> {
         self.answer(COMMAND_COMPLETE).await?;
         Ok((name, mode))
     }
 
-    async fn unlocked(&mut self) -> io::Result<()> {
+    async fn read_unlock_reply(&mut self) -> io::Result<()> {
         self.answer(COMMAND_COMPLETE).await
     }
 

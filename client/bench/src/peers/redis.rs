@@ -53,7 +53,7 @@ pub(super) struct Client {
     asked: u64,
     answered: u64,
     /// The send buffer.
-    questions: Vec<u8>,
+    requests: Vec<u8>,
     answer: Vec<u8>,
 }
 
@@ -70,10 +70,10 @@ impl Client {
             token,
             asked: 0,
             answered: 0,
-            questions: Vec::new(),
+            requests: Vec::new(),
             answer: Vec::new(),
         };
-        ask(&mut client.questions, &[b"SCRIPT", b"LOAD", RELEASE]);
+        queue(&mut client.requests, &[b"SCRIPT", b"LOAD", RELEASE]);
         client.send().await?;
         client.answer().await?;
         // The length line is followed by the hash and CRLF.
@@ -84,7 +84,7 @@ impl Client {
     }
 
     /// Fills the key and token buffers.
-    fn name(&mut self, name: u32, number: u64) {
+    fn set_key_and_token(&mut self, name: u32, number: u64) {
         self.key.clear();
         write!(self.key, "lock {name}").expect("writing to a vector");
         self.token[8..].copy_from_slice(&number.to_le_bytes());
@@ -107,26 +107,26 @@ impl InOrder for Client {
     /// The lock's name and the request's number.
     type Handle = (u32, u64);
 
-    fn ask_lock(&mut self, name: u32, _mode: Mode) {
+    fn queue_lock(&mut self, name: u32, _mode: Mode) {
         self.asked += 1;
-        self.name(name, self.asked);
+        self.set_key_and_token(name, self.asked);
         let set: [&[u8]; 6] = [b"SET", &self.key, &self.token, b"NX", b"PX", HELD_MS];
-        ask(&mut self.questions, &set);
+        queue(&mut self.requests, &set);
     }
 
-    fn ask_unlock(&mut self, (name, number): (u32, u64)) {
-        self.name(name, number);
+    fn queue_unlock(&mut self, (name, number): (u32, u64)) {
+        self.set_key_and_token(name, number);
         let run: [&[u8]; 5] = [b"EVALSHA", &self.release, b"1", &self.key, &self.token];
-        ask(&mut self.questions, &run);
+        queue(&mut self.requests, &run);
     }
 
     async fn send(&mut self) -> io::Result<()> {
-        self.socket.write_all(&self.questions).await?;
-        self.questions.clear();
+        self.socket.write_all(&self.requests).await?;
+        self.requests.clear();
         Ok(())
     }
 
-    async fn locked(&mut self, name: u32, _mode: Mode) -> io::Result<(u32, u64)> {
+    async fn read_grant(&mut self, name: u32, _mode: Mode) -> io::Result<(u32, u64)> {
         self.answered += 1;
         match self.answer().await? {
             b"+OK" => Ok((name, self.answered)),
@@ -134,7 +134,7 @@ impl InOrder for Client {
         }
     }
 
-    async fn unlocked(&mut self) -> io::Result<()> {
+    async fn read_unlock_reply(&mut self) -> io::Result<()> {
         match self.answer().await? {
             b":1" => Ok(()),
             _ => Err(io::Error::other("the lock expired while it was held")),
@@ -147,16 +147,16 @@ impl InOrder for Client {
 }
 
 /// Appends a command as an array of bulk strings.
-fn ask(questions: &mut Vec<u8>, words: &[&[u8]]) {
-    let head = |questions: &mut Vec<u8>, kind: u8, count: usize| {
-        questions.push(kind);
-        questions.extend_from_slice(count.to_string().as_bytes());
-        questions.extend_from_slice(b"\r\n");
+fn queue(requests: &mut Vec<u8>, words: &[&[u8]]) {
+    let head = |requests: &mut Vec<u8>, kind: u8, count: usize| {
+        requests.push(kind);
+        requests.extend_from_slice(count.to_string().as_bytes());
+        requests.extend_from_slice(b"\r\n");
     };
-    head(questions, b'*', words.len());
+    head(requests, b'*', words.len());
     for word in words {
-        head(questions, b'$', word.len());
-        questions.extend_from_slice(word);
-        questions.extend_from_slice(b"\r\n");
+        head(requests, b'$', word.len());
+        requests.extend_from_slice(word);
+        requests.extend_from_slice(b"\r\n");
     }
 }

@@ -19,7 +19,7 @@ use crate::run::{FORMAT, Run};
 /// # Errors
 /// [`DirectoryError`] if the document is missing or unreadable, or is not a valid run document.
 pub fn load(path: &Path) -> Result<Vec<Run>, DirectoryError> {
-    let metadata = fs::metadata(path).map_err(|why| unread(path, why))?;
+    let metadata = fs::metadata(path).map_err(|why| read_error(path, why))?;
     if metadata.is_file() {
         return Ok(vec![document(path)?]);
     }
@@ -93,10 +93,10 @@ fn text(path: &Path) -> Result<String, DirectoryError> {
         path: path.to_owned(),
         bytes,
     };
-    read().map_err(|why| unread(path, why))?.map_err(large)
+    read().map_err(|why| read_error(path, why))?.map_err(large)
 }
 
-fn unread(path: &Path, why: std::io::Error) -> DirectoryError {
+fn read_error(path: &Path, why: std::io::Error) -> DirectoryError {
     let path = path.to_owned();
     DirectoryError::Read { path, why }
 }

@@ -54,7 +54,7 @@ pub fn save(
     for (name, data) in files::of_run(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&named(&run.config, run.config.policy.name()))
+    unfinished.finish(&directory_name(&run.config, run.config.policy.name()))
 }
 
 /// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
@@ -80,7 +80,7 @@ pub fn save_comparison(
     for (name, data) in files::of_comparison(runs, &parts) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&named(&first.config, "compare"))
+    unfinished.finish(&directory_name(&first.config, "compare"))
 }
 
 /// Writes a run of the user's program like [`save`].
@@ -96,14 +96,14 @@ pub fn save_exec(
     for (name, data) in files::of_exec(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&format!("{}-exec", stamp(run.began_unix_s)))
+    unfinished.finish(&format!("{}-exec", timestamp(run.began_unix_s)))
 }
 
 /// Returns a name like `20261201-053000-ordered-cross-seed1`.
-fn named(config: &Config, what: &str) -> String {
+fn directory_name(config: &Config, what: &str) -> String {
     format!(
         "{}-{what}-{}-seed{}",
-        stamp(config.began_unix_s),
+        timestamp(config.began_unix_s),
         config.group,
         config.seed
     )
@@ -124,7 +124,7 @@ fn part_names(runs: &[Run]) -> Vec<String> {
     parts
 }
 
-fn stamp(unix_s: u64) -> String {
+fn timestamp(unix_s: u64) -> String {
     let date = i64::try_from(unix_s)
         .ok()
         .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
@@ -146,7 +146,7 @@ struct Unfinished<'p> {
 
 impl<'p> Unfinished<'p> {
     fn begin(parent: &'p Path) -> Result<Self, DirectoryError> {
-        fs::create_dir_all(parent).map_err(|why| cannot(parent, why))?;
+        fs::create_dir_all(parent).map_err(|why| write_error(parent, why))?;
         let name = |number: u32| format!(".unfinished-{}-{number}", std::process::id());
         for number in 0..SAME_NAME_MAX {
             let path = parent.join(name(number));
@@ -154,7 +154,7 @@ impl<'p> Unfinished<'p> {
                 Ok(()) => return Ok(Self { parent, path }),
                 // It belongs to another thread, or to a killed process that had the same id.
                 Err(why) if why.kind() == ErrorKind::AlreadyExists => {}
-                Err(why) => return Err(cannot(&path, why)),
+                Err(why) => return Err(write_error(&path, why)),
             }
         }
         Err(taken(parent.join(name(0))))
@@ -171,7 +171,7 @@ impl<'p> Unfinished<'p> {
             file.write_all(data)?;
             file.sync_all()
         };
-        write().map_err(|why| cannot(&path, why))
+        write().map_err(|why| write_error(&path, why))
     }
 
     /// Renames the directory to `name`, plus a number if that is taken, and returns the new path.
@@ -190,7 +190,7 @@ impl<'p> Unfinished<'p> {
                     return Ok(path);
                 }
                 Err(why) if is_taken(&why) => {}
-                Err(why) => return Err(cannot(&path, why)),
+                Err(why) => return Err(write_error(&path, why)),
             }
         }
         Err(taken(first))
@@ -217,7 +217,7 @@ fn taken(path: PathBuf) -> DirectoryError {
     DirectoryError::Taken { path, most }
 }
 
-fn cannot(path: &Path, why: io::Error) -> DirectoryError {
+fn write_error(path: &Path, why: io::Error) -> DirectoryError {
     let path = path.to_owned();
     DirectoryError::Write { path, why }
 }

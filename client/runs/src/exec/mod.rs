@@ -114,17 +114,17 @@ fn judge(
 ) -> Option<String> {
     let (node, when) = (&attempt.node, at(attempt.to_us));
     if !attempt.session_lost {
-        let excused = !attempt.stopped && excuses.fails_store(node, attempt.to_us);
+        let excused = !attempt.stopped && excuses.has_store_failure(node, attempt.to_us);
         return (attempt.status != Some(0) && !excused)
             .then(|| format!("{node}: the program {} at {when}.", attempt.ending()));
     }
-    if !excuses.explains(node, attempt.to_us) {
+    if !excuses.explains_session_loss(node, attempt.to_us) {
         return Some(format!(
             "{node}: the program failed at {when} and the session ended; no fault explains that."
         ));
     }
     let Some(next) = next else {
-        return (!excuses.keeps_away(node)).then(|| {
+        return (!excuses.prevents_rejoin(node)).then(|| {
             format!("{node} was lost at {when}, and the program did not start there again.")
         });
     };

@@ -3,8 +3,10 @@
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
-use super::frame::{HEAD, MARGIN, WIDTH, fitting, head, what_all, what_one, widest};
-use super::style::{AXIS, INK, Look, NOTHING, PALE_INK, SMALL, TEXT, width};
+use super::frame::{
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize, widest,
+};
+use super::style::{AXIS, INK, LineStyle, NO_DATA, PALE_INK, SMALL, TEXT, width};
 use crate::humanize::short;
 use crate::run::Run;
 
@@ -47,8 +49,8 @@ impl Cell {
 /// Draws a row for each node of a run.
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let rows = run.nodes.iter().enumerate();
-    let rows: Vec<(String, Look)> = rows
-        .map(|(number, node)| (node.name.clone(), Look::of(number)))
+    let rows: Vec<(String, LineStyle)> = rows
+        .map(|(number, node)| (node.name.clone(), LineStyle::of(number)))
         .collect();
     let count = |title, unit, of: &dyn Fn(&crate::NodeRun) -> u64| Column {
         title,
@@ -70,16 +72,16 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
         }),
     ];
     let title = "What each node did, and what it cost";
-    draw(title, &what_one(run), &rows, &columns)
+    draw(title, &describe_run(run), &rows, &columns)
 }
 
 /// Draws a row for each run.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| {
-        let look = Look::of_policy(run.config.policy);
-        (run.config.policy.to_string(), look)
+        let line_style = LineStyle::of_policy(run.config.policy);
+        (run.config.policy.to_string(), line_style)
     });
-    let rows: Vec<(String, Look)> = rows.collect();
+    let rows: Vec<(String, LineStyle)> = rows.collect();
     let count = |title, unit, of: &dyn Fn(&Run) -> u64| Column {
         title,
         unit,
@@ -103,10 +105,10 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
             cells: runs.iter().map(shares).collect(),
         },
     ];
-    let below = what_all(runs);
+    let subtitle = describe_comparison(runs);
     draw(
         "What each policy did, and what it cost",
-        &below,
+        &subtitle,
         &rows,
         &columns,
     )
@@ -127,27 +129,27 @@ fn shares(run: &Run) -> Cell {
     Cell::Dots(shares, format!("{least:.0}–{most:.0}"))
 }
 
-fn draw(title: &str, below: &str, rows: &[(String, Look)], columns: &[Column]) -> Drawing {
+fn draw(title: &str, subtitle: &str, rows: &[(String, LineStyle)], columns: &[Column]) -> Drawing {
     let names = rows.iter().map(|(name, _)| name.as_str());
     let left = MARGIN + widest(names, TEXT).min(NAME_MAX) + 16.;
-    let wide = (WIDTH - MARGIN - left + GAP) / columns.len() as f64 - GAP;
-    let top = HEAD + 40.;
+    let extent = (WIDTH - MARGIN - left + GAP) / columns.len() as f64 - GAP;
+    let top = TITLE_HEIGHT + 40.;
     let bottom = top + rows.len() as f64 * ROW;
     let mut canvas = Canvas::new(title, WIDTH, bottom + MARGIN);
-    head(&mut canvas, title, below);
+    draw_title(&mut canvas, title, subtitle);
     let middle = |number: usize| top + (number as f64 + 0.5) * ROW;
     for (number, (name, _)) in rows.iter().enumerate() {
-        let name = fitting(name, TEXT, NAME_MAX);
+        let name = ellipsize(name, TEXT, NAME_MAX);
         canvas.text((MARGIN, middle(number)), Text::new(name, INK).bold());
     }
     for (number, column) in columns.iter().enumerate() {
-        let start = left + number as f64 * (wide + GAP);
-        canvas.text((start, HEAD + 10.), Text::new(column.title, INK));
+        let start = left + number as f64 * (extent + GAP);
+        canvas.text((start, TITLE_HEIGHT + 10.), Text::new(column.title, INK));
         let unit = Text::new(column.unit, PALE_INK).size(SMALL);
-        canvas.text((start, HEAD + 26.), unit);
+        canvas.text((start, TITLE_HEIGHT + 26.), unit);
         // Leave room for the label after the longest bar.
         let texts = column.cells.iter().map(Cell::text);
-        let room = wide - widest(texts, TEXT) - 8.;
+        let room = extent - widest(texts, TEXT) - 8.;
         let most = column.cells.iter().map(Cell::most).fold(0., f64::max);
         let axis = Axis::linear((0., most), (start, start + room));
         for (row, cell) in column.cells.iter().enumerate() {
@@ -158,7 +160,13 @@ fn draw(title: &str, below: &str, rows: &[(String, Look)], columns: &[Column]) -
     canvas.finish()
 }
 
-fn draw_cell(canvas: &mut Canvas, cell: &Cell, look: Look, axis: &Axis, (start, y): Point) {
+fn draw_cell(
+    canvas: &mut Canvas,
+    cell: &Cell,
+    line_style: LineStyle,
+    axis: &Axis,
+    (start, y): Point,
+) {
     let end = match cell {
         Cell::Bar(value, _) => {
             let end = if *value > 0. {
@@ -166,15 +174,20 @@ fn draw_cell(canvas: &mut Canvas, cell: &Cell, look: Look, axis: &Axis, (start, 
             } else {
                 start
             };
-            canvas.rect((start, y - BAR / 2.), (end, y + BAR / 2.), look.color, 0.85);
+            canvas.rect(
+                (start, y - BAR / 2.),
+                (end, y + BAR / 2.),
+                line_style.color,
+                0.85,
+            );
             end
         }
         Cell::Dots(values, _) => {
             let ends = values.iter().map(|value| axis.at(*value));
             let (from, to) = ends.fold((f64::MAX, start), |(from, to), x| (from.min(x), to.max(x)));
-            canvas.rect((from.min(to), y - 2.), (to, y + 2.), NOTHING, 1.);
+            canvas.rect((from.min(to), y - 2.), (to, y + 2.), NO_DATA, 1.);
             for value in values {
-                canvas.dot((axis.at(*value), y), 4., look.color, 0.75);
+                canvas.dot((axis.at(*value), y), 4., line_style.color, 0.75);
             }
             to + 4.
         }

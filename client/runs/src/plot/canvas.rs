@@ -6,12 +6,12 @@ use plotters::prelude::{Color, IntoFont, RGBColor, SVGBackend, ShapeStyle};
 use plotters::style::FontStyle;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use super::style::{Look, PAPER, TEXT};
+use super::style::{LineStyle, PAPER, TEXT};
 
 /// SVG units per pixel.
-const PARTS: f64 = 16.;
+const UNITS_PER_PIXEL: f64 = 16.;
 /// The ratio of line height to font size. `plotters` treats a font's size as its line height.
-const LINE_OF_FONT: f64 = 1.24;
+const LINE_HEIGHT_PER_FONT_SIZE: f64 = 1.24;
 
 /// A position in pixels from the upper left.
 pub(super) type Point = (f64, f64);
@@ -131,10 +131,10 @@ impl Canvas {
     }
 
     /// Draws a series' line, solid or dashed.
-    pub(super) fn series(&mut self, points: Vec<Point>, look: Look, width: f64) {
-        match look.dash {
-            None => self.path(points, look.color, width),
-            Some(dash) => self.dashes(&points, look.color, width, dash),
+    pub(super) fn series(&mut self, points: Vec<Point>, line_style: LineStyle, width: f64) {
+        match line_style.dash {
+            None => self.path(points, line_style.color, width),
+            Some(dash) => self.dashes(&points, line_style.color, width, dash),
         }
     }
 
@@ -196,16 +196,16 @@ impl Canvas {
     }
 
     fn svg(&self) -> String {
-        let size = (parts(self.width) as u32, parts(self.height) as u32);
+        let size = (to_units(self.width) as u32, to_units(self.height) as u32);
         let mut svg = String::new();
         {
             let mut backend = SVGBackend::with_string(&mut svg, size);
             let all = (size.0 as i32, size.1 as i32);
-            drawn(backend.draw_rect((0, 0), all, &PAPER.mix(1.), true));
+            expect_drawn(backend.draw_rect((0, 0), all, &PAPER.mix(1.), true));
             for shape in &self.shapes {
                 draw(&mut backend, shape);
             }
-            drawn(backend.present());
+            expect_drawn(backend.present());
         }
         let head = svg.find('>').map_or(0, |at| at + 1);
         format!(
@@ -224,18 +224,20 @@ impl Canvas {
 fn draw(backend: &mut SVGBackend<'_>, shape: &Shape) {
     match shape {
         Shape::Area(points, color, alpha) => {
-            drawn(backend.fill_polygon(points.iter().copied().map(place), &color.mix(*alpha)));
+            expect_drawn(
+                backend.fill_polygon(points.iter().copied().map(to_svg_point), &color.mix(*alpha)),
+            );
         }
         Shape::Path(points, color, width) => {
             let style = ShapeStyle {
                 color: color.to_rgba(),
                 filled: false,
-                stroke_width: parts(*width) as u32,
+                stroke_width: to_units(*width) as u32,
             };
-            drawn(backend.draw_path(points.iter().copied().map(place), &style));
+            expect_drawn(backend.draw_path(points.iter().copied().map(to_svg_point), &style));
         }
         Shape::Text(at, text) => {
-            let size = text.size * PARTS * LINE_OF_FONT;
+            let size = text.size * UNITS_PER_PIXEL * LINE_HEIGHT_PER_FONT_SIZE;
             let font = ("sans-serif", size).into_font();
             let font = if text.bold {
                 font.style(FontStyle::Bold)
@@ -248,22 +250,22 @@ fn draw(backend: &mut SVGBackend<'_>, shape: &Shape) {
                 Anchor::End => HPos::Right,
             };
             let style = font.color(&text.color).pos(Pos::new(anchor, VPos::Center));
-            drawn(backend.draw_text(&legal(&text.text), &style, place(*at)));
+            expect_drawn(backend.draw_text(&legal(&text.text), &style, to_svg_point(*at)));
         }
     }
 }
 
 /// Unwraps a result of plotters: drawing into a string cannot fail.
-fn drawn<E: std::fmt::Debug>(result: Result<(), E>) {
+fn expect_drawn<E: std::fmt::Debug>(result: Result<(), E>) {
     result.expect("drawing into a string");
 }
 
-fn place((x, y): Point) -> (i32, i32) {
-    (parts(x), parts(y))
+fn to_svg_point((x, y): Point) -> (i32, i32) {
+    (to_units(x), to_units(y))
 }
 
-fn parts(pixels: f64) -> i32 {
-    (pixels * PARTS).round() as i32
+fn to_units(pixels: f64) -> i32 {
+    (pixels * UNITS_PER_PIXEL).round() as i32
 }
 
 /// Replaces the characters that XML forbids.

@@ -3,8 +3,8 @@
 use super::Picture;
 use super::axis::{Axis, round_up};
 use super::canvas::{Canvas, Text};
-use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, number};
-use super::style::{GRID, INK, Look, PALE_INK, TEXT};
+use super::frame::{MARGIN, TITLE_HEIGHT, WIDTH, draw_title, ellipsize, grid_line, number, x_axis};
+use super::style::{GRID, INK, LineStyle, PALE_INK, TEXT};
 
 const HEIGHT: f64 = 420.;
 /// The legend's width.
@@ -32,9 +32,9 @@ impl Curves {
     #[must_use]
     pub fn picture(&self) -> Picture {
         let (left, right) = (MARGIN + 48., WIDTH - MARGIN - LEGEND);
-        let (top, bottom) = (HEAD + 8., HEIGHT - 52.);
+        let (top, bottom) = (TITLE_HEIGHT + 8., HEIGHT - 52.);
         let mut canvas = Canvas::new(&self.title, WIDTH, HEIGHT);
-        head(&mut canvas, &self.title, &self.below);
+        draw_title(&mut canvas, &self.title, &self.below);
         let points = || self.lines.iter().flat_map(|(_, points)| points);
         let size = ends(points().map(|point| point.0));
         let size = Axis::logarithmic(size, (left, right));
@@ -44,7 +44,7 @@ impl Curves {
             false => Axis::linear((0., round_up(most)), (bottom, top)),
         };
         for at in height.marks(8) {
-            across(&mut canvas, (left, right), height.at(at), &number(at));
+            grid_line(&mut canvas, (left, right), height.at(at), &number(at));
         }
         let marks = size.marks(9).into_iter().map(|at| (at, number(at)));
         let marks: Vec<(f64, String)> = marks.collect();
@@ -52,20 +52,20 @@ impl Curves {
             canvas.line((size.at(*at), top), (size.at(*at), bottom), GRID, 1.);
         }
         for (at, (name, points)) in self.lines.iter().enumerate() {
-            let look = Look::of(at);
+            let line_style = LineStyle::of(at);
             let places = points.iter().map(|&(x, y)| (size.at(x), height.at(y)));
             let places: Vec<_> = places.collect();
             let y = top + 8. + at as f64 * LEGEND_LINE;
             let swatch = vec![(right + 20., y), (right + 46., y)];
-            canvas.series(places.clone(), look, 2.);
-            canvas.series(swatch, look, 2.);
+            canvas.series(places.clone(), line_style, 2.);
+            canvas.series(swatch, line_style, 2.);
             for place in places {
-                canvas.dot(place, 3., look.color, 1.);
+                canvas.dot(place, 3., line_style.color, 1.);
             }
-            let name = fitting(name, TEXT, LEGEND - 54.);
+            let name = ellipsize(name, TEXT, LEGEND - 54.);
             canvas.text((right + 54., y), Text::new(name, INK));
         }
-        horizontal(
+        x_axis(
             &mut canvas,
             &size,
             (left, right),

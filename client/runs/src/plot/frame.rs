@@ -12,32 +12,32 @@ pub(super) const WIDTH: f64 = 960.;
 /// The margin on all sides.
 pub(super) const MARGIN: f64 = 18.;
 /// The height of the title area.
-pub(super) const HEAD: f64 = 64.;
+pub(super) const TITLE_HEIGHT: f64 = 64.;
 
 /// Draws the title and the subtitle.
-pub(super) fn head(canvas: &mut Canvas, title: &str, below: &str) {
+pub(super) fn draw_title(canvas: &mut Canvas, title: &str, subtitle: &str) {
     let title = Text::new(title, INK).size(TITLE).bold();
     canvas.text((MARGIN, 24.), title);
-    canvas.text((MARGIN, 45.), Text::new(below, PALE_INK));
+    canvas.text((MARGIN, 45.), Text::new(subtitle, PALE_INK));
 }
 
 /// Describes the workload that the runs of a comparison share.
-pub(super) fn what_all(runs: &[Run]) -> String {
+pub(super) fn describe_comparison(runs: &[Run]) -> String {
     let first = runs.first();
-    first.map_or_else(String::new, |run| what(&run.config))
+    first.map_or_else(String::new, |run| describe_workload(&run.config))
 }
 
-fn what(config: &Config) -> String {
+fn describe_workload(config: &Config) -> String {
     format!("{}: {}", config.group, workload(config))
 }
 
 /// Describes the workload with its locking policy.
-pub(super) fn what_one(run: &Run) -> String {
-    format!("{}, {}", run.config.policy, what(&run.config))
+pub(super) fn describe_run(run: &Run) -> String {
+    format!("{}, {}", run.config.policy, describe_workload(&run.config))
 }
 
 /// Draws a horizontal axis at height `y`, with ticks and a title below it.
-pub(super) fn horizontal(
+pub(super) fn x_axis(
     canvas: &mut Canvas,
     axis: &Axis,
     (start, end): (f64, f64),
@@ -57,7 +57,7 @@ pub(super) fn horizontal(
 }
 
 /// Draws a horizontal grid line with a label on its left.
-pub(super) fn across(canvas: &mut Canvas, (start, end): (f64, f64), y: f64, text: &str) {
+pub(super) fn grid_line(canvas: &mut Canvas, (start, end): (f64, f64), y: f64, text: &str) {
     canvas.line((start, y), (end, y), GRID, 1.);
     let text = Text::new(text, PALE_INK).size(SMALL).right();
     canvas.text((start - 6., y), text);
@@ -70,7 +70,7 @@ pub(super) fn widest<'t>(texts: impl IntoIterator<Item = &'t str>, size: f64) ->
 }
 
 /// Truncates `text` with an ellipsis to fit the width `most`.
-pub(super) fn fitting(text: &str, size: f64, most: f64) -> String {
+pub(super) fn ellipsize(text: &str, size: f64, most: f64) -> String {
     if width(text, size) <= most {
         return text.to_owned();
     }
@@ -113,7 +113,7 @@ mod tests {
         ] {
             assert_eq!(number(value), text);
         }
-        assert_eq!(fitting("node1", 10., 100.), "node1");
-        assert!(fitting("a-very-long-name-of-a-node", 10., 60.).ends_with('…'));
+        assert_eq!(ellipsize("node1", 10., 100.), "node1");
+        assert!(ellipsize("a-very-long-name-of-a-node", 10., 60.).ends_with('…'));
     }
 }

@@ -53,9 +53,13 @@ impl Lane {
         for &(number, event) in events {
             let text = label(event);
             let x = at(event.at_us);
-            let wide = width(&text, SMALL) + GAP;
-            let left = x + wide > end && x - wide > start;
-            let (from, to) = if left { (x - wide, x) } else { (x, x + wide) };
+            let extent = width(&text, SMALL) + GAP;
+            let left = x + extent > end && x - extent > start;
+            let (from, to) = if left {
+                (x - extent, x)
+            } else {
+                (x, x + extent)
+            };
             let is_free = |line: &Vec<(f64, f64)>| {
                 line.iter()
                     .all(|&(start, end)| to + GAP <= start || from >= end + GAP)

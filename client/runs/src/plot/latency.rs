@@ -3,8 +3,11 @@
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
-use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, what_all, what_one};
-use super::style::{GRID, INK, Look, PALE_INK, SMALL, TEXT};
+use super::frame::{
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize,
+    grid_line, x_axis,
+};
+use super::style::{GRID, INK, LineStyle, PALE_INK, SMALL, TEXT};
 use crate::humanize::span;
 use crate::run::Run;
 use crate::summary::Summary;
@@ -18,7 +21,7 @@ const NINES_MAX: f64 = 5.;
 
 struct Curve<'r> {
     name: String,
-    look: Look,
+    line_style: LineStyle,
     width: f64,
     summary: &'r Summary,
 }
@@ -27,13 +30,13 @@ struct Curve<'r> {
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let nodes = run.nodes.iter().enumerate().map(|(number, node)| Curve {
         name: node.name.clone(),
-        look: Look::of(number),
+        line_style: LineStyle::of(number),
         width: 1.5,
         summary: &node.summary,
     });
     let all = Curve {
         name: "all nodes".into(),
-        look: Look {
+        line_style: LineStyle {
             color: INK,
             dash: Some((1.5, 2.5)),
         },
@@ -47,7 +50,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
     draw(
         &curves,
         "Latency of operations on each node",
-        &what_one(run),
+        &describe_run(run),
     )
 }
 
@@ -55,22 +58,22 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let curves = runs.iter().map(|run| Curve {
         name: run.config.policy.to_string(),
-        look: Look::of_policy(run.config.policy),
+        line_style: LineStyle::of_policy(run.config.policy),
         width: 2.,
         summary: &run.total,
     });
     let curves: Vec<Curve<'_>> = curves.collect();
-    let below = what_all(runs);
-    draw(&curves, "Latency of operations, by policy", &below)
+    let subtitle = describe_comparison(runs);
+    draw(&curves, "Latency of operations, by policy", &subtitle)
 }
 
-fn draw(curves: &[Curve<'_>], title: &str, below: &str) -> Drawing {
+fn draw(curves: &[Curve<'_>], title: &str, subtitle: &str) -> Drawing {
     let (left, right) = (MARGIN + 62., WIDTH - MARGIN - LEGEND);
     let legend_lines = curves.len() as f64 * LEGEND_LINE;
-    let bottom = (HEIGHT - 52.).max(HEAD + legend_lines + 20.);
-    let top = HEAD + 8.;
+    let bottom = (HEIGHT - 52.).max(TITLE_HEIGHT + legend_lines + 20.);
+    let top = TITLE_HEIGHT + 8.;
     let mut canvas = Canvas::new(title, WIDTH, bottom + 52.);
-    head(&mut canvas, title, below);
+    draw_title(&mut canvas, title, subtitle);
     let ends = || curves.iter().flat_map(|curve| &curve.summary.latency_us);
     let least = ends().map(|&(us, _)| us).min().unwrap_or(10);
     let most = ends().map(|&(us, _)| us).max().unwrap_or(1_000);
@@ -93,15 +96,15 @@ fn draw(curves: &[Curve<'_>], title: &str, below: &str) -> Drawing {
     ] {
         let at = nines_of(at);
         if at < nines + 0.01 {
-            across(&mut canvas, (left, right), part.at(at), of_hundred);
+            grid_line(&mut canvas, (left, right), part.at(at), of_hundred);
         }
     }
     for curve in curves {
         let line = staircase(curve.summary, &time, &part);
         if let Some(&slowest) = line.last() {
-            canvas.dot(slowest, 3.5, curve.look.color, 1.);
+            canvas.dot(slowest, 3.5, curve.line_style.color, 1.);
         }
-        canvas.series(line, curve.look, curve.width);
+        canvas.series(line, curve.line_style, curve.width);
     }
     for (number, curve) in curves.iter().enumerate() {
         legend(
@@ -114,13 +117,17 @@ fn draw(curves: &[Curve<'_>], title: &str, below: &str) -> Drawing {
     let marks: Vec<(f64, String)> = marks.collect();
     let axis =
         "latency; the height is the part of all operations that took no longer, a dot the slowest";
-    horizontal(&mut canvas, &time, (left, right), bottom, &marks, axis);
+    x_axis(&mut canvas, &time, (left, right), bottom, &marks, axis);
     canvas.finish()
 }
 
 fn legend(canvas: &mut Canvas, curve: &Curve<'_>, (x, y): Point) {
-    canvas.series(vec![(x, y), (x + 26., y)], curve.look, curve.width + 0.5);
-    let name = fitting(&curve.name, TEXT, LEGEND - 60.);
+    canvas.series(
+        vec![(x, y), (x + 26., y)],
+        curve.line_style,
+        curve.width + 0.5,
+    );
+    let name = ellipsize(&curve.name, TEXT, LEGEND - 60.);
     canvas.text((x + 34., y), Text::new(name, INK));
     let summary = curve.summary;
     let about = if summary.latency_us.is_empty() {

@@ -4,10 +4,13 @@
 use super::axis::{Axis, round_up};
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{
-    HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, number, what_all, what_one, widest,
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize,
+    grid_line, number, widest, x_axis,
 };
 use super::lane::{LINE, Lane};
-use super::style::{AXIS, HARM, INK, Look, NOTHING, PALE_INK, PAPER, SMALL, TEXT, of_event, width};
+use super::style::{
+    AXIS, FAULT, INK, LineStyle, NO_DATA, PALE_INK, PAPER, SMALL, TEXT, of_event, width,
+};
 use crate::event::Event;
 use crate::humanize::{at, counted, short};
 use crate::run::Run;
@@ -20,31 +23,31 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
         let own = Member::Node(node.name.clone());
         Row {
             name: node.name.clone(),
-            about: format!("{} ops", short(node.summary.ops)),
-            look: Look::of(number),
+            caption: format!("{} ops", short(node.summary.ops)),
+            line_style: LineStyle::of(number),
             interval_us: run.interval_us,
-            ops: wide(&node.ops_per_interval),
+            ops: widen(&node.ops_per_interval),
             troubles: troubles.iter().filter(|one| one.member == own).collect(),
             events: run.events.iter().collect(),
-            nothing: "not running".into(),
+            gap_label: "not running".into(),
         }
     });
     let rows: Vec<Row<'_>> = rows.collect();
     let title = "Operations per second on each node";
-    Plot::new(&rows, &run.events, run.elapsed_us).draw(title, &what_one(run))
+    Plot::new(&rows, &run.events, run.elapsed_us).draw(title, &describe_run(run))
 }
 
 /// Draws a row for each run, summed over its nodes.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| Row {
         name: run.config.policy.to_string(),
-        about: format!("{} ops", short(run.total.ops)),
-        look: Look::of_policy(run.config.policy),
+        caption: format!("{} ops", short(run.total.ops)),
+        line_style: LineStyle::of_policy(run.config.policy),
         interval_us: run.interval_us,
-        ops: sum(run),
+        ops: sum_of_nodes(run),
         troubles: Vec::new(),
-        events: done(&run.events).collect(),
-        nothing: match &run.deadlock {
+        events: actions(&run.events).collect(),
+        gap_label: match &run.deadlock {
             Some(found) => format!("ended by a deadlock at {}", at(found.at_us)),
             None => "not running".into(),
         },
@@ -52,26 +55,26 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows: Vec<Row<'_>> = rows.collect();
     let events = runs.iter().map(|run| run.events.as_slice());
     let events: &[Event] = events
-        .max_by_key(|events| done(events).count())
+        .max_by_key(|events| actions(events).count())
         .unwrap_or_default();
     // Label only the actions, because observations differ between runs.
-    let events: Vec<Event> = done(events).cloned().collect();
+    let events: Vec<Event> = actions(events).cloned().collect();
     let elapsed_us = runs.iter().map(|run| run.elapsed_us).max();
     let title = "Operations per second of all nodes, by policy";
-    let below = what_all(runs);
-    Plot::new(&rows, &events, elapsed_us.unwrap_or_default()).draw(title, &below)
+    let subtitle = describe_comparison(runs);
+    Plot::new(&rows, &events, elapsed_us.unwrap_or_default()).draw(title, &subtitle)
 }
 
 /// Returns the events that are actions on the cluster rather than observations.
-fn done(events: &[Event]) -> impl Iterator<Item = &Event> {
+fn actions(events: &[Event]) -> impl Iterator<Item = &Event> {
     events.iter().filter(|event| event.kind.is_done())
 }
 
-fn wide(ops: &[Option<u32>]) -> Vec<Option<u64>> {
+fn widen(ops: &[Option<u32>]) -> Vec<Option<u64>> {
     ops.iter().map(|ops| ops.map(u64::from)).collect()
 }
 
-fn sum(run: &Run) -> Vec<Option<u64>> {
+fn sum_of_nodes(run: &Run) -> Vec<Option<u64>> {
     let longest = run
         .nodes
         .iter()
@@ -94,8 +97,8 @@ const NAME_MAX: f64 = 150.;
 pub(super) struct Row<'r> {
     pub(super) name: String,
     /// The text below the name.
-    pub(super) about: String,
-    pub(super) look: Look,
+    pub(super) caption: String,
+    pub(super) line_style: LineStyle,
     pub(super) interval_us: u64,
     pub(super) ops: Vec<Option<u64>>,
     /// The faults injected into this row's node.
@@ -103,7 +106,7 @@ pub(super) struct Row<'r> {
     /// The events whose lines go through this row.
     pub(super) events: Vec<&'r Event>,
     /// The label for periods in which the node or run was not running.
-    pub(super) nothing: String,
+    pub(super) gap_label: String,
 }
 
 /// One step of a line: start and end in seconds, and operations per second or `None` if not running.
@@ -126,8 +129,10 @@ impl<'r> Plot<'r> {
     pub(super) fn new(rows: &'r [Row<'r>], events: &'r [Event], elapsed_us: u64) -> Self {
         let elapsed = (elapsed_us as f64 / 1e6).max(0.1);
         let names = rows.iter().map(|row| row.name.as_str());
-        let about = rows.iter().map(|row| row.about.as_str());
-        let text = widest(names, TEXT).max(widest(about, SMALL)).min(NAME_MAX);
+        let caption = rows.iter().map(|row| row.caption.as_str());
+        let text = widest(names, TEXT)
+            .max(widest(caption, SMALL))
+            .min(NAME_MAX);
         let sides = (MARGIN + text + 52., WIDTH - MARGIN - 6.);
         let intervals = ((sides.1 - sides.0) / STEP).floor();
         let steps: Vec<Vec<Step>> = rows
@@ -146,32 +151,32 @@ impl<'r> Plot<'r> {
         }
     }
 
-    pub(super) fn draw(&self, title: &str, below: &str) -> Drawing {
+    pub(super) fn draw(&self, title: &str, subtitle: &str) -> Drawing {
         let time = Axis::linear((0., self.elapsed), self.sides);
         let numbered: Vec<(usize, &Event)> = self.events.iter().enumerate().collect();
         let lane = Lane::of(&numbered, |us| time.at(us as f64 / 1e6), self.sides);
         let row_height = (420. / self.rows.len().max(1) as f64).clamp(44., 130.);
-        let top = HEAD + lane.height() + 8.;
+        let top = TITLE_HEIGHT + lane.height() + 8.;
         let bottom = top + self.rows.len() as f64 * (row_height + GAP) - GAP;
         let mut canvas = Canvas::new(title, WIDTH, bottom + 52.);
-        head(&mut canvas, title, below);
+        draw_title(&mut canvas, title, subtitle);
         let place = |number: usize| {
             let upper = top + number as f64 * (row_height + GAP);
             (upper, upper + row_height)
         };
         let places: Vec<(f64, f64)> = (0..self.rows.len()).map(place).collect();
         for (number, row) in self.rows.iter().enumerate() {
-            self.back(&mut canvas, row, &self.steps[number], place(number), &time);
+            self.draw_background(&mut canvas, row, &self.steps[number], place(number), &time);
         }
         // Draw the event lines first, so that they hide no data.
         self.event_lines(&mut canvas, &time, &lane, &places);
         for (number, row) in self.rows.iter().enumerate() {
-            self.front(&mut canvas, row, &self.steps[number], place(number), &time);
+            self.draw_foreground(&mut canvas, row, &self.steps[number], place(number), &time);
         }
-        labels(&mut canvas, &lane, self.events, self.sides.0);
+        draw_labels(&mut canvas, &lane, self.events, self.sides.0);
         let marks = time.marks(12).into_iter().map(|at| (at, number(at)));
         let marks: Vec<(f64, String)> = marks.collect();
-        horizontal(
+        x_axis(
             &mut canvas,
             &time,
             self.sides,
@@ -183,7 +188,7 @@ impl<'r> Plot<'r> {
     }
 
     /// Draws a row's background: its name, grid lines, downtime and faults.
-    fn back(
+    fn draw_background(
         &self,
         canvas: &mut Canvas,
         row: &Row<'_>,
@@ -193,35 +198,35 @@ impl<'r> Plot<'r> {
     ) {
         let middle = (upper + lower) / 2.;
         let room = self.sides.0 - MARGIN - 50.;
-        let name = fitting(&row.name, TEXT, room);
+        let name = ellipsize(&row.name, TEXT, room);
         canvas.text((MARGIN, middle - 8.), Text::new(name, INK).bold());
-        let about = fitting(&row.about, SMALL, room);
+        let caption = ellipsize(&row.caption, SMALL, room);
         canvas.text(
             (MARGIN, middle + 8.),
-            Text::new(about, PALE_INK).size(SMALL),
+            Text::new(caption, PALE_INK).size(SMALL),
         );
-        across(canvas, self.sides, upper, &number(self.most));
+        grid_line(canvas, self.sides, upper, &number(self.most));
         if lower - upper > 60. {
-            across(canvas, self.sides, middle, &number(self.most / 2.));
+            grid_line(canvas, self.sides, middle, &number(self.most / 2.));
         }
-        across(canvas, self.sides, lower, "0");
+        grid_line(canvas, self.sides, lower, "0");
         for (from, to) in gaps(steps) {
             let (left, right) = (time.at(from), time.at(to));
-            canvas.rect((left, upper), (right, lower), NOTHING, 1.);
+            canvas.rect((left, upper), (right, lower), NO_DATA, 1.);
         }
         for trouble in &row.troubles {
             let to = trouble.to_us.map_or(self.elapsed, |us| us as f64 / 1e6);
             let (left, right) = (time.at(trouble.from_us as f64 / 1e6), time.at(to));
-            canvas.rect((left, upper), (right, lower), HARM, 0.13);
+            canvas.rect((left, upper), (right, lower), FAULT, 0.13);
         }
     }
 
     /// Draws each event's line from its label down through the rows that have the event.
     fn event_lines(&self, canvas: &mut Canvas, time: &Axis, lane: &Lane, places: &[(f64, f64)]) {
-        let top = places.first().map_or(HEAD, |place| place.0);
+        let top = places.first().map_or(TITLE_HEIGHT, |place| place.0);
         for label in &lane.labels {
             let color = of_event(self.events[label.event].kind);
-            let from = HEAD + label.line as f64 * LINE + 2.;
+            let from = TITLE_HEIGHT + label.line as f64 * LINE + 2.;
             canvas.line((label.x, from), (label.x, top), color, 0.75);
         }
         for (number, (row, &(upper, lower))) in self.rows.iter().zip(places).enumerate() {
@@ -234,7 +239,7 @@ impl<'r> Plot<'r> {
     }
 
     /// Draws a row's foreground: its data, and the labels of its gaps.
-    fn front(
+    fn draw_foreground(
         &self,
         canvas: &mut Canvas,
         row: &Row<'_>,
@@ -251,14 +256,14 @@ impl<'r> Plot<'r> {
             let mut area = vec![(first.0, lower)];
             area.extend(&line);
             area.push((last.0, lower));
-            canvas.area(area, row.look.color, 0.22);
-            canvas.path(line, row.look.color, 1.25);
+            canvas.area(area, row.line_style.color, 0.22);
+            canvas.path(line, row.line_style.color, 1.25);
         }
         canvas.line((self.sides.0, lower), (self.sides.1, lower), AXIS, 1.);
         for (from, to) in gaps(steps) {
-            let (left, right) = free(row, (time.at(from), time.at(to)), time);
-            if width(&row.nothing, SMALL) + 8. <= right - left {
-                let text = Text::new(row.nothing.as_str(), PALE_INK);
+            let (left, right) = widest_uncrossed(row, (time.at(from), time.at(to)), time);
+            if width(&row.gap_label, SMALL) + 8. <= right - left {
+                let text = Text::new(row.gap_label.as_str(), PALE_INK);
                 let at = ((left + right) / 2., (upper + lower) / 2.);
                 canvas.text(at, text.size(SMALL).centered());
             }
@@ -267,7 +272,7 @@ impl<'r> Plot<'r> {
 }
 
 /// Returns the widest part of a gap that no event's line crosses.
-fn free(row: &Row<'_>, (left, right): (f64, f64), time: &Axis) -> (f64, f64) {
+fn widest_uncrossed(row: &Row<'_>, (left, right): (f64, f64), time: &Axis) -> (f64, f64) {
     let lines = row
         .events
         .iter()
@@ -280,20 +285,20 @@ fn free(row: &Row<'_>, (left, right): (f64, f64), time: &Axis) -> (f64, f64) {
     widest.unwrap_or((left, right))
 }
 
-fn labels(canvas: &mut Canvas, lane: &Lane, events: &[Event], start: f64) {
+fn draw_labels(canvas: &mut Canvas, lane: &Lane, events: &[Event], start: f64) {
     if lane.left_out > 0 {
         let text = format!(
             "and {} without a label",
             counted(lane.left_out as u64, "event")
         );
-        let middle = HEAD + (lane.lines as f64 - 0.5) * LINE;
+        let middle = TITLE_HEIGHT + (lane.lines as f64 - 0.5) * LINE;
         let end = start + width(&text, SMALL);
         canvas.rect((start - 1., middle - 6.5), (end, middle + 6.5), PAPER, 1.);
         canvas.text((start, middle), Text::new(text, PALE_INK).size(SMALL));
     }
     for label in &lane.labels {
         let color = of_event(events[label.event].kind);
-        let middle = HEAD + (label.line as f64 + 0.5) * LINE;
+        let middle = TITLE_HEIGHT + (label.line as f64 + 0.5) * LINE;
         let wide = width(&label.text, SMALL);
         let (from, to) = if label.left {
             (label.x - wide - 3., label.x - 1.)

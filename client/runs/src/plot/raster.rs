@@ -36,7 +36,7 @@ pub(super) fn png(drawing: &Drawing) -> Vec<u8> {
                     pixmap.stroke_path(&path, &paint(*drawn, 1.), &stroke, scale(), None);
                 }
             }
-            Shape::Text(at, text) => write(&mut pixmap, *at, text),
+            Shape::Text(at, text) => draw_text(&mut pixmap, *at, text),
         }
     }
     pixmap.encode_png().expect("encoding into memory")
@@ -74,16 +74,19 @@ fn lines(points: &[Point], closed: bool) -> Option<tiny_skia::Path> {
     path.finish()
 }
 
-fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
+fn draw_text(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
     let font = if text.bold { BOLD } else { REGULAR };
     let face = Face::parse(font, 0).expect("the embedded font is valid");
-    let each = text.size as f32 / f32::from(face.units_per_em());
-    let glyph = |each: char| {
-        let found = face.glyph_index(each).or_else(|| face.glyph_index('?'));
+    let pixels_per_unit = text.size as f32 / f32::from(face.units_per_em());
+    let glyph = |character: char| {
+        let found = face
+            .glyph_index(character)
+            .or_else(|| face.glyph_index('?'));
         found.unwrap_or_default()
     };
     let glyphs: Vec<GlyphId> = text.text.chars().map(glyph).collect();
-    let advance = |glyph: GlyphId| f32::from(face.glyph_hor_advance(glyph).unwrap_or(0)) * each;
+    let advance =
+        |glyph: GlyphId| f32::from(face.glyph_hor_advance(glyph).unwrap_or(0)) * pixels_per_unit;
     let width: f32 = glyphs.iter().copied().map(advance).sum();
     let start = match text.anchor {
         Anchor::Start => 0.,
@@ -91,11 +94,11 @@ fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
         Anchor::End => width,
     };
     // As in SVG, `y` is the middle of the lowercase letters.
-    let middle = f32::from(face.x_height().unwrap_or(0)) * each / 2.;
+    let middle = f32::from(face.x_height().unwrap_or(0)) * pixels_per_unit / 2.;
     let mut outline = Outline {
         path: PathBuilder::new(),
         at: (x as f32 - start, y as f32 + middle),
-        each,
+        pixels_per_unit,
     };
     for glyph in glyphs {
         face.outline_glyph(glyph, &mut outline);
@@ -112,34 +115,37 @@ struct Outline {
     path: PathBuilder,
     at: (f32, f32),
     /// Pixels per font unit.
-    each: f32,
+    pixels_per_unit: f32,
 }
 
 impl Outline {
-    fn place(&self, x: f32, y: f32) -> (f32, f32) {
-        (self.at.0 + x * self.each, self.at.1 - y * self.each)
+    fn to_canvas(&self, x: f32, y: f32) -> (f32, f32) {
+        (
+            self.at.0 + x * self.pixels_per_unit,
+            self.at.1 - y * self.pixels_per_unit,
+        )
     }
 }
 
 impl OutlineBuilder for Outline {
     fn move_to(&mut self, x: f32, y: f32) {
-        let (x, y) = self.place(x, y);
+        let (x, y) = self.to_canvas(x, y);
         self.path.move_to(x, y);
     }
 
     fn line_to(&mut self, x: f32, y: f32) {
-        let (x, y) = self.place(x, y);
+        let (x, y) = self.to_canvas(x, y);
         self.path.line_to(x, y);
     }
 
     fn quad_to(&mut self, x1: f32, y1: f32, x: f32, y: f32) {
-        let ((x1, y1), (x, y)) = (self.place(x1, y1), self.place(x, y));
+        let ((x1, y1), (x, y)) = (self.to_canvas(x1, y1), self.to_canvas(x, y));
         self.path.quad_to(x1, y1, x, y);
     }
 
     fn curve_to(&mut self, x1: f32, y1: f32, x2: f32, y2: f32, x: f32, y: f32) {
-        let ((x1, y1), (x2, y2)) = (self.place(x1, y1), self.place(x2, y2));
-        let (x, y) = self.place(x, y);
+        let ((x1, y1), (x2, y2)) = (self.to_canvas(x1, y1), self.to_canvas(x2, y2));
+        let (x, y) = self.to_canvas(x, y);
         self.path.cubic_to(x1, y1, x2, y2, x, y);
     }
 

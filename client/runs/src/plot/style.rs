@@ -17,7 +17,7 @@ pub(super) const GRID: RGBColor = RGBColor(224, 224, 224);
 /// Axes.
 pub(super) const AXIS: RGBColor = RGBColor(150, 150, 150);
 /// Areas without data.
-pub(super) const NOTHING: RGBColor = RGBColor(238, 238, 238);
+pub(super) const NO_DATA: RGBColor = RGBColor(238, 238, 238);
 
 const BLUE: RGBColor = RGBColor(0, 114, 178);
 const VERMILION: RGBColor = RGBColor(213, 94, 0);
@@ -27,20 +27,20 @@ const ORANGE: RGBColor = RGBColor(215, 145, 0);
 const SKY: RGBColor = RGBColor(60, 160, 215);
 
 /// Injected faults.
-pub(super) const HARM: RGBColor = VERMILION;
+pub(super) const FAULT: RGBColor = VERMILION;
 
 /// The colours of the series, in order. After the fifth they repeat with dashed lines.
 pub(super) const SERIES: [RGBColor; 5] = [BLUE, GREEN, ORANGE, PURPLE, SKY];
 
 /// The line style of a series.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Look {
+pub(super) struct LineStyle {
     pub(super) color: RGBColor,
     /// The lengths of dashes and gaps, or `None` for a solid line.
     pub(super) dash: Option<(f64, f64)>,
 }
 
-impl Look {
+impl LineStyle {
     /// Returns the style of the series with this index.
     pub(super) const fn of(number: usize) -> Self {
         const DASHES: [Option<(f64, f64)>; 4] =

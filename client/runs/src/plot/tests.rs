@@ -44,7 +44,7 @@ fn assert_has_texts(picture: &Picture, wanted: &[&str]) {
 #[test]
 fn operations_over_time_have_rows_gaps_and_events() {
     let pictures = run(&sample::cut());
-    put("cut", &pictures);
+    save_pictures("cut", &pictures);
     let [ops, ..] = pictures;
     assert_has_texts(
         &ops,
@@ -105,7 +105,7 @@ fn the_latency_plot_has_a_curve_for_each_node_and_one_for_all_nodes() {
 #[test]
 fn a_comparison_has_a_row_for_each_policy() {
     let pictures = comparison(&sample::policies());
-    put("policies", &pictures);
+    save_pictures("policies", &pictures);
     let names: Vec<&str> = pictures.iter().map(|picture| picture.name).collect();
     assert_eq!(names, Picture::NAMES);
     for picture in &pictures {
@@ -137,7 +137,7 @@ fn png_matches_the_svg() {
         .map(|pixel| (pixel.red(), pixel.green(), pixel.blue()));
     let colors: std::collections::BTreeSet<_> = colors.collect();
     for policy in Policy::ALL {
-        let color = style::Look::of_policy(policy).color;
+        let color = style::LineStyle::of_policy(policy).color;
         assert!(colors.contains(&(color.0, color.1, color.2)), "{policy}");
     }
 }
@@ -168,11 +168,11 @@ fn the_largest_and_the_emptiest_run_are_drawn() {
     {
         self::texts(picture.svg());
     }
-    put("large", &run(&large));
+    save_pictures("large", &run(&large));
 }
 
 /// Saves the pictures if `GLOCKWORK_PICTURES` is set.
-fn put(name: &str, pictures: &[Picture]) {
+fn save_pictures(name: &str, pictures: &[Picture]) {
     if let Ok(dir) = std::env::var("GLOCKWORK_PICTURES") {
         for picture in pictures {
             for (file, data) in picture.files() {
@@ -196,7 +196,7 @@ fn a_line_chart_has_a_legend_and_round_tick_labels() {
         ],
     };
     let picture = curves.picture();
-    put("size", std::slice::from_ref(&picture));
+    save_pictures("size", std::slice::from_ref(&picture));
     assert_has_texts(
         &picture,
         &["3 servers", "64 servers", "nodes", "1", "10", "1000", "1M"],

@@ -1,7 +1,7 @@
 //! The sections of a workload run's text report that list its events (such as injected faults), how long the nodes took
 //! to recover from each fault, and any deadlock.
 
-use super::table::{Table, cut};
+use super::table::{Table, shorten_name};
 use crate::event::Event;
 use crate::humanize::{at, clipped, counted, listed, ms};
 use crate::recovery::Recovery;
@@ -10,11 +10,11 @@ use crate::run::Run;
 /// The maximum number of events or recoveries that are listed.
 const LISTED_MAX: usize = 40;
 /// The maximum displayed length of an event's targets and of its text.
-const WHOM_MAX: usize = 28;
+const TARGETS_MAX: usize = 28;
 const TEXT_MAX: usize = 44;
 
 /// Lists the events and the nodes' pauses after each fault. Returns an empty string if there are no events.
-pub(super) fn happened(run: &Run) -> String {
+pub(super) fn events_and_recoveries(run: &Run) -> String {
     list(&run.events, run.events_dropped, "run.json") + &recoveries(run)
 }
 
@@ -26,7 +26,7 @@ pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
     let mut text = String::from("\nWhat happened:\n");
     for event in events.iter().take(LISTED_MAX) {
         let (whom, said) = (
-            clipped(&event.whom(), WHOM_MAX),
+            clipped(&event.whom(), TARGETS_MAX),
             clipped(&event.text, TEXT_MAX),
         );
         let line = format!(
@@ -37,11 +37,11 @@ pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
         text.push_str(line.trim_end());
         text.push('\n');
     }
-    let untold = events.len().saturating_sub(LISTED_MAX) as u64 + dropped;
-    if untold > 0 {
+    let omitted = events.len().saturating_sub(LISTED_MAX) as u64 + dropped;
+    if omitted > 0 {
         text += &format!(
             "  and {} that are in {document}\n",
-            counted(untold, "event")
+            counted(omitted, "event")
         );
     }
     text
@@ -63,11 +63,11 @@ fn recoveries(run: &Run) -> String {
         let after = format!(
             "{} {}, {}",
             event.kind,
-            clipped(&event.whom(), WHOM_MAX),
+            clipped(&event.whom(), TARGETS_MAX),
             at(event.at_us)
         );
-        let felt = |one: &&Recovery| one.touched || one.pause_us > 0;
-        for (number, one) in part.iter().filter(felt).enumerate() {
+        let is_affected = |one: &&Recovery| one.touched || one.pause_us > 0;
+        for (number, one) in part.iter().filter(is_affected).enumerate() {
             rows += 1;
             if rows > LISTED_MAX {
                 break;
@@ -79,7 +79,11 @@ fn recoveries(run: &Run) -> String {
                 } else {
                     String::new()
                 },
-                format!("{}{}", cut(&one.node), if one.touched { " *" } else { "" }),
+                format!(
+                    "{}{}",
+                    shorten_name(&one.node),
+                    if one.touched { " *" } else { "" }
+                ),
                 ms(one.pause_us),
                 us(one.back_us, "never"),
                 us(one.back_after_undone_us, "-"),
@@ -89,13 +93,13 @@ fn recoveries(run: &Run) -> String {
     if rows == 0 {
         return String::new();
     }
-    let untold = if rows > LISTED_MAX {
+    let omitted = if rows > LISTED_MAX {
         "\n  and more that are in run.json"
     } else {
         ""
     };
     format!(
-        "\n{}  * it was aimed at this node{untold}\n",
+        "\n{}  * it was aimed at this node{omitted}\n",
         table.render(false)
     )
 }

@@ -7,7 +7,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use table::{Table, cut};
+use table::{Table, shorten_name};
 use time::OffsetDateTime;
 
 use crate::config::Config;
@@ -21,7 +21,7 @@ use crate::summary::Summary;
 pub const COLUMNS_MAX: usize = 100;
 
 /// The two-line column heads of the results table. A *stall* is the longest gap between a node's operations.
-const DONE: [[&str; 2]; 12] = [
+const RESULT_HEADS: [[&str; 2]; 12] = [
     ["", ""],
     ["", "ops"],
     ["", "ops/s"],
@@ -38,7 +38,7 @@ const DONE: [[&str; 2]; 12] = [
 
 /// The column heads of the costs table. In a *lock cycle* a task drops its locks and retakes them in order. *Turns* are
 /// the grants to the *witness* tasks, which take one lock in turn to check mutual exclusion.
-const COST: [[&str; 2]; 10] = [
+const COST_HEADS: [[&str; 2]; 10] = [
     ["", ""],
     ["", "retries"],
     ["try", "failed"],
@@ -66,7 +66,7 @@ pub fn run(run: &Run) -> String {
     }
     tables.add_total("all", run);
     text += &tables.render(true);
-    text.push_str(&events::happened(run));
+    text.push_str(&events::events_and_recoveries(run));
     text.push_str(&events::deadlock(run));
     text.push('\n');
     for sentence in sentences::of(run) {
@@ -156,16 +156,16 @@ struct Tables {
 impl Tables {
     fn new() -> Self {
         Self {
-            results: Table::new(&DONE),
-            costs: Table::new(&COST),
+            results: Table::new(&RESULT_HEADS),
+            costs: Table::new(&COST_HEADS),
         }
     }
 
     fn add_node(&mut self, node: &NodeRun) {
-        let (name, summary) = (cut(&node.name), &node.summary);
+        let (name, summary) = (shorten_name(&node.name), &node.summary);
         let share = format!("{:.0}", node.share * 100.);
         let errors = summary.data_errors.count;
-        let results = done_cells(&name, summary, share, node.stall_us, errors);
+        let results = result_cells(&name, summary, share, node.stall_us, errors);
         self.results.row(results);
         self.costs
             .row(cost_cells(&name, summary, node.witness.grants));
@@ -180,7 +180,7 @@ impl Tables {
         let stalls = run.nodes.iter().map(|node| node.stall_us);
         let stall_us = stalls.max().unwrap_or_default();
         let turns = run.nodes.iter().map(|node| node.witness.grants).sum();
-        let results = done_cells(name, &run.total, share, stall_us, run.data_errors());
+        let results = result_cells(name, &run.total, share, stall_us, run.data_errors());
         self.results.row(results);
         self.costs.row(cost_cells(name, &run.total, turns));
     }
@@ -190,7 +190,7 @@ impl Tables {
     }
 }
 
-fn done_cells(
+fn result_cells(
     name: &str,
     summary: &Summary,
     share: String,

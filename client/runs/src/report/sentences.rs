@@ -9,30 +9,30 @@ use crate::run::Run;
 
 /// Summarizes one run: the policy's results, lost statistics, excused errors, and the verdict.
 pub(super) fn of(run: &Run) -> Vec<String> {
-    let mut said = vec![format!("{}: {}", run.config.policy, policy(run))];
+    let mut sentences = vec![format!("{}: {}", run.config.policy, policy(run))];
     if run.total.ops_untold > 0 {
-        said.push(format!(
+        sentences.push(format!(
             "{} of {} are only counted: the node was lost before it reported their details. They are not in the \
              latencies and costs.",
             counted(run.total.ops_untold, "operation"),
             names(run, |node| node.summary.ops_untold > 0),
         ));
     }
-    said.extend(excused(run));
-    said.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
-    said.push(verdict(run));
-    said
+    sentences.extend(excused(run));
+    sentences.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
+    sentences.push(verdict(run));
+    sentences
 }
 
 /// Summarizes one run of a comparison.
 pub(super) fn compared(run: &Run) -> Vec<String> {
-    let mut said = vec![policy(run)];
-    said.extend(excused(run));
-    said.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
+    let mut sentences = vec![policy(run)];
+    sentences.extend(excused(run));
+    sentences.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
     if !run.verdict.clean {
-        said.push("not clean.".into());
+        sentences.push("not clean.".into());
     }
-    said
+    sentences
 }
 
 fn policy(run: &Run) -> String {
@@ -61,20 +61,20 @@ fn policy(run: &Run) -> String {
 
 fn excused(run: &Run) -> Vec<String> {
     let verdict = &run.verdict;
-    let mut said = Vec::new();
+    let mut sentences = Vec::new();
     if verdict.sessions_excused > 0 {
-        said.push(format!(
+        sentences.push(format!(
             "{} ended by an injected fault.",
             counted(verdict.sessions_excused, "session")
         ));
     }
     if verdict.io_errors_excused > 0 {
-        said.push(format!(
+        sentences.push(format!(
             "{} on nodes with an injected fault: they get EIO by design.",
             counted(verdict.io_errors_excused, "I/O error")
         ));
     }
-    said
+    sentences
 }
 
 fn verdict(run: &Run) -> String {

@@ -72,7 +72,7 @@ fn line<'t>(text: &mut String, cells: impl Iterator<Item = &'t str>, widths: &[u
 }
 
 /// Shortens a long name in the middle, because names differ at their end as often as at their start.
-pub(super) fn cut(name: &str) -> String {
+pub(super) fn shorten_name(name: &str) -> String {
     let characters = name.chars().count();
     if characters <= NAME_CHARACTERS_MAX {
         return name.into();

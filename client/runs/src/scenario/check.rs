@@ -52,7 +52,7 @@ impl Scenario {
         };
         let scenario = scenario(&file, &mut mistakes);
         if let Some(seconds) = scenario.settings.seconds {
-            mistakes.found.extend(scenario.beyond(seconds));
+            mistakes.found.extend(scenario.late_actions(seconds));
         }
         mistakes.into_result(scenario)
     }
@@ -72,7 +72,7 @@ fn scenario(file: &File, mistakes: &mut Mistakes<'_>) -> Scenario {
         mistakes.add_at(line, text);
         actions.truncate(ACTIONS_MAX);
     }
-    let actions = order(actions, mistakes);
+    let actions = sort_and_pair_undos(actions, mistakes);
     let stem = Path::new(mistakes.shown).file_stem();
     Scenario {
         name: stem.map_or_else(String::new, |stem| stem.to_string_lossy().into_owned()),
@@ -113,7 +113,7 @@ fn settings(workload: &Workload, mistakes: &mut Mistakes<'_>) -> Settings {
     });
     all.seed = workload.seed.as_ref().map(|seed| *seed.get_ref());
     let io_bytes = mistakes.read(workload.io.as_ref(), |text| {
-        let io_bytes = Some(units::bytes(text)?);
+        let io_bytes = Some(units::parse_bytes(text)?);
         let setting = Settings {
             io_bytes,
             ..Settings::default()
@@ -122,7 +122,7 @@ fn settings(workload: &Workload, mistakes: &mut Mistakes<'_>) -> Settings {
         Ok::<_, String>(io_bytes)
     });
     all.io_bytes = io_bytes.flatten();
-    all.file_bytes = mistakes.read(workload.file_size.as_ref(), units::bytes);
+    all.file_bytes = mistakes.read(workload.file_size.as_ref(), units::parse_bytes);
     all
 }
 
@@ -137,8 +137,8 @@ fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds
         }
     });
     let bounds = Bounds {
-        stall_us_max: mistakes.read(expected.stall.as_ref(), units::time),
-        recovery_us_max: mistakes.read(expected.recovery.as_ref(), units::time),
+        stall_us_max: mistakes.read(expected.stall.as_ref(), units::parse_time),
+        recovery_us_max: mistakes.read(expected.recovery.as_ref(), units::parse_time),
         ..Bounds::default()
     };
     (expect.unwrap_or_default(), bounds)
@@ -147,14 +147,14 @@ fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds
 /// Appends an action and, if it has a duration, the action that undoes it.
 fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>) {
     let verb = verb(timed, mistakes);
-    let at_us = mistakes.read(Some(&timed.time), units::time);
+    let at_us = mistakes.read(Some(&timed.time), units::parse_time);
     let target = mistakes.read(Some(&timed.target), str::parse::<Target>);
-    let lasts_us = mistakes.read(timed.lasts.as_ref(), units::time);
+    let lasts_us = mistakes.read(timed.lasts.as_ref(), units::parse_time);
     let (Some(verb), Some(at_us), Some(target)) = (verb, at_us, target) else {
         return;
     };
     let line = mistakes.line(&timed.verb.span());
-    if let Some(text) = unfit(verb, &target) {
+    if let Some(text) = target_mismatch(verb, &target) {
         mistakes.add_at(line, text);
         return;
     }
@@ -187,7 +187,7 @@ fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>)
 }
 
 /// Returns an error message if the verb does not apply to the target.
-fn unfit(verb: Verb, target: &Target) -> Option<String> {
+fn target_mismatch(verb: Verb, target: &Target) -> Option<String> {
     if verb.is_of_nodes() && !target.is_of_nodes() {
         return Some(format!(
             "`{verb}` applies to nodes, and {target} has no volume: give a node's name or nodes"
@@ -207,10 +207,10 @@ fn verb(timed: &Timed, mistakes: &mut Mistakes<'_>) -> Option<Verb> {
         "to" => Ok(Direction::To),
         _ => Err("one-way is `from` (what the target sends is lost) or `to` (what it is sent)"),
     });
-    let delay_us = mistakes.read(timed.delay.as_ref(), units::time);
+    let delay_us = mistakes.read(timed.delay.as_ref(), units::parse_time);
     let name = timed.verb.get_ref().as_str();
     let direction = direction.unwrap_or_default();
-    // The default only fills the field: `delay_fits` reports a missing or needless delay.
+    // The default only fills the field: `check_delay` reports a missing or needless delay.
     let delay = delay_us.unwrap_or(1);
     let verb = match name {
         "cut" => Verb::Cut(direction),
@@ -241,11 +241,11 @@ fn verb(timed: &Timed, mistakes: &mut Mistakes<'_>) -> Option<Verb> {
         let text = format!("`{verb}` has no direction: leave `one-way` out");
         mistakes.add(&given.span(), text);
     }
-    delay_fits(verb, timed, delay_us, mistakes);
+    check_delay(verb, timed, delay_us, mistakes);
     Some(verb)
 }
 
-fn delay_fits(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut Mistakes<'_>) {
+fn check_delay(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut Mistakes<'_>) {
     let most = match verb {
         Verb::Slow { .. } => FAULT_DELAY_US_MAX,
         Verb::SlowStore { .. } => STORE_DELAY_US_MAX,
@@ -263,7 +263,7 @@ fn delay_fits(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut M
             mistakes.add(&timed.verb.span(), text);
         }
         (Some(given), Some(us)) if us == 0 || us > most => {
-            let most = units::shown(most);
+            let most = units::format_time(most);
             mistakes.add(
                 &given.span(),
                 format!("give a delay above 0 of at most {most}"),
@@ -274,7 +274,7 @@ fn delay_fits(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut M
 }
 
 /// Sorts the actions by time, and records which earlier actions each one undoes.
-fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
+fn sort_and_pair_undos(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
     // At equal times, undoing comes first, so that a fault can begin at the moment when the previous one ends.
     actions.sort_by_key(|action| (action.at_us, action.verb.undone_by().is_some(), action.line));
     let mut open: Vec<usize> = Vec::new();
@@ -292,7 +292,7 @@ fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
                 "{} {} at {}: there is no active {needed} to undo; remove the action, or correct its target",
                 action.verb,
                 action.target,
-                units::shown(action.at_us)
+                units::format_time(action.at_us)
             );
             mistakes.add_at(action.line, text);
         }
@@ -304,8 +304,8 @@ fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
                 "{} {} at {}: the same fault is still active since {}; undo it first",
                 action.verb,
                 action.target,
-                units::shown(action.at_us),
-                units::shown(before[twice].at_us)
+                units::format_time(action.at_us),
+                units::format_time(before[twice].at_us)
             );
             mistakes.add_at(action.line, text);
         }

@@ -159,8 +159,8 @@ impl Scenario {
                 seconds,
                 tasks,
                 files,
-                file_size: file_bytes.map(units::bytes_shown),
-                io: io_bytes.map(units::bytes_shown),
+                file_size: file_bytes.map(units::format_bytes),
+                io: io_bytes.map(units::format_bytes),
                 reads_percent,
                 // TOML has no larger integer, and a checked configuration has no larger seed.
                 seed: seed.map(|seed| seed.min(i64::MAX as u64)),
@@ -170,8 +170,8 @@ impl Scenario {
                     Expect::Clean => "clean",
                     Expect::Deadlock => "deadlock",
                 },
-                stall: self.bounds.stall_us_max.map(units::shown),
-                recovery: self.bounds.recovery_us_max.map(units::shown),
+                stall: self.bounds.stall_us_max.map(units::format_time),
+                recovery: self.bounds.recovery_us_max.map(units::format_time),
             },
             at: self.actions.iter().map(timed).collect(),
         };
@@ -190,10 +190,10 @@ fn timed(action: &Action) -> WrittenTimed<'static> {
         _ => (Direction::Both, None),
     };
     WrittenTimed {
-        time: units::shown(action.at_us),
+        time: units::format_time(action.at_us),
         verb: action.verb.name(),
         target: action.target.to_string(),
         one_way: direction.name(),
-        delay: delay_us.map(units::shown),
+        delay: delay_us.map(units::format_time),
     }
 }

@@ -94,7 +94,7 @@ impl Scenario {
     /// # Errors
     /// [`ScenarioError`] with the actions that are too late.
     pub fn check_length(&self, seconds: u64) -> Result<(), ScenarioError> {
-        ScenarioError::of(&self.shown, self.beyond(seconds))
+        ScenarioError::of(&self.shown, self.late_actions(seconds))
     }
 
     /// Checks that all targets exist.
@@ -123,7 +123,7 @@ impl Scenario {
         ScenarioError::of(&self.shown, mistakes.collect())
     }
 
-    fn beyond(&self, seconds: u64) -> Vec<Mistake> {
+    fn late_actions(&self, seconds: u64) -> Vec<Mistake> {
         let late = |action: &&Action| action.at_us >= seconds.saturating_mul(1_000_000);
         let mistakes = self.actions.iter().filter(late).map(|action| {
             let text = format!(
@@ -131,7 +131,7 @@ impl Scenario {
                  or the run more seconds",
                 action.verb,
                 action.target,
-                units::shown(action.at_us)
+                units::format_time(action.at_us)
             );
             Mistake::at(action.line, text)
         });

@@ -16,7 +16,7 @@ fn parse(text: &str) -> Scenario {
 /// Formats each action as its time, verb, target, and the indexes of the actions that it undoes.
 fn brief(scenario: &Scenario) -> Vec<String> {
     let actions = scenario.actions.iter().map(|action| {
-        let at = units::shown(action.at_us);
+        let at = units::format_time(action.at_us);
         format!("{at} {} {} {:?}", action.verb, action.target, action.undoes)
     });
     actions.collect()

@@ -3,15 +3,15 @@
 use glockwork_views::duration::{UNITS, parse_us};
 
 /// Reads `500ms`, `5s`, `2m` or `1h` as microseconds; the number may have a fraction.
-pub(super) fn time(text: &str) -> Result<u64, String> {
+pub(super) fn parse_time(text: &str) -> Result<u64, String> {
     let wrong = || {
         format!("`{text}` is not a duration: give a number with a unit, such as 500ms, 5s or 2m")
     };
     parse_us(text).ok_or_else(wrong)
 }
 
-/// Formats a duration so that [`time()`] reads it back exactly.
-pub(super) fn shown(us: u64) -> String {
+/// Formats a duration so that [`parse_time`] reads it back exactly.
+pub(super) fn format_time(us: u64) -> String {
     let whole = UNITS.iter().find(|(_, unit)| us.is_multiple_of(*unit));
     match whole {
         Some((unit, each)) if us > 0 => format!("{}{unit}", us / each),
@@ -20,7 +20,7 @@ pub(super) fn shown(us: u64) -> String {
 }
 
 /// Reads `32k`, `1m` or a plain number.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
     let (number, shift) = match text.strip_suffix(['k', 'K']) {
         Some(number) => (number, 10),
         None => match text.strip_suffix(['m', 'M']) {
@@ -35,8 +35,8 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("`{text}` is not a size: give one such as 32k or 1m"))
 }
 
-/// Formats a size so that [`bytes()`] reads it back exactly.
-pub(super) fn bytes_shown(bytes: u64) -> String {
+/// Formats a size so that [`parse_bytes`] reads it back exactly.
+pub(super) fn format_bytes(bytes: u64) -> String {
     match bytes {
         bytes if bytes > 0 && bytes.is_multiple_of(1 << 20) => format!("{}m", bytes >> 20),
         bytes if bytes > 0 && bytes.is_multiple_of(1 << 10) => format!("{}k", bytes >> 10),
@@ -51,22 +51,22 @@ mod tests {
 
     #[test]
     fn malformed_durations_and_sizes_are_rejected() {
-        assert_eq!(time("1.5s"), Ok(1_500_000));
-        assert_eq!(time("200ms"), Ok(200_000));
-        assert_eq!(bytes("32k"), Ok(32_768));
+        assert_eq!(parse_time("1.5s"), Ok(1_500_000));
+        assert_eq!(parse_time("200ms"), Ok(200_000));
+        assert_eq!(parse_bytes("32k"), Ok(32_768));
         for wrong in ["", "5", "s", "5 s", "-5s", "5d", "1e3s", "."] {
-            assert!(time(wrong).is_err(), "{wrong}");
+            assert!(parse_time(wrong).is_err(), "{wrong}");
         }
         for wrong in ["", "k", "-1k", "+1k", "1g", "99999999999999999999m"] {
-            assert!(bytes(wrong).is_err(), "{wrong}");
+            assert!(parse_bytes(wrong).is_err(), "{wrong}");
         }
     }
 
     proptest! {
         #[test]
         fn durations_and_sizes_round_trip(us in 0_u64..1 << 50, number in 0_u64..1 << 50) {
-            prop_assert_eq!(time(&shown(us)), Ok(us));
-            prop_assert_eq!(bytes(&bytes_shown(number)), Ok(number));
+            prop_assert_eq!(parse_time(&format_time(us)), Ok(us));
+            prop_assert_eq!(parse_bytes(&format_bytes(number)), Ok(number));
         }
     }
 }

@@ -34,13 +34,13 @@ impl Verdict {
             excuses: Excuses::of(run),
         };
         let mut verdict = Self::default();
-        judge.data(&mut verdict);
-        judge.sessions(&mut verdict);
+        judge.check_data(&mut verdict);
+        judge.check_sessions(&mut verdict);
         for node in &run.nodes {
-            judge.node(node, &mut verdict);
+            judge.check_node(node, &mut verdict);
         }
-        judge.recoveries(&mut verdict);
-        judge.deadlock(&mut verdict);
+        judge.check_recoveries(&mut verdict);
+        judge.check_deadlock(&mut verdict);
         verdict.clean = verdict.faults.is_empty();
         verdict
     }
@@ -63,7 +63,7 @@ struct Judge<'r> {
 }
 
 impl Judge<'_> {
-    fn data(&self, verdict: &mut Verdict) {
+    fn check_data(&self, verdict: &mut Verdict) {
         match &self.run.checked {
             None => {
                 let text = "The written data were not verified afterwards.".into();
@@ -73,7 +73,7 @@ impl Judge<'_> {
                 let pages = counted(found.count, "page");
                 let text = format!(
                     "When others read what nodes had written, {pages} had wrong contents{}",
-                    first(found)
+                    first_error_suffix(found)
                 );
                 verdict.add(FindingKind::DataErrors, None, text);
             }
@@ -81,12 +81,15 @@ impl Judge<'_> {
         }
     }
 
-    fn node(&self, node: &NodeRun, verdict: &mut Verdict) {
+    fn check_node(&self, node: &NodeRun, verdict: &mut Verdict) {
         let name = node.name.as_str();
         let (data, io) = (&node.summary.data_errors, &node.summary.io_errors);
         if data.count > 0 {
             let pages = counted(data.count, "page");
-            let text = format!("{name}: {pages} had wrong contents{}", first(data));
+            let text = format!(
+                "{name}: {pages} had wrong contents{}",
+                first_error_suffix(data)
+            );
             verdict.add(FindingKind::DataErrors, Some(name), text);
         }
         let violations = &node.witness.violations;
@@ -94,7 +97,7 @@ impl Judge<'_> {
             let turns = counted(violations.count, "turn");
             let text = format!(
                 "{name}: {turns} under a lock were not exclusive{}",
-                first(violations)
+                first_error_suffix(violations)
             );
             verdict.add(FindingKind::Exclusion, Some(name), text);
         }
@@ -105,15 +108,15 @@ impl Judge<'_> {
             let text = format!(
                 "{name}: {operations} failed, were short or took more than the policy allows, though nothing was done \
                  to it{}",
-                first(io)
+                first_error_suffix(io)
             );
             verdict.add(FindingKind::IoErrors, Some(name), text);
         }
-        self.stall(node, verdict);
-        self.end(node, verdict);
+        self.check_stall(node, verdict);
+        self.check_return(node, verdict);
     }
 
-    fn stall(&self, node: &NodeRun, verdict: &mut Verdict) {
+    fn check_stall(&self, node: &NodeRun, verdict: &mut Verdict) {
         let Some(most) = self.run.config.bounds.stall_us_max else {
             return;
         };
@@ -134,8 +137,8 @@ impl Judge<'_> {
         verdict.add(FindingKind::Stalled, Some(&node.name), text);
     }
 
-    fn end(&self, node: &NodeRun, verdict: &mut Verdict) {
-        if node.ended_well() || self.excuses.keeps_away(&node.name) {
+    fn check_return(&self, node: &NodeRun, verdict: &mut Verdict) {
+        if node.ended_well() || self.excuses.prevents_rejoin(&node.name) {
             return;
         }
         let why = node.lives.last().and_then(|life| life.lost.as_deref());
@@ -150,13 +153,13 @@ impl Judge<'_> {
         verdict.add(FindingKind::NeverBack, Some(&node.name), text);
     }
 
-    fn sessions(&self, verdict: &mut Verdict) {
+    fn check_sessions(&self, verdict: &mut Verdict) {
         for event in &self.run.events {
             if event.kind != EventKind::LostSession {
                 continue;
             }
             for name in &event.nodes {
-                if self.excuses.explains(name, event.at_us) {
+                if self.excuses.explains_session_loss(name, event.at_us) {
                     verdict.sessions_excused += 1;
                     continue;
                 }
@@ -170,7 +173,7 @@ impl Judge<'_> {
         }
     }
 
-    fn recoveries(&self, verdict: &mut Verdict) {
+    fn check_recoveries(&self, verdict: &mut Verdict) {
         let Some(most) = self.run.config.bounds.recovery_us_max else {
             return;
         };
@@ -190,7 +193,7 @@ impl Judge<'_> {
         }
     }
 
-    fn deadlock(&self, verdict: &mut Verdict) {
+    fn check_deadlock(&self, verdict: &mut Verdict) {
         let config = &self.run.config;
         match &self.run.deadlock {
             Some(found) if config.policy != Policy::Block => {
@@ -213,7 +216,7 @@ impl Judge<'_> {
 }
 
 /// Ends a sentence with the first error, if there is one.
-fn first(errors: &Errors) -> String {
+fn first_error_suffix(errors: &Errors) -> String {
     match errors.first.first() {
         Some(first) => format!("; the first: {first}"),
         None => ".".into(),

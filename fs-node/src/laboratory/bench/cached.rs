@@ -9,7 +9,7 @@ use std::time::Duration;
 use fs_node::{Task, UserBuf};
 
 use super::BenchError;
-use super::stage::Stage;
+use super::fixture::Fixture;
 use super::tally::{Case, Tally, Turn};
 
 /// The file's size. The whole file is cached.
@@ -21,52 +21,54 @@ const BATCH: usize = 32;
 /// Linux's directory for in-memory files.
 const IN_MEMORY: &str = "/dev/shm";
 
-pub(super) fn cases(stage: &Stage, writes: bool) -> Result<Vec<Case>, BenchError> {
+pub(super) fn cases(fixture: &Fixture, writes: bool) -> Result<Vec<Case>, BenchError> {
     let name = if writes { "writes" } else { "reads" };
-    let inode = stage.file(name, FILE_BYTES)?;
+    let inode = fixture.file(name, FILE_BYTES)?;
     // The file has no name, so nothing is left behind.
     let file = tempfile::tempfile_in(IN_MEMORY).or_else(|_| tempfile::tempfile());
     let file = file.and_then(|file| file.write_all_at(&vec![0; FILE_BYTES], 0).map(|()| file));
-    let kernels = Rc::new(file.map_err(BenchError::system("making a file in memory"))?);
+    let kernel_file = Rc::new(file.map_err(BenchError::system("making a file in memory"))?);
     let case = |bytes: usize| {
-        let (task, file) = (stage.first().task(name), Rc::clone(&kernels));
-        let mut own = vec![1; bytes];
-        let turn = Box::new(move |lasts| turn(lasts, writes, (&task, inode), &file, &mut own));
+        let (task, file) = (fixture.first().task(name), Rc::clone(&kernel_file));
+        let mut node_buffer = vec![1; bytes];
+        let turn = Box::new(move |duration| {
+            turn(duration, writes, (&task, inode), &file, &mut node_buffer)
+        });
         let what = format!("{} KiB", bytes >> 10);
-        Case { what, turn }.warmed()
+        Case { what, turn }.warmed_up()
     };
     SIZES.into_iter().map(case).collect()
 }
 
 fn turn(
-    lasts: Duration,
+    duration: Duration,
     writes: bool,
     (task, inode): (&Task, u64),
     file: &File,
-    own: &mut [u8],
+    node_buffer: &mut [u8],
 ) -> Result<Turn, BenchError> {
-    let bytes = own.len();
-    let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
+    let bytes = node_buffer.len();
+    let offset = |number: usize| (number * bytes % FILE_BYTES) as u64;
     let mut buffer = vec![0; bytes];
     let kernel = |tally: &mut Tally| {
         tally.time(BATCH, |number| {
             let done = match writes {
-                true => file.write_all_at(&buffer, at(number)),
-                false => file.read_exact_at(&mut buffer, at(number)),
+                true => file.write_all_at(&buffer, offset(number)),
+                false => file.read_exact_at(&mut buffer, offset(number)),
             };
             done.map_err(BenchError::system("a file in memory"))
         })
     };
     let node = |tally: &mut Tally| {
-        let own = [UserBuf::of(own)];
+        let node_buffer = [UserBuf::of(node_buffer)];
         tally.time(BATCH, |number| {
             let done = match writes {
-                true => task.write(inode, at(number), &own)?,
-                false => task.read(inode, at(number), &own)?,
+                true => task.write(inode, offset(number), &node_buffer)?,
+                false => task.read(inode, offset(number), &node_buffer)?,
             };
             assert_eq!(done.bytes, bytes, "a short read or write");
             Ok(())
         })
     };
-    Turn::beside(lasts, kernel, node)
+    Turn::with_baseline(duration, kernel, node)
 }

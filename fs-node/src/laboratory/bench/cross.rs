@@ -9,8 +9,8 @@ use std::time::Duration;
 use fs_node::{Node, Policy, Protection, Share};
 
 use super::BenchError;
-use super::stage::Stage;
-use super::tally::{Case, Turn, together};
+use super::fixture::Fixture;
+use super::tally::{Case, Turn, run_concurrently};
 
 /// The sizes of each file and of each write.
 const FILE_BYTES: usize = 1 << 20;
@@ -18,14 +18,14 @@ const WRITE_BYTES: usize = 64 << 10;
 
 const POLICIES: [Policy; 3] = [Policy::Ordered, Policy::TryCycle, Policy::Nofault];
 
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
+pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
     let files = [
-        stage.file("cross1", FILE_BYTES)?,
-        stage.file("cross2", FILE_BYTES)?,
+        fixture.file("cross1", FILE_BYTES)?,
+        fixture.file("cross2", FILE_BYTES)?,
     ];
     let case = |policy: Policy| {
-        let nodes = stage.nodes()[..2].to_vec();
-        let turn = Box::new(move |lasts| turn(lasts, policy, &nodes, files));
+        let nodes = fixture.nodes()[..2].to_vec();
+        let turn = Box::new(move |duration| turn(duration, policy, &nodes, files));
         let what = policy.to_string();
         Case { what, turn }
     };
@@ -33,7 +33,7 @@ pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
 }
 
 fn turn(
-    lasts: Duration,
+    duration: Duration,
     policy: Policy,
     nodes: &[Node],
     files: [u64; 2],
@@ -42,11 +42,11 @@ fn turn(
         node.set_policy(policy);
     }
     let fallbacks = &AtomicU64::new(0);
-    let writer = |at: usize| {
-        let (own, other) = (files[at], files[1 - at]);
+    let writer = |node_index: usize| {
+        let (own, other) = (files[node_index], files[1 - node_index]);
         let (share, protection) = (Share::Shared, Protection::ReadWrite);
-        let task = nodes[at].task("writer");
-        let buffer = nodes[at].map(other, 0, FILE_BYTES, share, protection)?;
+        let task = nodes[node_index].task("writer");
+        let buffer = nodes[node_index].map(other, 0, FILE_BYTES, share, protection)?;
         Ok(move |done: usize| {
             let offset = done * WRITE_BYTES % FILE_BYTES;
             let from = [buffer.buf(offset, WRITE_BYTES)];
@@ -56,9 +56,9 @@ fn turn(
             Ok(())
         })
     };
-    let alone = together(1, lasts / 2, writer)?;
+    let alone = run_concurrently(1, duration / 2, writer)?;
     fallbacks.store(0, Ordering::Relaxed);
-    let both = together(2, lasts, writer)?;
+    let both = run_concurrently(2, duration, writer)?;
     Ok(Turn {
         nodes: both,
         floor: alone.into_iter().next(),

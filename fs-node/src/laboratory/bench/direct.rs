@@ -8,7 +8,7 @@ use fs_node::store::{DeviceFile, RawBuf, Store};
 use fs_node::{AlignedBuf, Task, UserBuf};
 
 use super::BenchError;
-use super::stage::Stage;
+use super::fixture::Fixture;
 use super::tally::{Case, Tally, Turn};
 
 const FILE_BYTES: usize = 8 << 20;
@@ -19,22 +19,23 @@ const BATCH_BYTES: usize = 2 << 20;
 /// The maximum number of operations in a batch.
 const BATCH_MAX: usize = 16;
 
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
-    let inode = stage.file("direct", FILE_BYTES)?;
-    let path = stage.directory().join("beside");
+pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
+    let inode = fixture.file("direct", FILE_BYTES)?;
+    let path = fixture.directory().join("beside");
     // Write the whole file, so that it is fully allocated like the volume.
     let made = std::fs::write(&path, vec![0; FILE_BYTES]);
     made.map_err(BenchError::system("making a file next to the volume"))?;
-    let beside = Rc::new(DeviceFile::open(&path)?);
+    let plain_file = Rc::new(DeviceFile::open(&path)?);
     let case = |(writes, bytes): (bool, usize)| {
-        let way = if writes { "write" } else { "read" };
+        let direction = if writes { "write" } else { "read" };
         let what = match bytes >> 20 {
-            0 => format!("{way} {} KiB", bytes >> 10),
-            mib => format!("{way} {mib} MiB"),
+            0 => format!("{direction} {} KiB", bytes >> 10),
+            mib => format!("{direction} {mib} MiB"),
         };
-        let (task, beside) = (stage.first().task("direct"), Rc::clone(&beside));
+        let (task, plain_file) = (fixture.first().task("direct"), Rc::clone(&plain_file));
         let buffer = AlignedBuf::new(bytes);
-        let turn = Box::new(move |lasts| turn(lasts, writes, (&task, inode), &beside, &buffer));
+        let turn =
+            Box::new(move |duration| turn(duration, writes, (&task, inode), &plain_file, &buffer));
         Case { what, turn }
     };
     let all = [false, true].into_iter();
@@ -43,21 +44,21 @@ pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
 }
 
 fn turn(
-    lasts: Duration,
+    duration: Duration,
     writes: bool,
     (task, inode): (&Task, u64),
-    beside: &DeviceFile,
+    plain_file: &DeviceFile,
     buffer: &AlignedBuf,
 ) -> Result<Turn, BenchError> {
     let (addr, bytes) = (buffer.addr(), buffer.len());
     let batch = (BATCH_BYTES / bytes).min(BATCH_MAX);
-    let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
-    let device = |tally: &mut Tally| {
+    let offset = |number: usize| (number * bytes % FILE_BYTES) as u64;
+    let baseline = |tally: &mut Tally| {
         tally.time(batch, |number| {
             let raw = [RawBuf { addr, len: bytes }];
             let done = match writes {
-                true => beside.write(at(number), &raw),
-                false => beside.read(at(number), &raw),
+                true => plain_file.write(offset(number), &raw),
+                false => plain_file.read(offset(number), &raw),
             };
             let done = done.map_err(BenchError::system("a file next to the volume"))?;
             assert_eq!(done, bytes, "a short read or write");
@@ -66,14 +67,14 @@ fn turn(
     };
     let node = |tally: &mut Tally| {
         tally.time(batch, |number| {
-            let own = [UserBuf { addr, len: bytes }];
+            let user_buffer = [UserBuf { addr, len: bytes }];
             let done = match writes {
-                true => task.direct_write(inode, at(number), &own)?,
-                false => task.direct_read(inode, at(number), &own)?,
+                true => task.direct_write(inode, offset(number), &user_buffer)?,
+                false => task.direct_read(inode, offset(number), &user_buffer)?,
             };
             assert_eq!(done.bytes, bytes, "a short read or write");
             Ok(())
         })
     };
-    Turn::beside(lasts, device, node)
+    Turn::with_baseline(duration, baseline, node)
 }

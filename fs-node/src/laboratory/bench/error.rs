@@ -19,14 +19,14 @@ pub(crate) enum BenchError {
     Operation(#[from] IoError),
     /// The plain file that serves as the baseline for direct I/O cannot be opened.
     #[error(transparent)]
-    Beside(#[from] VolumeError),
+    BaselineFile(#[from] VolumeError),
     #[error("{what}: {source}")]
     System {
         what: &'static str,
         source: io::Error,
     },
     #[error("the benchmark's thread panicked; see the message above")]
-    Broken,
+    Panicked,
     #[error("cannot write the result: {0}")]
     Output(io::Error),
 }

@@ -7,10 +7,10 @@ mod cached;
 mod cross;
 mod direct;
 mod error;
+mod fixture;
 mod page_fault;
 mod report;
 mod scaling;
-mod stage;
 mod tally;
 
 use std::io::{self, Write};
@@ -21,8 +21,8 @@ use clap::{Args, ValueEnum};
 use tokio::sync::oneshot;
 
 use self::error::BenchError;
+use self::fixture::Fixture;
 use self::report::Report;
-use self::stage::Stage;
 use crate::laboratory::demo::cluster::Cluster;
 use crate::laboratory::demo::process::interruption;
 use crate::laboratory::demo::progress::Display;
@@ -112,7 +112,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
         scenarios,
         nodes,
         rounds: args.rounds,
-        lasts: Duration::from_millis(args.turn_ms),
+        duration: Duration::from_millis(args.turn_ms),
         volume: volume.path().into(),
         endpoint: cluster.endpoint().into(),
     };
@@ -127,7 +127,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
         Ok(_) => tokio::select! {
             biased;
             () = interrupted => None,
-            report = measured => Some(report.unwrap_or(Err(BenchError::Broken))),
+            report = measured => Some(report.unwrap_or(Err(BenchError::Panicked))),
         },
         Err(error) => Some(Err(BenchError::system("starting a thread")(error))),
     };
@@ -153,7 +153,7 @@ struct Job {
     scenarios: Vec<Scenario>,
     nodes: usize,
     rounds: u64,
-    lasts: Duration,
+    duration: Duration,
     volume: PathBuf,
     endpoint: String,
 }
@@ -161,17 +161,17 @@ struct Job {
 impl Job {
     fn run(self) -> Result<Report, BenchError> {
         let mut display = Display::new(true);
-        display.show("starting the nodes");
-        let stage = Stage::start(self.volume, &self.endpoint, self.nodes)?;
+        display.show_progress("starting the nodes");
+        let fixture = Fixture::start(self.volume, &self.endpoint, self.nodes)?;
         let mut cases = Vec::new();
         for &scenario in &self.scenarios {
             let own_cases = match scenario {
-                Scenario::Fault => page_fault::cases(&stage),
-                Scenario::Read => cached::cases(&stage, false),
-                Scenario::Write => cached::cases(&stage, true),
-                Scenario::Direct => direct::cases(&stage),
-                Scenario::Cross => cross::cases(&stage),
-                Scenario::Scaling => scaling::cases(&stage),
+                Scenario::Fault => page_fault::cases(&fixture),
+                Scenario::Read => cached::cases(&fixture, false),
+                Scenario::Write => cached::cases(&fixture, true),
+                Scenario::Direct => direct::cases(&fixture),
+                Scenario::Cross => cross::cases(&fixture),
+                Scenario::Scaling => scaling::cases(&fixture),
             };
             cases.extend(own_cases?.into_iter().map(|case| (scenario, case)));
         }
@@ -182,13 +182,13 @@ impl Job {
         for round in 1..=self.rounds {
             for (at, (scenario, case)) in cases.iter_mut().enumerate() {
                 let (name, what) = (scenario.name(), &case.what);
-                display.show(&format!("{name} {what}, turn {round} of {}", self.rounds));
-                report.add(at, (case.turn)(self.lasts)?);
+                display.show_progress(&format!("{name} {what}, turn {round} of {}", self.rounds));
+                report.add(at, (case.turn)(self.duration)?);
             }
         }
         // Tasks and mappings must be dropped before their node.
         drop(cases);
-        stage.stop()?;
+        fixture.stop()?;
         Ok(report)
     }
 }

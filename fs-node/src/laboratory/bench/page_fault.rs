@@ -14,7 +14,7 @@ use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::BenchError;
-use super::stage::Stage;
+use super::fixture::Fixture;
 use super::tally::{Case, Tally, Turn};
 
 const PAGE_BYTES: usize = 4096;
@@ -29,15 +29,15 @@ enum Touch {
     StoreAfterLoad,
 }
 
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
-    let inode = stage.file("faults", PAGES * PAGE_BYTES)?;
+pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
+    let inode = fixture.file("faults", PAGES * PAGE_BYTES)?;
     let bare = BareFaults::start(PAGES).map_err(BenchError::system("faults without a node"))?;
     let bare = Rc::new(bare);
     let case = |(touch, what): (Touch, &str)| {
-        let (node, bare) = (stage.first().clone(), Rc::clone(&bare));
-        let turn = Box::new(move |lasts| touch.turn(lasts, &node, inode, &bare));
+        let (node, bare) = (fixture.first().clone(), Rc::clone(&bare));
+        let turn = Box::new(move |duration| touch.turn(duration, &node, inode, &bare));
         let what = what.to_owned();
-        Case { what, turn }.warmed()
+        Case { what, turn }.warmed_up()
     };
     let all = [
         (Touch::Load, "load"),
@@ -50,7 +50,7 @@ pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
 impl Touch {
     fn turn(
         self,
-        lasts: Duration,
+        duration: Duration,
         node: &Node,
         inode: u64,
         bare: &BareFaults,
@@ -67,8 +67,8 @@ impl Touch {
             self.every_page(tally, load, |at| mapping.try_store_u64(at, 1))
         };
         // The faulting thread and the fault handler run alternately, so one processor is enough.
-        let _beside = OneProcessor::keep()?;
-        Turn::beside(lasts, bare, node)
+        let _pinned = OneProcessor::pin()?;
+        Turn::with_baseline(duration, bare, node)
     }
 
     /// Touches every page of a new mapping once, and times that.
@@ -98,14 +98,14 @@ struct OneProcessor {
 }
 
 impl OneProcessor {
-    fn keep() -> Result<Self, BenchError> {
+    fn pin() -> Result<Self, BenchError> {
         let refused = BenchError::system("pinning to one processor");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
         // Use the last processor, because the system's own work tends to run on the first.
         let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
         let mut one = CpuSet::new();
         one.set(last.unwrap_or(0));
-        move_to(&one).map_err(refused)?;
+        set_affinity_of_all_threads(&one).map_err(refused)?;
         Ok(Self { all })
     }
 }
@@ -113,11 +113,11 @@ impl OneProcessor {
 impl Drop for OneProcessor {
     fn drop(&mut self) {
         // The previous mask was valid, so this should not fail.
-        let _ = move_to(&self.all);
+        let _ = set_affinity_of_all_threads(&self.all);
     }
 }
 
-fn move_to(processors: &CpuSet) -> io::Result<()> {
+fn set_affinity_of_all_threads(processors: &CpuSet) -> io::Result<()> {
     for thread in fs::read_dir("/proc/self/task")? {
         let name = thread?.file_name();
         let number = name.to_str().and_then(|name| name.parse().ok());

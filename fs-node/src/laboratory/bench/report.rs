@@ -91,12 +91,12 @@ impl Row {
     fn summary(&self) -> Summary<'_> {
         let turns = || self.turns.iter();
         let nodes = turns().map(|turn| turn.nodes.len()).max().unwrap_or(1);
-        let per_second = spread(turns().map(Turn::rate)).unwrap_or_default();
+        let per_second = min_median_max(turns().map(Turn::rate)).unwrap_or_default();
         let tallies = turns().flat_map(|turn| &turn.nodes);
         let longest = tallies.clone().map(|one| one.longest).max();
         let mut latencies: Vec<u32> = tallies.flat_map(|one| &one.latencies).copied().collect();
         latencies.sort_unstable();
-        let us = |part: f64| at(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
+        let us = |part: f64| quantile(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
         let floors = turns().filter_map(|turn| turn.floor.as_ref());
         Summary {
             scenario: &self.scenario,
@@ -109,7 +109,7 @@ impl Row {
             longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
             floor_us: median_of(floors.clone().map(Tally::median_us)),
             floor_per_second: median_of(floors.map(Tally::rate)),
-            times_floor: spread(turns().filter_map(Turn::times_floor)),
+            times_floor: min_median_max(turns().filter_map(Turn::times_floor)),
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),
             median_share: median_of(turns().filter_map(Turn::share)),
             fallbacks_percent: median_of(turns().filter_map(Turn::fallbacks_percent)),
@@ -118,19 +118,19 @@ impl Row {
 }
 
 /// Returns the minimum, median and maximum.
-fn spread(numbers: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
+fn min_median_max(numbers: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     let mut numbers: Vec<f64> = numbers.collect();
     numbers.sort_by(f64::total_cmp);
-    let [least, median, most] = [0.0, 0.5, 1.0].map(|part| at(&numbers, part));
+    let [least, median, most] = [0.0, 0.5, 1.0].map(|part| quantile(&numbers, part));
     Some([least?, median?, most?])
 }
 
 fn median_of(numbers: impl Iterator<Item = f64>) -> Option<f64> {
-    spread(numbers).map(|[_, median, _]| median)
+    min_median_max(numbers).map(|[_, median, _]| median)
 }
 
 /// Returns the quantile `part` (0 to 1) of a sorted list.
-fn at<T: Copy>(sorted: &[T], part: f64) -> Option<T> {
+fn quantile<T: Copy>(sorted: &[T], part: f64) -> Option<T> {
     let last = sorted.len().checked_sub(1)?;
     Some(sorted[(last as f64 * part).round() as usize])
 }
@@ -138,14 +138,14 @@ fn at<T: Copy>(sorted: &[T], part: f64) -> Option<T> {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all: Vec<_> = self.rows.iter().map(Row::summary).collect();
-        let is_of_several = |row: &&Summary<'_>| row.nodes > 1 || row.floor_us.is_none();
-        let (several, one): (Vec<_>, Vec<_>) = all.iter().partition(is_of_several);
+        let is_multi_node = |row: &&Summary<'_>| row.nodes > 1 || row.floor_us.is_none();
+        let (several, one): (Vec<_>, Vec<_>) = all.iter().partition(is_multi_node);
         writeln!(f, "{} processors", self.processors)?;
         if !one.is_empty() {
-            write!(f, "\n{}", of_one(&one))?;
+            write!(f, "\n{}", single_node_table(&one))?;
         }
         if !several.is_empty() {
-            write!(f, "\n{}", of_several(&several))?;
+            write!(f, "\n{}", multi_node_table(&several))?;
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N
 }
 
 /// Formats the table of single-node cases and their floors.
-fn of_one(rows: &[&Summary<'_>]) -> String {
+fn single_node_table(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
         "WHAT",
@@ -170,7 +170,7 @@ fn of_one(rows: &[&Summary<'_>]) -> String {
         "TIMES THE FLOOR",
     ];
     let line = |row: &&Summary<'_>| {
-        let [least, median, most] = row.per_second.map(whole);
+        let [least, median, most] = row.per_second.map(rounded);
         [
             row.scenario.to_owned(),
             row.what.to_owned(),
@@ -179,7 +179,7 @@ fn of_one(rows: &[&Summary<'_>]) -> String {
             most,
             format!("{:.1}", row.p50_us),
             format!("{:.1}", row.p99_us),
-            row.floor_us.map_or_else(none, |us| format!("{us:.1}")),
+            row.floor_us.map_or_else(dash, |us| format!("{us:.1}")),
             times(row),
         ]
     };
@@ -187,7 +187,7 @@ fn of_one(rows: &[&Summary<'_>]) -> String {
 }
 
 /// Formats the table of cases with several nodes.
-fn of_several(rows: &[&Summary<'_>]) -> String {
+fn multi_node_table(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
         "WHAT",
@@ -201,7 +201,7 @@ fn of_several(rows: &[&Summary<'_>]) -> String {
         "TIMES ONE ALONE",
     ];
     let line = |row: &&Summary<'_>| {
-        let [least, median, most] = row.per_second.map(whole);
+        let [least, median, most] = row.per_second.map(rounded);
         let share = row.smallest_share.map(|share| format!("{share:.2}"));
         [
             row.scenario.to_owned(),
@@ -210,8 +210,8 @@ fn of_several(rows: &[&Summary<'_>]) -> String {
             least,
             median,
             most,
-            whole(row.per_second_and_node),
-            share.unwrap_or_else(none),
+            rounded(row.per_second_and_node),
+            share.unwrap_or_else(dash),
             format!("{:.1}", row.longest_us / 1000.0),
             times(row),
         ]
@@ -219,15 +219,15 @@ fn of_several(rows: &[&Summary<'_>]) -> String {
     table(heads, rows.iter().map(line))
 }
 
-fn whole(number: f64) -> String {
+fn rounded(number: f64) -> String {
     format!("{number:.0}")
 }
 
 fn times(row: &Summary<'_>) -> String {
     let median = row.times_floor.map(|[_, median, _]| median);
-    median.map_or_else(none, |times| format!("{times:.2}"))
+    median.map_or_else(dash, |times| format!("{times:.2}"))
 }
 
-fn none() -> String {
+fn dash() -> String {
     "-".to_owned()
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use fs_node::{Node, UserBuf};
 
 use super::BenchError;
-use super::stage::Stage;
-use super::tally::{Case, Turn, together};
+use super::fixture::Fixture;
+use super::tally::{Case, Turn, run_concurrently};
 
 /// How many nodes work at once.
 pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];
@@ -16,18 +16,18 @@ pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];
 const FILE_BYTES: usize = 1 << 20;
 const BYTES: usize = 4 << 10;
 
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
-    let common = stage.file("common", FILE_BYTES)?;
+pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
+    let common = fixture.file("common", FILE_BYTES)?;
     let own =
-        (1..=stage.nodes().len()).map(|number| stage.file(&format!("own{number}"), FILE_BYTES));
+        (1..=fixture.nodes().len()).map(|number| fixture.file(&format!("own{number}"), FILE_BYTES));
     let own: Vec<u64> = own.collect::<Result<_, _>>()?;
     let case = |writes: bool, count: usize| {
         let (what, files) = match writes {
             true => ("own files".into(), own[..count].to_vec()),
             false => ("one file, read".into(), vec![common; count]),
         };
-        let nodes = stage.nodes()[..count].to_vec();
-        let turn = Box::new(move |lasts| turn(lasts, writes, &nodes, &files));
+        let nodes = fixture.nodes()[..count].to_vec();
+        let turn = Box::new(move |duration| turn(duration, writes, &nodes, &files));
         Case { what, turn }
     };
     let own = NODES.map(|count| case(true, count));
@@ -36,9 +36,14 @@ pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
 }
 
 /// Has each node work on its entry of `files`. With `writes`, every other operation writes.
-fn turn(lasts: Duration, writes: bool, nodes: &[Node], files: &[u64]) -> Result<Turn, BenchError> {
-    let worker = |at: usize| {
-        let (task, file) = (nodes[at].task("scaling"), files[at]);
+fn turn(
+    duration: Duration,
+    writes: bool,
+    nodes: &[Node],
+    files: &[u64],
+) -> Result<Turn, BenchError> {
+    let worker = |node_index: usize| {
+        let (task, file) = (nodes[node_index].task("scaling"), files[node_index]);
         let mut buffer = vec![1; BYTES];
         Ok(move |done: usize| {
             let offset = (done * BYTES % FILE_BYTES) as u64;
@@ -52,7 +57,7 @@ fn turn(lasts: Duration, writes: bool, nodes: &[Node], files: &[u64]) -> Result<
         })
     };
     Ok(Turn {
-        nodes: together(nodes.len(), lasts, worker)?,
+        nodes: run_concurrently(nodes.len(), duration, worker)?,
         floor: None,
         fallbacks: None,
     })

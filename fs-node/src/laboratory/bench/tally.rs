@@ -18,7 +18,7 @@ pub(super) struct Case {
 
 impl Case {
     /// Runs a warm-up turn, which caches the pages and takes the lock.
-    pub(super) fn warmed(mut self) -> Result<Self, BenchError> {
+    pub(super) fn warmed_up(mut self) -> Result<Self, BenchError> {
         (self.turn)(Duration::ZERO)?;
         Ok(self)
     }
@@ -86,22 +86,22 @@ pub(super) struct Turn {
 
 impl Turn {
     /// Runs a node and its floor alternately in short batches, so that other load on the machine affects both.
-    pub(super) fn beside(
-        lasts: Duration,
+    pub(super) fn with_baseline(
+        duration: Duration,
         mut floor: impl FnMut(&mut Tally) -> Result<(), BenchError>,
         mut node: impl FnMut(&mut Tally) -> Result<(), BenchError>,
     ) -> Result<Self, BenchError> {
-        let (mut baseline, mut own) = (Tally::default(), Tally::default());
+        let (mut baseline, mut node_tally) = (Tally::default(), Tally::default());
         let began = Instant::now();
         loop {
             floor(&mut baseline)?;
-            node(&mut own)?;
-            if began.elapsed() >= lasts {
+            node(&mut node_tally)?;
+            if began.elapsed() >= duration {
                 break;
             }
         }
         Ok(Self {
-            nodes: vec![own],
+            nodes: vec![node_tally],
             floor: Some(baseline),
             fallbacks: None,
         })
@@ -136,37 +136,37 @@ impl Turn {
     }
 }
 
-/// Runs `count` threads concurrently, each repeating one operation for the time `lasts`. Each thread calls `begin` with
-/// its index to build the operation. The operation's argument is the number of its earlier runs.
-pub(super) fn together<Work>(
+/// Runs `count` threads concurrently, each repeating one operation for `duration`. Each thread calls `make_operation`
+/// with its index to build the operation. The operation's argument is the number of its earlier runs.
+pub(super) fn run_concurrently<Work>(
     count: usize,
-    lasts: Duration,
-    begin: impl Fn(usize) -> Result<Work, BenchError> + Sync,
+    duration: Duration,
+    make_operation: impl Fn(usize) -> Result<Work, BenchError> + Sync,
 ) -> Result<Vec<Tally>, BenchError>
 where
     Work: FnMut(usize) -> Result<(), BenchError>,
 {
-    let over = AtomicBool::new(false);
-    let one = |number| {
-        let mut work = begin(number)?;
+    let stop = AtomicBool::new(false);
+    let run_thread = |number| {
+        let mut work = make_operation(number)?;
         let mut tally = Tally::default();
         for done in 0.. {
             tally.time(1, |_| work(done))?;
             // Check after the operation, so that each thread runs it at least once, however late it is scheduled.
-            if over.load(Ordering::Relaxed) {
+            if stop.load(Ordering::Relaxed) {
                 break;
             }
         }
         Ok(tally)
     };
     scope(|threads| {
-        let spawn = |number| threads.spawn(move || one(number));
+        let spawn = |number| threads.spawn(move || run_thread(number));
         let workers: Vec<_> = (0..count).map(spawn).collect();
-        sleep(lasts);
-        over.store(true, Ordering::Relaxed);
+        sleep(duration);
+        stop.store(true, Ordering::Relaxed);
         let tallies = workers.into_iter();
         tallies
-            .map(|worker| worker.join().unwrap_or(Err(BenchError::Broken)))
+            .map(|worker| worker.join().unwrap_or(Err(BenchError::Panicked)))
             .collect()
     })
 }

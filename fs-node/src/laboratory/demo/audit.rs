@@ -21,18 +21,18 @@ pub(crate) fn audit(
 ) -> Result<Errors, VolumeError> {
     let device = Device::open(path, Access::Read)?;
     let root = device.superblock().root.address;
-    let found = |error| device.error(error);
-    let files = look_up(&device, root, DIRECTORY).map_err(found)?;
+    let volume_error = |error| device.error(error);
+    let files = look_up(&device, root, DIRECTORY).map_err(volume_error)?;
     let mut errors = Errors::default();
     let mut buf = vec![0; layout.region_pages() * PAGE_BYTES];
     for number in 0..layout.files {
         let name = name_of(number);
         let dinode = look_up(&device, files, &name).and_then(|at| inode(&device, at));
-        let dinode = dinode.map_err(found)?;
+        let dinode = dinode.map_err(volume_error)?;
         for ledger in ledgers {
             let offset = layout.offset(ledger.writer(), 0) as u64;
             buf.fill(0);
-            file::read(&device, &dinode, offset, &mut buf).map_err(found)?;
+            file::read(&device, &dinode, offset, &mut buf).map_err(volume_error)?;
             for page in 0..layout.region_pages() {
                 ledger.check(layout, number, page, &page_of(&buf, page), &mut errors);
             }
@@ -43,6 +43,6 @@ pub(crate) fn audit(
 
 fn look_up(blocks: &dyn Blocks, parent: u64, name: &str) -> Result<u64, Error> {
     let parent = inode(blocks, parent)?;
-    let found = directory::look_up(blocks, &parent, name.as_bytes())?;
-    Ok(found.ok_or(Error::NotFound)?.inum.address)
+    let entry = directory::look_up(blocks, &parent, name.as_bytes())?;
+    Ok(entry.ok_or(Error::NotFound)?.inum.address)
 }

@@ -24,7 +24,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Process>,
     inbox: mpsc::UnboundedReceiver<(usize, ChildOutput)>,
     /// A node that closed its output.
-    gone: Option<usize>,
+    exited_node: Option<usize>,
 }
 
 impl Cluster {
@@ -41,9 +41,9 @@ impl Cluster {
                 endpoint,
                 nodes: Vec::new(),
                 inbox,
-                gone: None,
+                exited_node: None,
             }),
-            Ok(_) => Err(died(&mut server).await),
+            Ok(_) => Err(death_error(&mut server).await),
             Err(_) => Err(DemoError::Silent(server.name)),
         }
     }
@@ -61,7 +61,7 @@ impl Cluster {
     ) -> Result<(), DemoError> {
         let (sender, inbox) = mpsc::unbounded_channel();
         self.inbox = inbox;
-        self.gone = None;
+        self.exited_node = None;
         for number in 0..config.layout.nodes {
             let name = format!("node{number}");
             let mut arguments: Vec<OsString> = ["run", "--orders", "--name", &name]
@@ -104,23 +104,23 @@ impl Cluster {
     /// Returns the next event from any node. Cancel-safe. Fails with [`DemoError::Died`] if a node or the server has
     /// died.
     pub(crate) async fn next(&mut self) -> Result<(usize, Event), DemoError> {
-        while self.gone.is_none() {
-            let said = tokio::select! {
+        while self.exited_node.is_none() {
+            let message = tokio::select! {
                 biased;
-                _ = self.server.ended() => return Err(died(&mut self.server).await),
-                said = self.inbox.recv() => said,
+                _ = self.server.ended() => return Err(death_error(&mut self.server).await),
+                message = self.inbox.recv() => message,
             };
-            match said {
+            match message {
                 Some((number, ChildOutput::Line(line))) => {
                     let garbled = |source| DemoError::Garbled(format!("node{number}"), source);
                     return Ok((number, serde_json::from_str(&line).map_err(garbled)?));
                 }
-                // Stored, because the caller may cancel while `lost` waits for the node's error output.
-                Some((number, ChildOutput::Ended)) => self.gone = Some(number),
+                // Stored, because the caller may cancel while `exit_error` waits for the node's error output.
+                Some((number, ChildOutput::Ended)) => self.exited_node = Some(number),
                 None => return Err(DemoError::Start(io::ErrorKind::BrokenPipe.into())),
             }
         }
-        Err(self.lost(self.gone.unwrap_or_default()).await)
+        Err(self.exit_error(self.exited_node.unwrap_or_default()).await)
     }
 
     /// Sends each node the order built for its number.
@@ -128,7 +128,7 @@ impl Cluster {
         for number in 0..self.nodes.len() {
             let line = serde_json::to_string(&order(number)).expect("an order is plain data");
             if self.nodes[number].send(line).await.is_err() {
-                return Err(self.lost(number).await);
+                return Err(self.exit_error(number).await);
             }
         }
         Ok(())
@@ -143,7 +143,7 @@ impl Cluster {
         for mut node in self.nodes.drain(..) {
             let error = match node.stop().await {
                 Some(status) if status.success() => continue,
-                Some(_) => died(&mut node).await,
+                Some(_) => death_error(&mut node).await,
                 None => DemoError::Hangs(node.name),
             };
             first_error.get_or_insert(error);
@@ -163,16 +163,16 @@ impl Cluster {
     }
 
     /// Builds the error for a lost node. Blames the server if that has exited too.
-    async fn lost(&mut self, number: usize) -> DemoError {
+    async fn exit_error(&mut self, number: usize) -> DemoError {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if self.server.has_ended() {
-            return died(&mut self.server).await;
+            return death_error(&mut self.server).await;
         }
-        died(&mut self.nodes[number]).await
+        death_error(&mut self.nodes[number]).await
     }
 }
 
-async fn died(process: &mut Process) -> DemoError {
+async fn death_error(process: &mut Process) -> DemoError {
     DemoError::Died {
         name: process.name.clone(),
         how: process.describe_exit().await,

@@ -46,17 +46,17 @@ pub(crate) struct Deadlock {
 /// Looks for a deadlock, preferring the one that spans the most nodes. Fails with a one-line message if the query
 /// fails.
 pub(crate) async fn find(endpoint: &str) -> Result<Option<Deadlock>, String> {
-    Ok(pick(&look(endpoint).await?))
+    Ok(widest_deadlock(&fetch_graph(endpoint).await?))
 }
 
 /// Returns the whole graph as text, or an error message.
 pub(crate) async fn dump(endpoint: &str) -> String {
-    look(endpoint)
+    fetch_graph(endpoint)
         .await
         .map_or_else(|error| error, |graph| text::render(&graph))
 }
 
-async fn look(endpoint: &str) -> Result<GraphSnapshot, String> {
+async fn fetch_graph(endpoint: &str) -> Result<GraphSnapshot, String> {
     let servers = Servers::parse(endpoint).map_err(|error| error.to_string())?;
     match timeout(ANSWER_WAIT, inspect::graph(&servers)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
@@ -64,7 +64,7 @@ async fn look(endpoint: &str) -> Result<GraphSnapshot, String> {
     }
 }
 
-fn pick(graph: &GraphSnapshot) -> Option<Deadlock> {
+fn widest_deadlock(graph: &GraphSnapshot) -> Option<Deadlock> {
     let sessions = |&cycle: &usize| {
         let sessions = graph.cycle(cycle).map(|edge| edge.waiter.session);
         BTreeSet::from_iter(sessions).len()

@@ -66,12 +66,12 @@ pub(crate) async fn run(config: &DemoConfig) -> Result<DemoOutcome, DemoError> {
     let bytes = layout.files as u64 * layout.inode_bytes();
     let volume = Volume::prepare(path, layout.nodes, bytes)?;
     let mut display = Display::new(config.json);
-    display.show("starting the lock server");
+    display.show_progress("starting the lock server");
     let mut cluster = Cluster::start().await?;
     let outcome = tokio::select! {
         biased;
         () = interrupted => Ok(DemoOutcome::Interrupted),
-        outcome = policies(config, &volume, &mut cluster, &mut display) => outcome,
+        outcome = run_policies(config, &volume, &mut cluster, &mut display) => outcome,
     };
     if !matches!(outcome, Ok(DemoOutcome::Passed | DemoOutcome::Failed)) {
         display.clear();
@@ -80,7 +80,7 @@ pub(crate) async fn run(config: &DemoConfig) -> Result<DemoOutcome, DemoError> {
     outcome
 }
 
-async fn policies(
+async fn run_policies(
     config: &DemoConfig,
     volume: &Volume,
     cluster: &mut Cluster,
@@ -91,16 +91,16 @@ async fn policies(
         nodes: config.layout.nodes,
         ..Document::default()
     };
-    display.say(&config.describe());
+    display.print_line(&config.describe());
     let mut drawn = false;
     for &policy in &config.policies {
         let [cross, same] =
-            one_policy(config, volume, cluster, display, policy, &mut drawn).await?;
+            run_policy(config, volume, cluster, display, policy, &mut drawn).await?;
         document.policies.push(cross);
         document.same_file.push(same);
     }
     display.clear();
-    conclude(config, &document).map_err(DemoError::Output)?;
+    print_result(config, &document).map_err(DemoError::Output)?;
     Ok(if document.failed() {
         DemoOutcome::Failed
     } else {
@@ -109,7 +109,7 @@ async fn policies(
 }
 
 /// Runs the cross group and the same-file group under one policy on fresh nodes, then audits the volume.
-async fn one_policy(
+async fn run_policy(
     config: &DemoConfig,
     volume: &Volume,
     cluster: &mut Cluster,
@@ -117,7 +117,7 @@ async fn one_policy(
     policy: Policy,
     drawn: &mut bool,
 ) -> Result<[Record; 2], DemoError> {
-    display.show(&format!("{policy}: starting {} nodes", config.layout.nodes));
+    display.show_progress(&format!("{policy}: starting {} nodes", config.layout.nodes));
     cluster.start_nodes(config, volume.path()).await?;
     let phase = |group, length| PhasePlan {
         policy,
@@ -142,7 +142,7 @@ async fn one_policy(
     if let Some(deadlock) = &same.deadlock {
         show_deadlock(config, display, policy, deadlock, drawn)?;
     }
-    display.show(&format!(
+    display.show_progress(&format!(
         "{policy}: stopping the nodes, checking the volume"
     ));
     cluster.stop_nodes().await?;
@@ -160,17 +160,18 @@ fn show_deadlock(
     deadlock: &Deadlock,
     drawn: &mut bool,
 ) -> Result<(), DemoError> {
-    display.say(&format!(
+    display.print_line(&format!(
         "{policy}: the nodes are deadlocked. The cycle in the lock graph:"
     ));
-    display.say(&deadlock.text);
+    display.print_line(&deadlock.text);
     if !*drawn {
         let failed = |source| DemoError::Svg(config.svg.clone(), source);
         fs::write(&config.svg, &deadlock.svg).map_err(failed)?;
-        display.say(&format!("The graph is drawn in {}.", config.svg.display()));
+        display.print_line(&format!("The graph is drawn in {}.", config.svg.display()));
         *drawn = true;
     }
-    display.say("The demo broke the deadlock by interrupting the waits. All tasks have ended.");
+    display
+        .print_line("The demo broke the deadlock by interrupting the waits. All tasks have ended.");
     Ok(())
 }
 
@@ -182,15 +183,15 @@ fn summarize(display: &mut Display, record: &Record, group: Group) {
     };
     let errors = record.data_errors + record.io_errors;
     let (policy, ops) = (record.policy, record.ops);
-    display.say(&format!(
+    display.print_line(&format!(
         "{policy} {group}: {how}, {ops} operations, {errors} errors"
     ));
     for error in &record.errors {
-        display.say(&format!("  {error}"));
+        display.print_line(&format!("  {error}"));
     }
 }
 
-fn conclude(config: &DemoConfig, document: &Document) -> io::Result<()> {
+fn print_result(config: &DemoConfig, document: &Document) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if config.json {
         serde_json::to_writer(&mut out, document)?;

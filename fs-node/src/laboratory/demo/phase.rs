@@ -21,9 +21,9 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 /// The demo checks for deadlocks if no operation completes for this long.
 const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
 /// How often the demo checks the lock graph for cycles.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const GRAPH_CHECK_EVERY: Duration = Duration::from_millis(300);
 /// The demo waits up to this many times the phase's length for `block` to deadlock.
-const PATIENCE: u32 = 10;
+const DEADLOCK_WAIT_FACTOR: u32 = 10;
 /// The display's refresh interval.
 const TICK: Duration = Duration::from_millis(100);
 /// The number of per-node counts shown. More do not fit on a line.
@@ -57,15 +57,17 @@ pub(crate) struct PhaseResult {
 }
 
 /// A running phase.
-struct Watch<'a> {
+struct RunningPhase<'a> {
     phase: PhasePlan,
     cluster: &'a mut Cluster,
     display: &'a mut Display,
     started: Instant,
     ops: Vec<u64>,
-    progressed: Instant,
-    looked: Instant,
+    last_progress: Instant,
+    last_graph_check: Instant,
+    /// The nodes have been ordered to stop.
     ending: bool,
+    /// The phase runs beyond its length, because the expected deadlock has not occurred yet.
     extended: bool,
     deadlock: Option<Deadlock>,
     results: Vec<Option<(Tally, Vec<ExpectedContents>)>>,
@@ -78,7 +80,7 @@ impl PhasePlan {
         cluster: &mut Cluster,
         display: &mut Display,
     ) -> Result<PhaseResult, DemoError> {
-        display.show(&format!("{} {}: preparing", self.policy, self.group));
+        display.show_progress(&format!("{} {}: preparing", self.policy, self.group));
         let prepare = |node| Order::Prepare {
             policy: self.policy,
             plan: self.plan(node),
@@ -95,20 +97,20 @@ impl PhasePlan {
         }
         cluster.order(|_| Order::Start).await?;
         let now = Instant::now();
-        let watch = Watch {
+        let running = RunningPhase {
             phase: self,
             cluster,
             display,
             started: now,
             ops: vec![0; self.layout.nodes],
-            progressed: now,
-            looked: now,
+            last_progress: now,
+            last_graph_check: now,
             ending: false,
             extended: false,
             deadlock: None,
             results: vec![None; self.layout.nodes],
         };
-        let mut result = watch.run().await?;
+        let mut result = running.run().await?;
         result.found = found;
         Ok(result)
     }
@@ -126,12 +128,12 @@ impl PhasePlan {
     }
 
     /// Returns whether this phase is meant to deadlock.
-    fn awaits_deadlock(&self) -> bool {
+    fn expects_deadlock(&self) -> bool {
         self.policy == Policy::Block && self.group == Group::Cross
     }
 }
 
-impl Watch<'_> {
+impl RunningPhase<'_> {
     async fn run(mut self) -> Result<PhaseResult, DemoError> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -139,20 +141,20 @@ impl Watch<'_> {
             tokio::select! {
                 event = self.cluster.next() => {
                     let (node, event) = event?;
-                    self.note(node, event);
+                    self.record_event(node, event);
                 }
                 _ = ticks.tick() => self.tick().await?,
             }
         }
         self.display.clear();
-        Ok(self.conclude())
+        Ok(self.into_result())
     }
 
-    fn note(&mut self, node: usize, event: Event) {
+    fn record_event(&mut self, node: usize, event: Event) {
         let ops = match event {
             Event::Progress { ops } => ops,
             Event::Result { tally, ledgers } => {
-                self.progressed = Instant::now();
+                self.last_progress = Instant::now();
                 let ops = tally.ops;
                 self.results[node] = Some((tally, ledgers));
                 ops
@@ -162,18 +164,18 @@ impl Watch<'_> {
         };
         if ops > self.ops[node] {
             self.ops[node] = ops;
-            self.progressed = Instant::now();
+            self.last_progress = Instant::now();
         }
     }
 
     async fn tick(&mut self) -> Result<(), DemoError> {
-        let (elapsed, stalled) = (self.started.elapsed(), self.progressed.elapsed());
-        self.display.show(&self.line(elapsed));
-        if self.deadlock.is_none() && self.time_to_look(stalled) {
-            self.look().await?;
+        let (elapsed, stalled) = (self.started.elapsed(), self.last_progress.elapsed());
+        self.display.show_progress(&self.progress_line(elapsed));
+        if self.deadlock.is_none() && self.is_graph_check_due(stalled) {
+            self.check_for_deadlock().await?;
         }
         if stalled > STALL_MAX {
-            return Err(self.stuck().await);
+            return Err(self.stall_error().await);
         }
         if !self.ending && self.is_over(elapsed) {
             self.ending = true;
@@ -182,21 +184,21 @@ impl Watch<'_> {
         Ok(())
     }
 
-    fn time_to_look(&self, stalled: Duration) -> bool {
+    fn is_graph_check_due(&self, stalled: Duration) -> bool {
         let suspicious = self.phase.policy == Policy::Block || stalled > STALL_SUSPICIOUS;
-        suspicious && self.looked.elapsed() > LOOK_EVERY
+        suspicious && self.last_graph_check.elapsed() > GRAPH_CHECK_EVERY
     }
 
     /// Fetches the lock graph, and breaks any deadlock at once.
-    async fn look(&mut self) -> Result<(), DemoError> {
+    async fn check_for_deadlock(&mut self) -> Result<(), DemoError> {
         let found = deadlock::find(self.cluster.endpoint()).await;
-        self.looked = Instant::now();
+        self.last_graph_check = Instant::now();
         let Some(found) = found.map_err(DemoError::Graph)? else {
             return Ok(());
         };
         self.deadlock = Some(found);
         self.ending = true;
-        self.progressed = self.looked;
+        self.last_progress = self.last_graph_check;
         self.cluster.order(|_| Order::Interrupt).await
     }
 
@@ -206,13 +208,13 @@ impl Watch<'_> {
         if elapsed < length {
             return false;
         }
-        if !self.phase.awaits_deadlock() {
+        if !self.phase.expects_deadlock() {
             return true;
         }
-        let patience = length * PATIENCE;
+        let patience = length * DEADLOCK_WAIT_FACTOR;
         if !self.extended {
             self.extended = true;
-            self.display.say(&format!(
+            self.display.print_line(&format!(
                 "{policy}: no deadlock within {} s; going on for up to {} s",
                 length.as_secs(),
                 patience.as_secs()
@@ -221,9 +223,9 @@ impl Watch<'_> {
         elapsed >= patience
     }
 
-    async fn stuck(&mut self) -> DemoError {
+    async fn stall_error(&mut self) -> DemoError {
         let graph = deadlock::dump(self.cluster.endpoint()).await;
-        self.display.say(&graph);
+        self.display.print_line(&graph);
         DemoError::Stuck {
             policy: self.phase.policy,
             group: self.phase.group,
@@ -231,7 +233,7 @@ impl Watch<'_> {
         }
     }
 
-    fn line(&self, elapsed: Duration) -> String {
+    fn progress_line(&self, elapsed: Duration) -> String {
         let ops: u64 = self.ops.iter().sum();
         let shown = self.ops.iter().take(NODES_SHOWN_MAX);
         let mut each: Vec<String> = shown.map(u64::to_string).collect();
@@ -246,7 +248,7 @@ impl Watch<'_> {
         )
     }
 
-    fn conclude(self) -> PhaseResult {
+    fn into_result(self) -> PhaseResult {
         let mut result = PhaseResult {
             deadlock: self.deadlock,
             ..PhaseResult::default()

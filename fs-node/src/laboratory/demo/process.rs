@@ -1,5 +1,5 @@
 //! The handle of `fs-node demo` on a child process (a node or the lock server): its input, its output, and the tail of
-//! its standard error, called its *last words*. Signals reach only the demo, which then ends its children.
+//! its standard error. Signals reach only the demo, which then ends its children.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// Lines kept of a child's standard error: enough for a panic with a backtrace.
-const LAST_WORDS_MAX: usize = 200;
+const STDERR_LINES_MAX: usize = 200;
 /// How long a child may take to end by itself.
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -34,8 +34,8 @@ pub(crate) struct Process {
     pub(crate) name: String,
     child: Child,
     input: Option<ChildStdin>,
-    last_words: Arc<Mutex<VecDeque<String>>>,
-    listener: JoinHandle<()>,
+    stderr_tail: Arc<Mutex<VecDeque<String>>>,
+    stderr_reader: JoinHandle<()>,
 }
 
 impl Process {
@@ -56,17 +56,17 @@ impl Process {
             .kill_on_drop(true)
             .spawn()?;
         let output = child.stdout.take().expect("the output is piped");
-        let complaints = child.stderr.take().expect("the output is piped");
-        let last_words = Arc::new(Mutex::new(VecDeque::new()));
-        tokio::spawn(forward(output, number, inbox));
-        let listener = tokio::spawn(remember(complaints, Arc::clone(&last_words)));
+        let stderr = child.stderr.take().expect("the output is piped");
+        let stderr_tail = Arc::new(Mutex::new(VecDeque::new()));
+        tokio::spawn(forward_stdout(output, number, inbox));
+        let stderr_reader = tokio::spawn(collect_stderr(stderr, Arc::clone(&stderr_tail)));
         let input = child.stdin.take();
         Ok(Self {
             name,
             child,
             input,
-            last_words,
-            listener,
+            stderr_tail,
+            stderr_reader,
         })
     }
 
@@ -106,13 +106,13 @@ impl Process {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it closed its output but did not exit".into(),
         };
-        // The listener ends with the process's standard error; grandchildren could keep that open.
-        let _ = timeout(Duration::from_millis(500), &mut self.listener).await;
-        let words = self.last_words.lock();
-        let mut words = words.unwrap_or_else(PoisonError::into_inner);
-        match explaining_lines(words.make_contiguous()) {
+        // The reader ends with the process's standard error; grandchildren could keep that open.
+        let _ = timeout(Duration::from_millis(500), &mut self.stderr_reader).await;
+        let tail = self.stderr_tail.lock();
+        let mut tail = tail.unwrap_or_else(PoisonError::into_inner);
+        match explaining_lines(tail.make_contiguous()) {
             [] => format!("{how}; it printed nothing"),
-            words => format!("{how}; it printed: {}", words.join(" | ")),
+            tail => format!("{how}; it printed: {}", tail.join(" | ")),
         }
     }
 }
@@ -132,13 +132,13 @@ pub(crate) fn interruption() -> io::Result<impl Future<Output = ()>> {
 }
 
 /// Picks the lines that explain an exit: a panic's location and message without the backtrace, or else the last two.
-fn explaining_lines(words: &[String]) -> &[String] {
-    let panic = words.iter().position(|line| line.contains("panicked at"));
-    let from = panic.unwrap_or_else(|| words.len().saturating_sub(2));
-    &words[from..words.len().min(from + 2)]
+fn explaining_lines(tail: &[String]) -> &[String] {
+    let panic = tail.iter().position(|line| line.contains("panicked at"));
+    let from = panic.unwrap_or_else(|| tail.len().saturating_sub(2));
+    &tail[from..tail.len().min(from + 2)]
 }
 
-async fn forward(
+async fn forward_stdout(
     output: impl AsyncRead + Unpin,
     number: usize,
     inbox: mpsc::UnboundedSender<(usize, ChildOutput)>,
@@ -151,15 +151,15 @@ async fn forward(
     let _ = inbox.send((number, ChildOutput::Ended));
 }
 
-async fn remember(complaints: impl AsyncRead + Unpin, last_words: Arc<Mutex<VecDeque<String>>>) {
+async fn collect_stderr(stderr: impl AsyncRead + Unpin, stderr_tail: Arc<Mutex<VecDeque<String>>>) {
     // Read bytes, so that a line with invalid UTF-8 does not end the loop.
-    let mut lines = BufReader::new(complaints).split(b'\n');
+    let mut lines = BufReader::new(stderr).split(b'\n');
     while let Ok(Some(line)) = lines.next_segment().await {
-        let mut words = last_words.lock().unwrap_or_else(PoisonError::into_inner);
-        if words.len() == LAST_WORDS_MAX {
-            words.pop_front();
+        let mut tail = stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
+        if tail.len() == STDERR_LINES_MAX {
+            tail.pop_front();
         }
-        words.push_back(String::from_utf8_lossy(&line).into_owned());
+        tail.push_back(String::from_utf8_lossy(&line).into_owned());
     }
 }
 

@@ -10,7 +10,7 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Display {
     terminal: bool,
-    story_on_stdout: bool,
+    messages_on_stdout: bool,
     printed: Option<Instant>,
 }
 
@@ -19,43 +19,43 @@ impl Display {
     pub(crate) fn new(json: bool) -> Self {
         Self {
             terminal: io::stderr().is_terminal(),
-            story_on_stdout: !json,
+            messages_on_stdout: !json,
             printed: None,
         }
     }
 
     /// Shows the current progress.
-    pub(crate) fn show(&mut self, line: &str) {
+    pub(crate) fn show_progress(&mut self, line: &str) {
         let is_due = self.printed.is_none_or(|at| at.elapsed() >= LINE_EVERY);
         if self.terminal {
-            print(format_args!("\r\x1b[K{line}"));
+            write_stderr(format_args!("\r\x1b[K{line}"));
         } else if is_due {
             self.printed = Some(Instant::now());
-            print(format_args!("{line}\n"));
+            write_stderr(format_args!("{line}\n"));
         }
     }
 
     /// Erases the progress line.
     pub(crate) fn clear(&mut self) {
         if self.terminal {
-            print(format_args!("\r\x1b[K"));
+            write_stderr(format_args!("\r\x1b[K"));
         }
         self.printed = None;
     }
 
     /// Prints a message that is not overwritten.
-    pub(crate) fn say(&mut self, text: &str) {
+    pub(crate) fn print_line(&mut self, text: &str) {
         self.clear();
-        if self.story_on_stdout {
+        if self.messages_on_stdout {
             // A closed pipe is detected later, when the result is written.
             let _ = writeln!(io::stdout(), "{text}");
         } else {
-            print(format_args!("{text}\n"));
+            write_stderr(format_args!("{text}\n"));
         }
     }
 }
 
-fn print(text: std::fmt::Arguments<'_>) {
+fn write_stderr(text: std::fmt::Arguments<'_>) {
     // If standard error is closed, there is nowhere to report that.
     let _ = io::stderr().write_fmt(text);
     let _ = io::stderr().flush();

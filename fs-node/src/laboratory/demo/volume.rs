@@ -48,9 +48,9 @@ impl Volume {
         bytes: u64,
     ) -> Result<Self, PrepareError> {
         if let Some(path) = path {
-            let there = Device::open(path, Access::Read)?.system()?.journals.len();
-            if there < nodes {
-                return Err(PrepareError::Journals(path.into(), there, nodes));
+            let journal_count = Device::open(path, Access::Read)?.system()?.journals.len();
+            if journal_count < nodes {
+                return Err(PrepareError::Journals(path.into(), journal_count, nodes));
             }
             return Ok(Self {
                 path: path.into(),

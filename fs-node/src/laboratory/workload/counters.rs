@@ -10,12 +10,12 @@ use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
 use super::stamp::{Stamp, WORDS, Writer};
-use super::transfer::Ended;
+use super::transfer::Abort;
 use super::worker::{Worker, load_page};
 
 impl Worker {
     /// Initializes this task's word in all counter pages, and leaves the other words unchanged.
-    pub(super) fn prepare_counters(&mut self) -> Result<(), Ended> {
+    pub(super) fn prepare_counters(&mut self) -> Result<(), Abort> {
         let layout = self.plan.layout;
         let index = layout.counter(self.me);
         for (file, page) in layout.counter_pages() {
@@ -24,28 +24,28 @@ impl Worker {
             let before = Stamp::sequence_at(found, self.me, number, index);
             self.sequence = self.sequence.max(before.unwrap_or(0));
         }
-        let sequence = self.fresh();
+        let sequence = self.next_sequence();
         layout
             .counter_pages()
-            .try_for_each(|(file, page)| self.count(file, page, sequence))
+            .try_for_each(|(file, page)| self.store_counter(file, page, sequence))
     }
 
     /// Runs one operation on a random page: checks and advances this task's word, or checks all tasks' words.
-    pub(super) fn counters(&mut self) -> Result<(), Ended> {
+    pub(super) fn counters(&mut self) -> Result<(), Abort> {
         let layout = self.plan.layout;
         let file = self.rng.random_range(0..layout.files);
         let page = self.rng.random_range(0..layout.io_pages);
-        if self.reads() {
-            return self.accesses(|task| task.look(file, page));
+        if self.next_is_read() {
+            return self.timed_accesses(|task| task.check_all_words(file, page));
         }
-        self.accesses(|task| {
-            task.check_own(file, page)?;
-            let sequence = task.fresh();
-            task.count(file, page, sequence)
+        self.timed_accesses(|task| {
+            task.check_own_word(file, page)?;
+            let sequence = task.next_sequence();
+            task.store_counter(file, page, sequence)
         })
     }
 
-    fn check_own(&mut self, file: usize, page: usize) -> Result<(), Ended> {
+    fn check_own_word(&mut self, file: usize, page: usize) -> Result<(), Abort> {
         let index = self.plan.layout.counter(self.me);
         let word = self.mapping(file).try_load_u64(word_at(page, index))?;
         let errors = &mut self.tally.data_errors;
@@ -54,7 +54,7 @@ impl Worker {
         Ok(())
     }
 
-    fn count(&mut self, file: usize, page: usize, sequence: u64) -> Result<(), Ended> {
+    fn store_counter(&mut self, file: usize, page: usize, sequence: u64) -> Result<(), Abort> {
         let index = self.plan.layout.counter(self.me);
         let stamp = Stamp {
             writer: self.me,
@@ -71,7 +71,7 @@ impl Worker {
     }
 
     /// Checks that no task's word in a page has gone backwards.
-    fn look(&mut self, file: usize, page: usize) -> Result<(), Ended> {
+    fn check_all_words(&mut self, file: usize, page: usize) -> Result<(), Abort> {
         let words = load_page(self.mapping(file), page * PAGE_BYTES)?;
         for writer in self.plan.layout.writers() {
             let index = self.plan.layout.counter(writer);

@@ -11,11 +11,11 @@ use dlm_admin::nodes::{Errors, Tally, Witnessed};
 use fs_node::{Node, NodeError};
 
 use super::Plan;
+use super::exclusion::ExclusionCheck;
 use super::expected::ExpectedContents;
 use super::files::Files;
 use super::progress::Progress;
 use super::stamp::Writer;
-use super::turns::Turns;
 use super::worker::Worker;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct CrewResult {
     pub(crate) tally: Tally,
     /// The contents that each task wrote.
     pub(crate) ledgers: Vec<ExpectedContents>,
-    /// The result of the mutual exclusion check in `turns.rs`.
+    /// The result of the mutual exclusion check in `exclusion.rs`.
     pub(crate) turns: Witnessed,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Crew {
     progress: Arc<Progress>,
     gate: Arc<Gate>,
     reports: Receiver<Report>,
-    turns: Option<Turns>,
+    turns: Option<ExclusionCheck>,
 }
 
 impl Drop for Crew {
@@ -85,7 +85,7 @@ impl Crew {
         let files = Arc::new(files);
         let (sender, reports) = channel();
         let tasks = plan.layout.tasks;
-        let turns = plan.turns.map(|run| Turns::new(node, &plan, run));
+        let turns = plan.turns.map(|run| ExclusionCheck::new(node, &plan, run));
         let crew = Self {
             plan,
             node: node.clone(),
@@ -94,14 +94,14 @@ impl Crew {
             reports,
             turns: turns.transpose()?,
         };
-        let known = ledgers.into_iter().map(|ledger| (ledger.writer(), ledger));
-        let mut known = BTreeMap::from_iter(known);
+        let earlier = ledgers.into_iter().map(|ledger| (ledger.writer(), ledger));
+        let mut earlier = BTreeMap::from_iter(earlier);
         for task in 0..tasks {
             let me = Writer {
                 node: plan.node,
                 task: task as u8,
             };
-            crew.start_task(me, &files, known.remove(&me), sender.clone())?;
+            crew.start_task(me, &files, earlier.remove(&me), sender.clone())?;
         }
         drop(sender);
         let mut found = Errors::default();
@@ -182,12 +182,12 @@ impl Crew {
         let (plan, node, files) = (self.plan, self.node.clone(), Arc::clone(files));
         let (progress, gate) = (Arc::clone(&self.progress), Arc::clone(&self.gate));
         let body = move || {
-            let known = ledger.is_some();
+            let has_ledger = ledger.is_some();
             let mut worker = Worker::new(plan, me, node, files, progress, ledger);
-            let prepared = match worker.prepare(known) {
+            let prepared = match worker.prepare(has_ledger) {
                 Ok(()) => Ok(std::mem::take(&mut worker.tally.data_errors)),
-                Err(ended) => {
-                    worker.note(ended);
+                Err(abort) => {
+                    worker.record_abort(abort);
                     Err((me, std::mem::take(&mut worker.tally.io_errors)))
                 }
             };

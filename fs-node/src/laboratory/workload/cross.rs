@@ -4,6 +4,7 @@
 //! Every operation needs the target's glock (cluster lock) and those of all mapped files at once, and the application
 //! picks these files. No buffer is a mapping of the target, and no mapping is private. A task writes only its own
 //! *region* of each file, marks the data with sequence numbers, and records these in its `ledger` for later checks.
+//! Its `ring` picks the files, so that the nodes wait for each other in a circle.
 
 use fs_node::{Mapping, UserBuf};
 use rand::Rng;
@@ -11,7 +12,7 @@ use rand::Rng;
 use super::layout::{PAGE_BYTES, Span};
 use super::ring::{BufferKind, Piece};
 use super::stamp::{Writer, page_of};
-use super::transfer::{Call, Ended};
+use super::transfer::{Abort, Call};
 use super::worker::{Worker, load_page, region_buf};
 
 /// The maximum number of pages of another task's region that one check reads.
@@ -19,9 +20,9 @@ const CHECK_PAGES_MAX: usize = 4;
 
 impl Worker {
     /// Runs one operation of this workload, or one check of another task's data.
-    pub(super) fn cross(&mut self) -> Result<(), Ended> {
+    pub(super) fn cross(&mut self) -> Result<(), Abort> {
         let (checks, list) = (self.rng.random_ratio(1, 8), self.rng.random_ratio(2, 7));
-        match (checks, self.reads(), list) {
+        match (checks, self.next_is_read(), list) {
             (true, ..) => self.check_others(),
             (false, false, false) => self.write_from_mapping(),
             (false, true, false) => self.read_into_mapping(),
@@ -30,33 +31,33 @@ impl Worker {
         }
     }
 
-    pub(super) fn write_from_mapping(&mut self) -> Result<(), Ended> {
+    pub(super) fn write_from_mapping(&mut self) -> Result<(), Abort> {
         let target = self.ring.target(&mut self.rng);
         let source = self.ring.neighbour(target, &mut self.rng);
-        let (span, sequence) = (self.any_span(), self.fresh());
+        let (span, sequence) = (self.any_span(), self.next_sequence());
         self.make_source(source, span, sequence)?;
-        let buf = self.mapped(source, span);
+        let buf = self.mapped_buf(source, span);
         self.write_from(Call::DirectWrite, (target, span), buf, sequence)?;
         self.check_sometimes(target, span)
     }
 
-    pub(super) fn read_into_mapping(&mut self) -> Result<(), Ended> {
+    pub(super) fn read_into_mapping(&mut self) -> Result<(), Abort> {
         let target = self.ring.target(&mut self.rng);
         let sink = self.ring.neighbour(target, &mut self.rng);
         let span = self.any_span();
         self.read_into(Call::DirectRead, (target, span), (sink, span))
     }
 
-    fn write_from_list(&mut self) -> Result<(), Ended> {
+    fn write_from_list(&mut self) -> Result<(), Abort> {
         let target = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.any_span(), self.fresh());
+        let (span, sequence) = (self.any_span(), self.next_sequence());
         let pieces = self.ring.list(target, span, &mut self.rng);
         for piece in &pieces {
-            if let BufferKind::Mapped(file) = piece.place {
+            if let BufferKind::Mapped(file) = piece.kind {
                 self.make_source(file, piece.span, sequence)?;
             }
         }
-        for piece in pieces.iter().filter(|one| one.place == BufferKind::Plain) {
+        for piece in pieces.iter().filter(|one| one.kind == BufferKind::Plain) {
             self.fill_plain(piece.span, sequence);
         }
         self.ledger.begin(target, span, sequence);
@@ -65,20 +66,20 @@ impl Worker {
         self.check_sometimes(target, span)
     }
 
-    fn read_into_list(&mut self) -> Result<(), Ended> {
+    fn read_into_list(&mut self) -> Result<(), Abort> {
         let target = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.any_span(), self.fresh());
+        let (span, sequence) = (self.any_span(), self.next_sequence());
         let pieces = self.ring.list(target, span, &mut self.rng);
         self.write_plain(target, span, sequence)?;
         self.plain.fill(0);
         for piece in &pieces {
-            if let BufferKind::Mapped(file) = piece.place {
+            if let BufferKind::Mapped(file) = piece.kind {
                 self.ledger.begin(file, piece.span, sequence);
             }
         }
         self.list_operation(Call::DirectRead, (target, span), &pieces, None)?;
         for piece in &pieces {
-            match piece.place {
+            match piece.kind {
                 BufferKind::Mapped(file) => {
                     self.ledger.commit(file, piece.span);
                     self.check_mapped(file, piece.span)?;
@@ -96,22 +97,22 @@ impl Worker {
         (target, span): (usize, Span),
         pieces: &[Piece],
         private: Option<&Mapping>,
-    ) -> Result<(), Ended> {
-        let buf = |piece: &Piece| match (piece.place, private) {
+    ) -> Result<(), Abort> {
+        let buf = |piece: &Piece| match (piece.kind, private) {
             (BufferKind::Mapped(file), Some(private)) if file != target => {
                 region_buf(private, piece.span)
             }
-            (BufferKind::Mapped(file), _) => self.mapped(file, piece.span),
-            (BufferKind::Plain, _) => self.unmapped(piece.span),
+            (BufferKind::Mapped(file), _) => self.mapped_buf(file, piece.span),
+            (BufferKind::Plain, _) => self.plain_buf(piece.span),
         };
         let bufs: Vec<UserBuf> = pieces.iter().map(buf).collect();
-        let mappings = pieces.iter().filter(|one| one.place != BufferKind::Plain);
-        self.operation(call, target, span, &bufs, mappings.count())
+        let mappings = pieces.iter().filter(|one| one.kind != BufferKind::Plain);
+        self.timed_io(call, target, span, &bufs, mappings.count())
     }
 
     /// Stamps the pages of a mapping with `sequence`, leaving them in a random state: writable (by stores), read-only
     /// (by a direct write and loads), or absent (by a direct write alone).
-    fn make_source(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Ended> {
+    fn make_source(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Abort> {
         match self.rng.random_range(0..4) {
             0..2 => self.store(file, span, sequence),
             2 => self.write_plain(file, span, sequence),
@@ -123,7 +124,7 @@ impl Worker {
     }
 
     /// Checks a few pages of another task's region in a random file, by loads or by direct I/O.
-    pub(super) fn check_others(&mut self) -> Result<(), Ended> {
+    pub(super) fn check_others(&mut self) -> Result<(), Abort> {
         let layout = self.plan.layout;
         let others: Vec<Writer> = layout.writers().filter(|&one| one != self.me).collect();
         if others.is_empty() {
@@ -135,16 +136,16 @@ impl Worker {
         let pages = self.rng.random_range(1..=pages_max);
         let span = self.span_of(pages);
         let page = span.page;
-        let past_the_cache = self.rng.random_bool(0.5);
-        if past_the_cache {
-            let buf = UserBuf::of(&mut self.proof[page * PAGE_BYTES..][..span.bytes()]);
+        let by_direct_io = self.rng.random_bool(0.5);
+        if by_direct_io {
+            let buf = UserBuf::of(&mut self.check_buffer[page * PAGE_BYTES..][..span.bytes()]);
             let offset = layout.offset(writer, page) as u64;
             let result = self.io.direct_read(self.files.inode(file), offset, &[buf]);
-            self.judge(Call::DirectRead, file, span, result)?;
+            self.check_outcome(Call::DirectRead, file, span, result)?;
         }
         for page in span.range() {
-            let words = if past_the_cache {
-                page_of(&self.proof, page)
+            let words = if by_direct_io {
+                page_of(&self.check_buffer, page)
             } else {
                 load_page(self.mapping(file), layout.offset(writer, page))?
             };
@@ -155,7 +156,7 @@ impl Worker {
         Ok(())
     }
 
-    fn check_sometimes(&mut self, file: usize, span: Span) -> Result<(), Ended> {
+    fn check_sometimes(&mut self, file: usize, span: Span) -> Result<(), Abort> {
         if self.rng.random_ratio(1, 4) {
             self.check_on_disk(file, span)
         } else {

@@ -9,7 +9,7 @@ use dlm_admin::nodes::{self, Errors, Legal};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Span};
-use super::names::account::Account;
+use super::names::indexes::LedgerIndexes;
 use super::stamp::{PageWords, Stamp, Writer};
 
 /// One writer's ledger, for its regions in all files.
@@ -17,7 +17,7 @@ use super::stamp::{PageWords, Stamp, Writer};
 pub(crate) struct ExpectedContents {
     writer: Writer,
     files: Vec<Vec<Legal>>,
-    /// The writer's counters for the workloads on directories and names. [`Account`] gives their indexes.
+    /// The writer's counters for the workloads on directories and names. [`LedgerIndexes`] gives their indexes.
     numbers: Vec<Legal>,
 }
 
@@ -28,7 +28,7 @@ impl ExpectedContents {
         Self {
             writer,
             files: vec![region; layout.files],
-            numbers: vec![Legal::default(); Account::new(layout).len()],
+            numbers: vec![Legal::default(); LedgerIndexes::new(layout).len()],
         }
     }
 
@@ -39,7 +39,7 @@ impl ExpectedContents {
         let is_region = |pages: &Vec<Legal>| pages.len() == layout.region_pages();
         let fits = usize::from(node) < layout.nodes
             && usize::from(task) < layout.tasks
-            && numbers.len() == Account::new(layout).len()
+            && numbers.len() == LedgerIndexes::new(layout).len()
             && parts.files.len() == layout.files
             && parts.files.iter().all(is_region);
         fits.then_some(Self {

@@ -11,7 +11,7 @@ use super::layout::{Layout, PAGE_BYTES};
 /// The directory's name, in the root.
 pub(crate) const DIRECTORY: &str = "workload";
 /// The file in that directory to which each holder of a lock writes its fencing token, to check mutual exclusion.
-const WITNESS: &str = "witness";
+const EXCLUSION_FILE: &str = "witness";
 
 /// Returns a file's name in the directory.
 pub(crate) fn name_of(file: usize) -> String {
@@ -31,7 +31,7 @@ impl Files {
         let task = node.task("files");
         let directory = directory(&task)?;
         let bytes = layout.inode_bytes();
-        let open = |file| file_of(&task, directory, &name_of(file), bytes);
+        let open = |file| allocated_file(&task, directory, &name_of(file), bytes);
         Ok(Self {
             inodes: (0..layout.files).map(open).collect::<Result<_, _>>()?,
             mappings: Vec::new(),
@@ -57,10 +57,15 @@ impl Files {
 }
 
 /// Finds or creates the one-page file for the mutual exclusion check.
-pub(super) fn witness(node: &Node) -> Result<u64, NodeError> {
+pub(super) fn exclusion_file(node: &Node) -> Result<u64, NodeError> {
     let task = node.task("files");
     let directory = directory(&task)?;
-    Ok(file_of(&task, directory, WITNESS, PAGE_BYTES as u64)?)
+    Ok(allocated_file(
+        &task,
+        directory,
+        EXCLUSION_FILE,
+        PAGE_BYTES as u64,
+    )?)
 }
 
 /// Finds or creates the workload's directory.
@@ -70,24 +75,29 @@ pub(super) fn directory(task: &Task) -> Result<u64, IoError> {
 
 /// Finds or makes a directory.
 pub(super) fn directory_in(task: &Task, parent: u64, name: &str) -> Result<u64, IoError> {
-    let there = task.look_up(parent, name);
-    if !matches!(there, Err(IoError::Filesystem(Error::NotFound))) {
-        return there;
+    let existing = task.look_up(parent, name);
+    if !matches!(existing, Err(IoError::Filesystem(Error::NotFound))) {
+        return existing;
     }
     let made = task.make_directory(parent, name);
-    made.or_else(|error| found(task, parent, name, error))
+    made.or_else(|error| look_up_existing(task, parent, name, error))
 }
 
 /// Finds or creates a file and allocates its first `bytes`, so that no write of the workload has to allocate blocks.
-fn file_of(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, IoError> {
+fn allocated_file(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, IoError> {
     let made = task.create_file(directory, name);
-    let inode = made.or_else(|error| found(task, directory, name, error))?;
+    let inode = made.or_else(|error| look_up_existing(task, directory, name, error))?;
     task.allocate(inode, 0..bytes, false)?;
     Ok(inode)
 }
 
 /// Looks up `name` if its creation failed with `Exists`. Returns any other error.
-fn found(task: &Task, directory: u64, name: &str, error: IoError) -> Result<u64, IoError> {
+fn look_up_existing(
+    task: &Task,
+    directory: u64,
+    name: &str,
+    error: IoError,
+) -> Result<u64, IoError> {
     match error {
         IoError::Filesystem(Error::Exists) => task.look_up(directory, name),
         error => Err(error),

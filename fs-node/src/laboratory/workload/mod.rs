@@ -5,11 +5,12 @@
 //! See [`layout`] and [`stamp`] for the files' contents, and [`ring`] for the choice of files; [`cross`],
 //! [`same_file`], [`counters`], [`mixed`] and [`names`] for the operations; [`worker`] for one task and [`crew`] for
 //! all tasks of a node. A writer checks its own data exactly ([`expected`]), and other tasks check it in part
-//! ([`witness`]). [`turns`] checks the lock service itself.
+//! ([`witness`]). [`exclusion`] checks the lock service itself.
 
 mod counters;
 pub(crate) mod crew;
 mod cross;
+mod exclusion;
 pub(crate) mod expected;
 pub(crate) mod files;
 pub(crate) mod layout;
@@ -20,7 +21,6 @@ mod ring;
 mod same_file;
 pub(crate) mod stamp;
 mod transfer;
-mod turns;
 pub(crate) mod verify;
 mod witness;
 mod worker;

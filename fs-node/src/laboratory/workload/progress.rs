@@ -17,7 +17,7 @@ const INTERRUPT_PAUSE: Duration = Duration::from_millis(100);
 /// The state that a node's running tasks share.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    pace: Mutex<Pace>,
+    counts: Mutex<Counts>,
     stopping: AtomicBool,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Stall {
 }
 
 #[derive(Debug, Default)]
-struct Pace {
+struct Counts {
     started: Option<Instant>,
     /// The run's duration, once it has ended.
     ran: Option<Duration>,
@@ -40,13 +40,13 @@ struct Pace {
     stall: Stall,
 }
 
-impl Pace {
+impl Counts {
     fn elapsed(&self) -> Duration {
         let running = || self.started.map_or(Duration::ZERO, |at| at.elapsed());
         self.ran.unwrap_or_else(running)
     }
 
-    fn pause_ends(&mut self, now: Duration) {
+    fn end_gap(&mut self, now: Duration) {
         let length = now.saturating_sub(self.last);
         if length > self.stall.length {
             self.stall = Stall {
@@ -58,7 +58,7 @@ impl Pace {
     }
 
     fn count(&mut self, now: Duration) {
-        self.pause_ends(now);
+        self.end_gap(now);
         self.operations += 1;
         let interval = interval(now);
         if self.intervals.len() <= interval {
@@ -84,21 +84,21 @@ fn interval(now: Duration) -> usize {
 impl Progress {
     /// Records the start of the run.
     pub(super) fn start(&self) {
-        self.pace().started = Some(Instant::now());
+        self.counts().started = Some(Instant::now());
     }
 
     pub(super) fn count_operation(&self) {
-        let mut pace = self.pace();
-        let now = pace.elapsed();
-        pace.count(now);
+        let mut counts = self.counts();
+        let now = counts.elapsed();
+        counts.count(now);
     }
 
     /// Records that all tasks have ended.
     pub(super) fn end(&self) {
-        let mut pace = self.pace();
-        let now = pace.elapsed();
-        pace.pause_ends(now);
-        pace.ran = Some(now);
+        let mut counts = self.counts();
+        let now = counts.elapsed();
+        counts.end_gap(now);
+        counts.ran = Some(now);
     }
 
     pub(super) fn stopping(&self) -> bool {
@@ -106,28 +106,28 @@ impl Progress {
     }
 
     pub(crate) fn operations(&self) -> u64 {
-        self.pace().operations
+        self.counts().operations
     }
 
     /// Returns the longest time without an operation.
     pub(crate) fn stall(&self) -> Stall {
-        self.pace().stall
+        self.counts().stall
     }
 
     /// Reports at most `intervals_max` completed intervals, starting at `from`.
     pub(crate) fn report(&self, from: u64, intervals_max: usize) -> nodes::Progress {
-        let pace = self.pace();
-        let now = pace.elapsed();
+        let counts = self.counts();
+        let now = counts.elapsed();
         nodes::Progress {
             first: from,
-            ops: pace.intervals(from, intervals_max, now),
+            ops: counts.intervals(from, intervals_max, now),
             elapsed_us: now.as_micros() as u64,
         }
     }
 
     /// Returns whether all tasks have ended.
     pub(crate) fn ended(&self) -> bool {
-        self.pace().ran.is_some()
+        self.counts().ran.is_some()
     }
 
     /// Makes each task stop after its current operation.
@@ -136,8 +136,8 @@ impl Progress {
     }
 
     /// Locks the counts. Ignores poisoning, because they are always consistent.
-    fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -168,33 +168,33 @@ mod tests {
 
     #[test]
     fn interval_is_reported_once_it_or_the_run_has_ended() {
-        let mut pace = Pace::default();
+        let mut counts = Counts::default();
         for at in [10, 20, 150, 420] {
-            pace.count(ms(at));
+            counts.count(ms(at));
         }
-        assert_eq!(pace.intervals(0, 100, ms(420)), [2, 1, 0, 0]);
-        assert_eq!(pace.intervals(1, 2, ms(420)), [1, 0]);
-        assert!(pace.intervals(4, 100, ms(420)).is_empty());
-        assert!(pace.intervals(9, 100, ms(420)).is_empty());
-        pace.ran = Some(ms(430));
-        assert_eq!(pace.intervals(3, 100, ms(430)), [0, 1]);
-        assert!(pace.intervals(5, 100, ms(430)).is_empty());
+        assert_eq!(counts.intervals(0, 100, ms(420)), [2, 1, 0, 0]);
+        assert_eq!(counts.intervals(1, 2, ms(420)), [1, 0]);
+        assert!(counts.intervals(4, 100, ms(420)).is_empty());
+        assert!(counts.intervals(9, 100, ms(420)).is_empty());
+        counts.ran = Some(ms(430));
+        assert_eq!(counts.intervals(3, 100, ms(430)), [0, 1]);
+        assert!(counts.intervals(5, 100, ms(430)).is_empty());
     }
 
     #[test]
     fn longest_stall_is_recorded_with_its_start() {
-        let mut pace = Pace::default();
+        let mut counts = Counts::default();
         for at in [10, 20, 150, 160] {
-            pace.count(ms(at));
+            counts.count(ms(at));
         }
         let found = |length, at| Stall {
             length: ms(length),
             at: ms(at),
         };
-        assert_eq!(pace.stall, found(130, 20));
-        pace.pause_ends(ms(400));
+        assert_eq!(counts.stall, found(130, 20));
+        counts.end_gap(ms(400));
         assert_eq!(
-            pace.stall,
+            counts.stall,
             found(240, 160),
             "the stall lasts until the end of the run"
         );

@@ -26,7 +26,7 @@ pub(crate) enum BufferKind {
 /// One piece of a buffer list: some pages of the I/O's range, and the memory for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
-    pub(crate) place: BufferKind,
+    pub(crate) kind: BufferKind,
     pub(crate) span: Span,
 }
 
@@ -81,11 +81,11 @@ impl Ring {
         while files.len() > LIST_FILES.min(span.pages) {
             files.remove(rng.random_range(0..files.len()));
         }
-        let mut places: Vec<BufferKind> = files.into_iter().map(BufferKind::Mapped).collect();
-        if places.len() < span.pages {
-            places.insert(1, BufferKind::Plain);
+        let mut kinds: Vec<BufferKind> = files.into_iter().map(BufferKind::Mapped).collect();
+        if kinds.len() < span.pages {
+            kinds.insert(1, BufferKind::Plain);
         }
-        cut(span, places, rng)
+        split_span(span, kinds, rng)
     }
 
     fn others(&self, target: usize) -> Vec<usize> {
@@ -94,16 +94,16 @@ impl Ring {
     }
 }
 
-/// Cuts `span` into non-empty pieces of random lengths, one for each of the `places`.
-pub(crate) fn cut(span: Span, places: Vec<BufferKind>, rng: &mut SmallRng) -> Vec<Piece> {
-    let pieces = places.len();
+/// Cuts `span` into non-empty pieces of random lengths, one for each of the `kinds`.
+pub(crate) fn split_span(span: Span, kinds: Vec<BufferKind>, rng: &mut SmallRng) -> Vec<Piece> {
+    let pieces = kinds.len();
     assert!(
         (1..=span.pages).contains(&pieces),
         "a piece has at least a page"
     );
     let mut page = span.page;
     let mut parts = Vec::with_capacity(pieces);
-    for (left, place) in (1..=pieces).rev().zip(places) {
+    for (left, kind) in (1..=pieces).rev().zip(kinds) {
         let rest = span.page + span.pages - page;
         let pages = if left == 1 {
             rest
@@ -111,7 +111,7 @@ pub(crate) fn cut(span: Span, places: Vec<BufferKind>, rng: &mut SmallRng) -> Ve
             rng.random_range(1..=rest - (left - 1))
         };
         let span = Span { page, pages };
-        parts.push(Piece { place, span });
+        parts.push(Piece { kind, span });
         page += pages;
     }
     parts
@@ -163,7 +163,7 @@ mod tests {
                 prop_assert_eq!(covered, span.range().collect::<Vec<_>>());
                 let files: Vec<usize> = pieces
                     .iter()
-                    .filter_map(|piece| match piece.place {
+                    .filter_map(|piece| match piece.kind {
                         BufferKind::Mapped(file) => Some(file),
                         BufferKind::Plain => None,
                     })

@@ -11,7 +11,7 @@ use super::worker::Worker;
 
 /// Why a worker's operation ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(super) enum Abort {
     /// The node has interrupted all waits for locks, to end the run.
     Interrupted,
     /// The operation failed; the tally has the reason.
@@ -20,7 +20,7 @@ pub(super) enum Ended {
     NoPage,
 }
 
-impl From<BusError> for Ended {
+impl From<BusError> for Abort {
     fn from(_: BusError) -> Self {
         Self::NoPage
     }
@@ -38,19 +38,19 @@ pub(super) enum Call {
 impl Worker {
     /// Runs an I/O that is timed and counted as an operation. `mappings` is the number of distinct mappings in the
     /// buffer.
-    pub(super) fn operation(
+    pub(super) fn timed_io(
         &mut self,
         call: Call,
         file: usize,
         span: Span,
         bufs: &[UserBuf],
         mappings: usize,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Abort> {
         let start = Instant::now();
         let result = self.call(call, file, span, bufs);
         let took = start.elapsed();
-        let outcome = self.judge(call, file, span, result)?;
-        self.done(took);
+        let outcome = self.check_outcome(call, file, span, result)?;
+        self.record_success(took);
         let tally = &mut self.tally;
         tally.retries += u64::from(outcome.retries);
         tally.trylock_failed += u64::from(outcome.trylock_failed);
@@ -78,9 +78,9 @@ impl Worker {
         (file, span): (usize, Span),
         buf: UserBuf,
         sequence: u64,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Abort> {
         self.ledger.begin(file, span, sequence);
-        self.operation(call, file, span, &[buf], 1)?;
+        self.timed_io(call, file, span, &[buf], 1)?;
         self.ledger.commit(file, span);
         Ok(())
     }
@@ -91,43 +91,43 @@ impl Worker {
         call: Call,
         (file, span): (usize, Span),
         (sink, to): (usize, Span),
-    ) -> Result<(), Ended> {
-        let sequence = self.fresh();
+    ) -> Result<(), Abort> {
+        let sequence = self.next_sequence();
         self.write_plain(file, span, sequence)?;
         self.ledger.begin(sink, to, sequence);
-        self.operation(call, file, span, &[self.mapped(sink, to)], 1)?;
+        self.timed_io(call, file, span, &[self.mapped_buf(sink, to)], 1)?;
         self.ledger.commit(sink, to);
         self.check_mapped(sink, to)
     }
 
     /// Runs an operation that consists only of loads and stores. It is timed and counted like an I/O.
-    pub(super) fn accesses<T>(
+    pub(super) fn timed_accesses<T>(
         &mut self,
-        what: impl FnOnce(&mut Self) -> Result<T, Ended>,
-    ) -> Result<T, Ended> {
+        what: impl FnOnce(&mut Self) -> Result<T, Abort>,
+    ) -> Result<T, Abort> {
         let start = Instant::now();
         let value = what(self)?;
-        self.done(start.elapsed());
+        self.record_success(start.elapsed());
         Ok(value)
     }
 
     /// Records a successful operation.
-    fn done(&mut self, took: Duration) {
+    fn record_success(&mut self, took: Duration) {
         self.tally.ops += 1;
         self.tally.latency_us.record(took.as_micros() as u64);
         self.progress.count_operation();
     }
 
     /// Runs an I/O that only prepares or checks data, and is neither timed nor counted.
-    pub(super) fn aside(
+    pub(super) fn untimed_io(
         &mut self,
         call: Call,
         file: usize,
         span: Span,
         bufs: &[UserBuf],
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Abort> {
         let result = self.call(call, file, span, bufs);
-        self.judge(call, file, span, result).map(drop)
+        self.check_outcome(call, file, span, result).map(drop)
     }
 
     fn call(
@@ -148,38 +148,38 @@ impl Worker {
     }
 
     /// Returns the outcome of a complete I/O. Tallies an error or a short count as a failure.
-    pub(super) fn judge(
+    pub(super) fn check_outcome(
         &mut self,
         call: Call,
         file: usize,
         span: Span,
         result: Result<Outcome, IoError>,
-    ) -> Result<Outcome, Ended> {
+    ) -> Result<Outcome, Abort> {
         match result {
             Ok(outcome) if outcome.bytes == span.bytes() => Ok(outcome),
             Ok(Outcome { bytes, .. }) => {
                 let wanted = span.bytes();
-                Err(self.fail(format!(
+                Err(self.record_failure(format!(
                     "{call:?} of file {file}: {bytes} of {wanted} bytes"
                 )))
             }
-            Err(error) => Err(self.end(&format!("{call:?} of file {file}"), &error)),
+            Err(error) => Err(self.record_error(&format!("{call:?} of file {file}"), &error)),
         }
     }
 
     /// Tallies the error that ends an operation.
-    pub(super) fn end(&mut self, what: &str, error: &IoError) -> Ended {
+    pub(super) fn record_error(&mut self, what: &str, error: &IoError) -> Abort {
         if matches!(error, IoError::Interrupted) {
             self.tally.interrupted += 1;
-            return Ended::Interrupted;
+            return Abort::Interrupted;
         }
-        self.fail(format!("{what}: {error}"))
+        self.record_failure(format!("{what}: {error}"))
     }
 
     /// Tallies a failure.
-    pub(super) fn fail(&mut self, why: String) -> Ended {
+    pub(super) fn record_failure(&mut self, why: String) -> Abort {
         let writer = self.me;
         self.tally.io_errors.note(|| format!("{writer}: {why}"));
-        Ended::Failed
+        Abort::Failed
     }
 }

@@ -18,7 +18,7 @@ use super::names::Names;
 use super::progress::Progress;
 use super::ring::Ring;
 use super::stamp::{PageWords, Stamp, WORDS, Writer, page_of};
-use super::transfer::{Call, Ended};
+use super::transfer::{Abort, Call};
 use super::witness::Witness;
 use super::{Group, Plan};
 
@@ -28,8 +28,10 @@ const FAILURES_MAX: u32 = 3;
 /// A task with its state. Lives on one thread.
 pub(super) struct Worker {
     pub(super) plan: Plan,
+    /// This task's node and index.
     pub(super) me: Writer,
     pub(super) node: Node,
+    /// The handle for filesystem calls.
     pub(super) io: Task,
     pub(super) files: Arc<Files>,
     pub(super) progress: Arc<Progress>,
@@ -45,7 +47,7 @@ pub(super) struct Worker {
     /// Ordinary memory (not a file mapping) for I/O, the size of a region.
     pub(super) plain: AlignedBuf,
     /// Plain memory for checks, of the same size.
-    pub(super) proof: AlignedBuf,
+    pub(super) check_buffer: AlignedBuf,
     /// The last sequence number that this task has used or found in its regions.
     pub(super) sequence: u64,
 }
@@ -76,15 +78,15 @@ impl Worker {
             tally: Tally::default(),
             names: Names::default(),
             plain: AlignedBuf::new(bytes),
-            proof: AlignedBuf::new(bytes),
+            check_buffer: AlignedBuf::new(bytes),
             sequence: 0,
         }
     }
 
-    /// Prepares the task's regions for a run. If the ledger comes from an earlier run (`known`), first checks the
+    /// Prepares the task's regions for a run. If the ledger comes from an earlier run (`has_ledger`), first checks the
     /// regions against it. Then rewrites them, so that any task may read them. Sequence numbers continue from the
     /// largest found.
-    pub(super) fn prepare(&mut self, known: bool) -> Result<(), Ended> {
+    pub(super) fn prepare(&mut self, has_ledger: bool) -> Result<(), Abort> {
         if self.plan.group == Group::Counters {
             return self.prepare_counters();
         }
@@ -97,11 +99,11 @@ impl Worker {
             pages: self.plan.layout.region_pages(),
         };
         for file in 0..self.plan.layout.files {
-            let buf = UserBuf::of(&mut self.proof);
-            self.aside(Call::DirectRead, file, whole, &[buf])?;
+            let buf = UserBuf::of(&mut self.check_buffer);
+            self.untimed_io(Call::DirectRead, file, whole, &[buf])?;
             for page in whole.range() {
-                let words = page_of(&self.proof, page);
-                if known {
+                let words = page_of(&self.check_buffer, page);
+                if has_ledger {
                     self.check(file, page, &words);
                 }
                 let number = self.plan.layout.stamp_page(page);
@@ -112,7 +114,7 @@ impl Worker {
                 self.sequence = self.sequence.max(newest.unwrap_or(0));
             }
         }
-        let sequence = self.fresh();
+        let sequence = self.next_sequence();
         (0..self.plan.layout.files).try_for_each(|file| self.write_plain(file, whole, sequence))
     }
 
@@ -127,14 +129,14 @@ impl Worker {
                 Group::Mixed => self.mixed(),
                 Group::Everything => self.everything(),
                 part @ (Group::Append | Group::Spool | Group::Tree | Group::Unlinked) => {
-                    self.name_operation(part)
+                    self.namespace_operation(part)
                 }
             };
             match done {
                 Ok(()) => {}
-                Err(Ended::Failed) => failures += 1,
-                Err(ended) => {
-                    self.note(ended);
+                Err(Abort::Failed) => failures += 1,
+                Err(abort) => {
+                    self.record_abort(abort);
                     break;
                 }
             }
@@ -142,8 +144,8 @@ impl Worker {
     }
 
     /// Tallies a load or store that failed; everything else is tallied where it happened.
-    pub(super) fn note(&mut self, ended: Ended) {
-        if ended == Ended::NoPage {
+    pub(super) fn record_abort(&mut self, abort: Abort) {
+        if abort == Abort::NoPage {
             let (writer, errors) = (self.me, &mut self.tally.io_errors);
             errors.note(|| format!("{writer}: {BusError}"));
         }
@@ -155,13 +157,13 @@ impl Worker {
     }
 
     /// Returns a new sequence number.
-    pub(super) const fn fresh(&mut self) -> u64 {
+    pub(super) const fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
     /// Decides at random whether the next operation reads.
-    pub(super) fn reads(&mut self) -> bool {
+    pub(super) fn next_is_read(&mut self) -> bool {
         self.rng.random_range(0..100) < self.plan.reads_percent
     }
 
@@ -177,18 +179,18 @@ impl Worker {
     }
 
     /// Returns the pages of `span` in the mapping of `file`, as a buffer.
-    pub(super) fn mapped(&self, file: usize, span: Span) -> UserBuf {
+    pub(super) fn mapped_buf(&self, file: usize, span: Span) -> UserBuf {
         let offset = self.plan.layout.offset(self.me, span.page);
         self.mapping(file).buf(offset, span.bytes())
     }
 
     /// Returns the pages of `span` in plain memory, as a buffer.
-    pub(super) fn unmapped(&mut self, span: Span) -> UserBuf {
+    pub(super) fn plain_buf(&mut self, span: Span) -> UserBuf {
         UserBuf::of(&mut self.plain[span.page * PAGE_BYTES..][..span.bytes()])
     }
 
     /// Writes stamps by stores into a file's mapping.
-    pub(super) fn store(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Ended> {
+    pub(super) fn store(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Abort> {
         self.ledger.begin(file, span, sequence);
         let start = self.plan.layout.offset(self.me, 0);
         self.store_pages(self.mapping(file), start, span, sequence)?;
@@ -230,17 +232,17 @@ impl Worker {
         file: usize,
         span: Span,
         sequence: u64,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Abort> {
         self.fill_plain(span, sequence);
-        let buf = self.unmapped(span);
+        let buf = self.plain_buf(span);
         self.ledger.begin(file, span, sequence);
-        self.aside(Call::DirectWrite, file, span, &[buf])?;
+        self.untimed_io(Call::DirectWrite, file, span, &[buf])?;
         self.ledger.commit(file, span);
         Ok(())
     }
 
     /// Checks pages by plain loads from a file's mapping.
-    pub(super) fn check_mapped(&mut self, file: usize, span: Span) -> Result<(), Ended> {
+    pub(super) fn check_mapped(&mut self, file: usize, span: Span) -> Result<(), Abort> {
         let start = self.plan.layout.offset(self.me, 0);
         for page in span.range() {
             let words = load_page(self.files.mapping(file), start + page * PAGE_BYTES)?;
@@ -258,11 +260,11 @@ impl Worker {
     }
 
     /// Checks pages by reading them with direct I/O.
-    pub(super) fn check_on_disk(&mut self, file: usize, span: Span) -> Result<(), Ended> {
-        let buf = UserBuf::of(&mut self.proof[span.page * PAGE_BYTES..][..span.bytes()]);
-        self.aside(Call::DirectRead, file, span, &[buf])?;
+    pub(super) fn check_on_disk(&mut self, file: usize, span: Span) -> Result<(), Abort> {
+        let buf = UserBuf::of(&mut self.check_buffer[span.page * PAGE_BYTES..][..span.bytes()]);
+        self.untimed_io(Call::DirectRead, file, span, &[buf])?;
         for page in span.range() {
-            let words = page_of(&self.proof, page);
+            let words = page_of(&self.check_buffer, page);
             self.check(file, page, &words);
         }
         Ok(())

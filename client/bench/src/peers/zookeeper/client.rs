@@ -46,7 +46,7 @@ pub(in crate::peers) struct Client {
     number: i32,
     /// The watched predecessor node was deleted.
     woken: bool,
-    questions: Vec<u8>,
+    requests: Vec<u8>,
     answer: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ fn directory(name: u32) -> String {
 }
 
 /// Splits a node's name into its prefix and its sequence number.
-fn parted(name: &str) -> io::Result<(&str, &str)> {
+fn split_name(name: &str) -> io::Result<(&str, &str)> {
     Ok(name.split_at_checked(1).ok_or(io::ErrorKind::InvalidData)?)
 }
 
@@ -80,39 +80,39 @@ impl Client {
             password: vec![0; 16],
             number: 0,
             woken: false,
-            questions: Vec::new(),
+            requests: Vec::new(),
             answer: Vec::new(),
         };
-        client.greet().await?;
+        client.handshake().await?;
         Ok(client)
     }
 
     /// Starts a session, or resumes the current one.
-    async fn greet(&mut self) -> io::Result<()> {
+    async fn handshake(&mut self) -> io::Result<()> {
         // Protocol version, last transaction seen, timeout, session, password, read-only flag.
         let hello = Writer::default().int(0).long(0).int(SESSION_MS);
         let hello = hello.long(self.session).bytes(&self.password).flag(false);
-        self.questions.clear();
-        hello.end(&mut self.questions);
+        self.requests.clear();
+        hello.end(&mut self.requests);
         self.send().await?;
         self.read().await?;
         let mut answer = Reader(&self.answer);
-        let (_version, lasts, session) = (answer.int()?, answer.int()?, answer.long()?);
-        if lasts <= 0 {
+        let (_version, timeout_ms, session) = (answer.int()?, answer.int()?, answer.long()?);
+        if timeout_ms <= 0 {
             return Err(io::Error::other("the session has ended"));
         }
         (self.session, self.password) = (session, answer.bytes()?.to_owned());
         Ok(())
     }
 
-    fn ask(&mut self, kind: i32, rest: impl FnOnce(Writer) -> Writer) {
+    fn queue(&mut self, kind: i32, rest: impl FnOnce(Writer) -> Writer) {
         self.number += 1;
-        rest(Writer::default().int(self.number).int(kind)).end(&mut self.questions);
+        rest(Writer::default().int(self.number).int(kind)).end(&mut self.requests);
     }
 
-    fn ask_create(&mut self, path: &str, kind: i32) {
+    fn queue_create(&mut self, path: &str, kind: i32) {
         const ALL_RIGHTS: i32 = 31;
-        self.ask(CREATE, |create| {
+        self.queue(CREATE, |create| {
             let create = create.bytes(path.as_bytes()).bytes(b"");
             let create = create
                 .int(1)
@@ -123,16 +123,16 @@ impl Client {
         });
     }
 
-    fn ask_delete(&mut self, path: &str) {
+    fn queue_delete(&mut self, path: &str) {
         const ANY_VERSION: i32 = -1;
-        self.ask(DELETE, |delete| {
+        self.queue(DELETE, |delete| {
             delete.bytes(path.as_bytes()).int(ANY_VERSION)
         });
     }
 
-    fn ask_children(&mut self, name: u32) {
+    fn queue_listing(&mut self, name: u32) {
         let path = directory(name);
-        self.ask(GET_CHILDREN, |get| get.bytes(path.as_bytes()).flag(false));
+        self.queue(GET_CHILDREN, |get| get.bytes(path.as_bytes()).flag(false));
     }
 
     async fn read(&mut self) -> io::Result<()> {
@@ -155,7 +155,7 @@ impl Client {
         Ok((error, answer))
     }
 
-    async fn done(&mut self) -> io::Result<Reader<'_>> {
+    async fn read_success(&mut self) -> io::Result<Reader<'_>> {
         match self.answer().await? {
             (0, answer) => Ok(answer),
             (error, _) => Err(failed(error)),
@@ -163,14 +163,14 @@ impl Client {
     }
 
     /// Reads the listing of the queue, and returns the nearest earlier node that conflicts with `node`.
-    async fn before(&mut self, node: &str) -> io::Result<Option<String>> {
-        let (kind, place) = parted(node.rsplit('/').next().unwrap_or_default())?;
-        let mut children = self.done().await?;
+    async fn conflicting_predecessor(&mut self, node: &str) -> io::Result<Option<String>> {
+        let (kind, sequence) = split_name(node.rsplit('/').next().unwrap_or_default())?;
+        let mut children = self.read_success().await?;
         let mut before = None;
         for _ in 0..children.int()? {
             let child = children.text()?;
-            let (other, ahead) = parted(child)?;
-            if ahead < place && (kind == WRITES || other == WRITES) {
+            let (other, ahead) = split_name(child)?;
+            if ahead < sequence && (kind == WRITES || other == WRITES) {
                 before = before.max(Some((ahead, child)));
             }
         }
@@ -183,9 +183,9 @@ impl InOrder for Client {
     type Handle = String;
 
     /// Creates the queues' directories if they are missing.
-    async fn make(&mut self, names: Range<u32>) -> io::Result<()> {
+    async fn create_locks(&mut self, names: Range<u32>) -> io::Result<()> {
         for name in names.clone() {
-            self.ask_create(&directory(name), PERSISTENT);
+            self.queue_create(&directory(name), PERSISTENT);
         }
         self.send().await?;
         for _ in names {
@@ -198,29 +198,29 @@ impl InOrder for Client {
     }
 
     /// Queues two requests: one creates this client's node, the other lists the queue.
-    fn ask_lock(&mut self, name: u32, mode: Mode) {
+    fn queue_lock(&mut self, name: u32, mode: Mode) {
         let kind = if mode == Mode::Pr { READS } else { WRITES };
         let path = format!("{}/{kind}", directory(name));
-        self.ask_create(&path, EPHEMERAL_SEQUENTIAL);
-        self.ask_children(name);
+        self.queue_create(&path, EPHEMERAL_SEQUENTIAL);
+        self.queue_listing(name);
     }
 
-    fn ask_unlock(&mut self, node: String) {
-        self.ask_delete(&node);
+    fn queue_unlock(&mut self, node: String) {
+        self.queue_delete(&node);
     }
 
     async fn send(&mut self) -> io::Result<()> {
-        self.socket.write_all(&self.questions).await?;
-        self.questions.clear();
+        self.socket.write_all(&self.requests).await?;
+        self.requests.clear();
         Ok(())
     }
 
-    async fn locked(&mut self, name: u32, _mode: Mode) -> io::Result<String> {
-        let node = self.done().await?.text()?.to_owned();
-        while let Some(before) = self.before(&node).await? {
+    async fn read_grant(&mut self, name: u32, _mode: Mode) -> io::Result<String> {
+        let node = self.read_success().await?.text()?.to_owned();
+        while let Some(before) = self.conflicting_predecessor(&node).await? {
             self.woken = false;
             let path = format!("{}/{before}", directory(name));
-            self.ask(GET_DATA, |get| get.bytes(path.as_bytes()).flag(true));
+            self.queue(GET_DATA, |get| get.bytes(path.as_bytes()).flag(true));
             self.send().await?;
             let (error, _) = self.answer().await?;
             if error != NO_NODE {
@@ -229,14 +229,14 @@ impl InOrder for Client {
                     self.woken = Reader(&self.answer).int()? == EVENT;
                 }
             }
-            self.ask_children(name);
+            self.queue_listing(name);
             self.send().await?;
         }
         Ok(node)
     }
 
-    async fn unlocked(&mut self) -> io::Result<()> {
-        self.done().await.map(drop)
+    async fn read_unlock_reply(&mut self) -> io::Result<()> {
+        self.read_success().await.map(drop)
     }
 
     fn has_more(&self) -> bool {
@@ -249,15 +249,15 @@ impl FailoverClient for Client {
     async fn reconnect(&mut self, name: u32) -> io::Result<()> {
         self.at = (self.at + 1) % self.servers.len();
         self.socket = connect(self.servers[self.at]).await?;
-        self.greet().await?;
-        self.ask_children(name);
+        self.handshake().await?;
+        self.queue_listing(name);
         self.send().await?;
-        let mut children = self.done().await?;
+        let mut children = self.read_success().await?;
         let nodes: io::Result<Vec<String>> = (0..children.int()?)
             .map(|_| Ok(format!("{}/{}", directory(name), children.text()?)))
             .collect();
         for node in nodes? {
-            self.ask_delete(&node);
+            self.queue_delete(&node);
             self.send().await?;
             self.answer().await?;
         }

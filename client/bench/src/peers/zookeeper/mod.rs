@@ -29,14 +29,14 @@ use crate::host::{free_addresses, on_path};
 
 const PROGRAM: &str = "/usr/share/java/zookeeper.jar";
 const MAIN: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
-/// The interval of [`remind`], and so the longest that a request can be stuck.
-const REMINDED_EVERY: Duration = Duration::from_millis(200);
+/// The interval of [`keep_leader_awake`], and so the longest that a request can be stuck.
+const WAKE_EVERY: Duration = Duration::from_millis(200);
 
 /// Makes the JVM collect garbage and print a histogram of its objects on SIGQUIT.
 const HISTOGRAM_FLAG: &str = "-XX:+PrintClassHistogram";
 
 /// How long the histogram may take.
-const COUNTED_MAX: Duration = Duration::from_secs(30);
+const HISTOGRAM_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Finds the server's jar, if Java is installed too.
 pub(super) fn program() -> Option<PathBuf> {
@@ -87,17 +87,17 @@ pub(super) async fn start(
         all.push(Client::open(servers.clone(), leader).await?);
     }
     if servers.len() > 1 {
-        remind(Client::open(servers, leader).await?);
+        keep_leader_awake(Client::open(servers, leader).await?);
     }
     Ok((said, leader, all))
 }
 
 /// Sends periodic requests from an extra client while the leader lives. Before 3.8.1 the leader can stall a single busy
 /// client's request until another client sends one (ZOOKEEPER-4537).
-fn remind(mut client: Client) {
+fn keep_leader_awake(mut client: Client) {
     tokio::spawn(async move {
-        while client.make(0..1).await.is_ok() {
-            sleep(REMINDED_EVERY).await;
+        while client.create_locks(0..1).await.is_ok() {
+            sleep(WAKE_EVERY).await;
         }
     });
 }
@@ -122,7 +122,7 @@ pub(super) async fn live_heap(process: u32, log: &Path) -> io::Result<u64> {
     let before = fs::read(log)?.len();
     let id = i32::try_from(process).ok().and_then(Pid::from_raw);
     kill_process(id.ok_or(io::ErrorKind::NotFound)?, Signal::QUIT)?;
-    let until = Instant::now() + COUNTED_MAX;
+    let until = Instant::now() + HISTOGRAM_WAIT_MAX;
     while Instant::now() < until {
         let said = fs::read(log)?;
         if let Some(bytes) = total(&String::from_utf8_lossy(&said[before..])) {

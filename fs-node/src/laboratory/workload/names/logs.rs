@@ -4,6 +4,9 @@
 //! A log is a directory of numbered files, its *segments*, and all tasks append to the last. A task that finds that
 //! segment full creates the next and removes the oldest. If a slow task's segment has been retired meanwhile, the task
 //! appends its record again, because readers ignore that segment.
+//!
+//! A record is a self-checking `Piece`. The ledger has two values for each counter: `certain` from the last completed
+//! write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +15,9 @@ use fs_node::gfs2::Error;
 use fs_node::{IoError, Task, UserBuf};
 use rand::Rng;
 
-use super::account::Account;
+use super::indexes::LedgerIndexes;
 use super::piece::{Chain, Piece};
-use super::volume::{directory, if_there, list, read, whole};
+use super::volume::{directory, if_found, list, read, require_full_write};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
@@ -52,7 +55,7 @@ impl Logs {
                 ..Log::default()
             })
         };
-        let logs = Account::new(&worker.plan.layout).logs;
+        let logs = LedgerIndexes::new(&worker.plan.layout).logs;
         self.logs = (0..logs).map(log).collect::<Result<_, IoError>>()?;
         Ok(())
     }
@@ -61,8 +64,8 @@ impl Logs {
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let number = worker.rng.random_range(0..self.logs.len());
         let log = &mut self.logs[number];
-        if worker.reads() {
-            log.look(number, worker)
+        if worker.next_is_read() {
+            log.read_and_check(number, worker)
         } else {
             log.append(number, worker)
         }
@@ -70,7 +73,7 @@ impl Logs {
 }
 
 impl Log {
-    fn look(&mut self, number: usize, worker: &mut Worker) -> Result<(), IoError> {
+    fn read_and_check(&mut self, number: usize, worker: &mut Worker) -> Result<(), IoError> {
         let errors = &mut worker.tally.data_errors;
         for (writer, last) in last_records(&worker.io, self.directory, number, errors)? {
             let seen = self.seen.entry(writer).or_default();
@@ -88,34 +91,34 @@ impl Log {
         let (record, previous) = self.chain.next();
         let piece = Piece {
             writer: worker.me,
-            place: number as u32,
+            destination: number as u32,
             number: record,
             previous,
             words: worker.rng.random_range(4..=RECORD_WORDS_MAX),
         };
-        let account = Account::new(&worker.plan.layout);
-        worker.ledger.begin_number(account.record(number), record);
+        let indexes = LedgerIndexes::new(&worker.plan.layout);
+        worker.ledger.begin_number(indexes.record(number), record);
         let mut data = piece.to_bytes();
-        let segment = self.put(&worker.io, &mut data)?;
+        let segment = self.append_to_last_segment(&worker.io, &mut data)?;
         self.chain.confirm();
-        worker.ledger.commit_number(account.record(number));
-        worker.ledger.set_number(account.segment(number), segment);
+        worker.ledger.commit_number(indexes.record(number));
+        worker.ledger.set_number(indexes.segment(number), segment);
         Ok(())
     }
 
     /// Appends to the last segment, and returns its number.
-    fn put(&mut self, task: &Task, data: &mut [u8]) -> Result<u64, IoError> {
+    fn append_to_last_segment(&mut self, task: &Task, data: &mut [u8]) -> Result<u64, IoError> {
         loop {
             let segments = segments(task, self.directory)?;
             let last = segments.last().copied().unwrap_or(0);
             if last <= self.full {
-                self.begin(task, last + 1)?;
+                self.create_segment(task, last + 1)?;
                 continue;
             }
-            let Some(open) = if_there(task.open(self.directory, last.to_string()))? else {
+            let Some(open) = if_found(task.open(self.directory, last.to_string()))? else {
                 continue;
             };
-            whole(task.append(open.inode(), &[UserBuf::of(data)])?, data.len())?;
+            require_full_write(task.append(open.inode(), &[UserBuf::of(data)])?, data.len())?;
             if task.attributes(open.inode())?.size >= SEGMENT_BYTES {
                 self.full = last;
             }
@@ -126,7 +129,7 @@ impl Log {
     }
 
     /// Creates a segment, unless another task was faster, and removes retired ones.
-    fn begin(&self, task: &Task, segment: u64) -> Result<(), IoError> {
+    fn create_segment(&self, task: &Task, segment: u64) -> Result<(), IoError> {
         match task.create_file(self.directory, segment.to_string()) {
             Ok(_) => {}
             Err(IoError::Filesystem(Error::Exists)) => return Ok(()),
@@ -135,7 +138,7 @@ impl Log {
         for (name, _) in list(task, self.directory)? {
             let old = name.parse().is_ok_and(|old: u64| old + SEGMENTS <= segment);
             if old {
-                if_there(task.unlink(self.directory, &name))?;
+                if_found(task.unlink(self.directory, &name))?;
             }
         }
         Ok(())
@@ -163,7 +166,7 @@ fn last_records(
     let mut parts = Vec::new();
     // Read the newest segment first: a record's predecessors are then already in that segment or an earlier one.
     for segment in segments(task, directory)?.into_iter().rev() {
-        let Some(open) = if_there(task.open(directory, segment.to_string()))? else {
+        let Some(open) = if_found(task.open(directory, segment.to_string()))? else {
             break;
         };
         parts.push((segment, read(task, open.inode())?));
@@ -185,7 +188,7 @@ fn check(
 ) {
     let mut at = 0;
     while at < data.len() {
-        let piece = Piece::read(&data[at..]).filter(|piece| piece.place as usize == log);
+        let piece = Piece::read(&data[at..]).filter(|piece| piece.destination as usize == log);
         let Some(piece) = piece else {
             errors.note(|| format!("log {log}, segment {segment}: no whole record at byte {at}"));
             return;
@@ -199,20 +202,20 @@ fn check(
 /// Checks a writer's records against its ledger.
 pub(super) fn verify(
     task: &Task,
-    account: Account,
+    indexes: LedgerIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let parent = directory(task, "logs")?;
     let writer = ledger.writer();
-    for log in 0..account.logs {
+    for log in 0..indexes.logs {
         let directory = files::directory_in(task, parent, &log.to_string())?;
         let kept = segments(task, directory)?.first().copied().unwrap_or(0);
         let found = last_records(task, directory, log, errors)?;
         let found = found.get(&writer).copied();
-        let Legal { certain, attempted } = ledger.number(account.record(log));
+        let Legal { certain, attempted } = ledger.number(indexes.record(log));
         // The record may have been in a removed segment.
-        let gone = found.is_none() && ledger.number(account.segment(log)).certain < kept;
+        let gone = found.is_none() && ledger.number(indexes.segment(log)).certain < kept;
         let missing = certain > 0 && !gone && found.is_none_or(|last| last < certain);
         // Records from the writer's earlier runs have smaller numbers.
         if missing || found.is_some_and(|last| last > attempted.max(certain) && attempted > 0) {
@@ -235,7 +238,7 @@ mod tests {
         let record = |task, number: u64| {
             let piece = Piece {
                 writer: Writer { node: 0, task },
-                place: 3,
+                destination: 3,
                 number,
                 previous: number - 1,
                 words: 6,

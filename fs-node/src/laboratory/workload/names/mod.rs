@@ -11,7 +11,7 @@
 //! Tasks number their writes and record the numbers in a ledger, which other nodes verify. After a node is lost, its
 //! tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has seen them.
 
-pub(super) mod account;
+pub(super) mod indexes;
 mod logs;
 mod model;
 mod piece;
@@ -24,9 +24,9 @@ use dlm_admin::nodes::Errors;
 use fs_node::{IoError, Task};
 use rand::Rng;
 
-use self::account::Account;
+use self::indexes::LedgerIndexes;
 use super::expected::ExpectedContents;
-use super::transfer::Ended;
+use super::transfer::Abort;
 use super::worker::Worker;
 use super::{Group, Plan};
 
@@ -53,7 +53,7 @@ fn parts(group: Group) -> &'static [Group] {
 
 impl Worker {
     /// Finds or creates the directories, and cleans up after an earlier run.
-    pub(super) fn prepare_names(&mut self) -> Result<(), Ended> {
+    pub(super) fn prepare_names(&mut self) -> Result<(), Abort> {
         let mut names = Names::default();
         for part in parts(self.plan.group) {
             let ready = match part {
@@ -62,38 +62,38 @@ impl Worker {
                 Group::Tree => names.tree.prepare(self),
                 _ => names.unlinked.prepare(self),
             };
-            ready.map_err(|error| self.end("preparing", &error))?;
+            ready.map_err(|error| self.record_error("preparing", &error))?;
         }
         self.names = names;
         Ok(())
     }
 
     /// Runs one operation of a namespace workload.
-    pub(super) fn name_operation(&mut self, part: Group) -> Result<(), Ended> {
+    pub(super) fn namespace_operation(&mut self, part: Group) -> Result<(), Abort> {
         let mut names = std::mem::take(&mut self.names);
-        let done = self.accesses(|worker| {
+        let done = self.timed_accesses(|worker| {
             let done = match part {
                 Group::Append => names.logs.operation(worker),
                 Group::Spool => names.spool.operation(worker),
                 Group::Tree => names.tree.operation(worker),
                 _ => names.unlinked.operation(worker),
             };
-            done.map_err(|error| worker.end(part.name(), &error))
+            done.map_err(|error| worker.record_error(part.name(), &error))
         });
         self.names = names;
         done
     }
 
     /// Runs one operation of any group except the counters, whose pages have a different layout.
-    pub(super) fn everything(&mut self) -> Result<(), Ended> {
+    pub(super) fn everything(&mut self) -> Result<(), Abort> {
         match self.rng.random_range(0..8) {
             0 => self.cross(),
             1 => self.same_file(),
             2 | 3 => self.mixed(),
-            4 => self.name_operation(Group::Append),
-            5 => self.name_operation(Group::Spool),
-            6 => self.name_operation(Group::Tree),
-            _ => self.name_operation(Group::Unlinked),
+            4 => self.namespace_operation(Group::Append),
+            5 => self.namespace_operation(Group::Spool),
+            6 => self.namespace_operation(Group::Tree),
+            _ => self.namespace_operation(Group::Unlinked),
         }
     }
 
@@ -101,7 +101,7 @@ impl Worker {
     pub(super) fn end_names(&mut self) {
         let mut names = std::mem::take(&mut self.names);
         if let Err(error) = names.unlinked.end(self) {
-            self.end("ending", &error);
+            self.record_error("ending", &error);
         }
     }
 }
@@ -113,13 +113,13 @@ pub(super) fn verify(
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
-    let account = Account::new(&plan.layout);
+    let indexes = LedgerIndexes::new(&plan.layout);
     for part in parts(plan.group) {
         match part {
-            Group::Append => logs::verify(task, account, ledger, errors),
-            Group::Spool => spool::verify(task, account, ledger, errors),
-            Group::Tree => tree::verify(task, account, plan.seed, ledger, errors),
-            _ => unlinked::verify(task, account, ledger, errors),
+            Group::Append => logs::verify(task, indexes, ledger, errors),
+            Group::Spool => spool::verify(task, indexes, ledger, errors),
+            Group::Tree => tree::verify(task, indexes, plan.seed, ledger, errors),
+            _ => unlinked::verify(task, indexes, ledger, errors),
         }?;
     }
     Ok(())

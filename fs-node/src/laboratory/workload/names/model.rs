@@ -77,13 +77,17 @@ impl Model {
     /// Applies the next step, and returns it with the number of the entry that it affects.
     pub(super) fn step(&mut self) -> (u64, Step) {
         self.steps += 1;
-        let way = self.rng.random_range(0..10);
+        let choice = self.rng.random_range(0..10);
         let few = self.entries.len() < ENTRIES_MIN;
         let many = self.entries.len() >= ENTRIES_MAX;
-        if few || (way < 4 && !many) {
+        if few || (choice < 4 && !many) {
             return self.make();
         }
-        if way < 7 { self.shift() } else { self.remove() }
+        if choice < 7 {
+            self.move_entry()
+        } else {
+            self.remove()
+        }
     }
 
     fn make(&mut self) -> (u64, Step) {
@@ -95,7 +99,7 @@ impl Model {
         (self.steps, Step::Make(entry))
     }
 
-    fn shift(&mut self) -> (u64, Step) {
+    fn move_entry(&mut self) -> (u64, Step) {
         let number = self.any_entry(|_| true);
         let entry = self.entries[&number];
         let wanted = self.any_directory();

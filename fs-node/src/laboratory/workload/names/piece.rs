@@ -20,7 +20,7 @@ pub(super) const WORDS_MAX: usize = 2048;
 pub(super) struct Piece {
     pub(super) writer: Writer,
     /// The number of the destination log or mailbox.
-    pub(super) place: u32,
+    pub(super) destination: u32,
     /// The writer's sequence number for this destination.
     pub(super) number: u64,
     /// The predecessor's number, or 0 if the writer does not know it and starts a new chain.
@@ -37,7 +37,7 @@ impl Piece {
 
     fn word(&self, index: usize) -> u64 {
         let origin = u64::from(self.writer.node) << 8 | u64::from(self.writer.task);
-        let origin = origin | u64::from(self.place) << 16;
+        let origin = origin | u64::from(self.destination) << 16;
         match index {
             0 => MAGIC | self.words as u64,
             1 => origin,
@@ -62,7 +62,7 @@ impl Piece {
                 node: (origin >> 8) as u8,
                 task: origin as u8,
             },
-            place: (origin >> 16) as u32,
+            destination: (origin >> 16) as u32,
             number: word(2)?,
             previous: word(3)?,
             words: (word(0)? & 0xffff) as usize,
@@ -84,7 +84,7 @@ impl Piece {
             errors.note(|| {
                 format!(
                     "{what} {}: after {}'s {} came {}, whose predecessor is {}",
-                    self.place,
+                    self.destination,
                     self.writer,
                     last.unwrap_or_default(),
                     self.number,
@@ -140,7 +140,7 @@ mod tests {
 
     const PIECE: Piece = Piece {
         writer: Writer { node: 2, task: 31 },
-        place: 5,
+        destination: 5,
         number: 1_000,
         previous: 999,
         words: 9,

@@ -2,6 +2,9 @@
 //! a message in its directory `tmp` and renames it into the mailbox's `new`. The task that owns the mailbox renames it
 //! into `cur`. Each sender's last message stays there until the next arrives, so that other nodes can verify it against
 //! the sender's *ledger*, its record of what it sent.
+//!
+//! A message is a self-checking `Piece`. The ledger has two values for each counter: `certain` from the last completed
+//! write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +14,9 @@ use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{IoError, Task, UserBuf};
 use rand::Rng;
 
-use super::account::Account;
+use super::indexes::LedgerIndexes;
 use super::piece::{Chain, Piece};
-use super::volume::{self, directory, if_there, list, name_of, numbered, read};
+use super::volume::{self, directory, if_found, list, name_of, numbered, read};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
@@ -56,14 +59,14 @@ pub(super) struct Spool {
     /// The numbering of the messages sent to each mailbox.
     sent: Vec<Chain>,
     /// The last message taken from each sender.
-    taken: BTreeMap<Writer, u64>,
+    received: BTreeMap<Writer, u64>,
 }
 
 impl Spool {
     pub(super) fn prepare(&mut self, worker: &Worker) -> Result<(), IoError> {
         let (task, me) = (&worker.io, worker.me);
         self.tmp = files::directory_in(task, directory(task, "tmp")?, &name_of(me))?;
-        let mailboxes = Account::new(&worker.plan.layout).mailboxes;
+        let mailboxes = LedgerIndexes::new(&worker.plan.layout).mailboxes;
         self.own = worker.plan.layout.counter(me);
         self.mailboxes = vec![None; mailboxes];
         self.sent = vec![Chain::default(); mailboxes];
@@ -73,7 +76,7 @@ impl Spool {
                 continue;
             };
             // The reader may have died between taking a message and unlinking its predecessor.
-            let last = self.taken.entry(sender).or_default();
+            let last = self.received.entry(sender).or_default();
             let (older, newer) = (number.min(*last), number.max(*last));
             *last = newer;
             if older > 0 {
@@ -94,16 +97,16 @@ impl Spool {
 
     /// Sends a message to a random mailbox, or takes one from the task's own.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
-        if worker.reads() {
-            return self.take(worker);
+        if worker.next_is_read() {
+            return self.receive(worker);
         }
         let to = worker.rng.random_range(0..self.mailboxes.len());
         let mailbox = self.mailbox(&worker.io, to)?;
         let next = self.sent[to].peek();
         let oldest = numbered(worker.me, next - WAITING_MAX);
-        if if_there(worker.io.look_up(mailbox.new, oldest))?.is_some() {
+        if if_found(worker.io.look_up(mailbox.new, oldest))?.is_some() {
             // The mailbox is full, so the task reads its own instead.
-            return self.take(worker);
+            return self.receive(worker);
         }
         self.send(worker, to, mailbox)
     }
@@ -112,12 +115,12 @@ impl Spool {
         let (number, previous) = self.sent[to].next();
         let piece = Piece {
             writer: worker.me,
-            place: to as u32,
+            destination: to as u32,
             number,
             previous,
             words: worker.rng.random_range(4..=MESSAGE_WORDS_MAX),
         };
-        let at = Account::new(&worker.plan.layout).message(to);
+        let at = LedgerIndexes::new(&worker.plan.layout).message(to);
         worker.ledger.begin_number(at, number);
         let task = &worker.io;
         let inode = match task.create_file(self.tmp, MESSAGE) {
@@ -130,7 +133,7 @@ impl Spool {
         }?;
         let mut data = piece.to_bytes();
         let written = task.write(inode, 0, &[UserBuf::of(&mut data)])?;
-        volume::whole(written, data.len())?;
+        volume::require_full_write(written, data.len())?;
         if worker.rng.random_ratio(1, SYNC_EVERY) {
             task.sync(inode)?;
         }
@@ -143,7 +146,7 @@ impl Spool {
     }
 
     /// Takes the next message of some sender, if there is one.
-    fn take(&mut self, worker: &mut Worker) -> Result<(), IoError> {
+    fn receive(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let mailbox = self.mailbox(&worker.io, self.own)?;
         let task = &worker.io;
         let mut next: BTreeMap<Writer, u64> = BTreeMap::new();
@@ -165,12 +168,12 @@ impl Spool {
         let (from, to) = ((mailbox.new, &name), (mailbox.cur, &name));
         task.rename(from, to, RenameMode::NoReplace)?;
         let errors = &mut worker.tally.data_errors;
-        let last = self.taken.get(&sender).copied();
-        let piece = look(task, self.own, mailbox, (sender, number), errors)?;
+        let last = self.received.get(&sender).copied();
+        let piece = read_message(task, self.own, mailbox, (sender, number), errors)?;
         if let Some(piece) = piece {
             piece.check_follows("mailbox", last, errors);
         }
-        self.taken.insert(sender, number);
+        self.received.insert(sender, number);
         if let Some(last) = last {
             task.unlink(mailbox.cur, numbered(sender, last))?;
         }
@@ -183,7 +186,7 @@ fn note_unknown_name(mailbox: usize, name: &str, errors: &mut Errors) {
 }
 
 /// Reads a message, and checks that it is intact and in exactly one of `new` and `cur`.
-fn look(
+fn read_message(
     task: &Task,
     number: usize,
     mailbox: Mailbox,
@@ -191,8 +194,8 @@ fn look(
     errors: &mut Errors,
 ) -> Result<Option<Piece>, IoError> {
     let name = numbered(sender, message);
-    let new = if_there(task.look_up(mailbox.new, &name))?;
-    let cur = if_there(task.look_up(mailbox.cur, &name))?;
+    let new = if_found(task.look_up(mailbox.new, &name))?;
+    let cur = if_found(task.look_up(mailbox.cur, &name))?;
     let ((Some(inode), None) | (None, Some(inode))) = (new, cur) else {
         let places = new.map_or("no place", |_| "both places");
         errors.note(|| format!("mailbox {number}: {sender}'s message {message} is in {places}"));
@@ -201,7 +204,7 @@ fn look(
     let data = read(task, inode)?;
     let piece = Piece::read(&data).filter(|piece| {
         piece.words * 8 == data.len()
-            && (piece.place as usize, piece.writer, piece.number) == (number, sender, message)
+            && (piece.destination as usize, piece.writer, piece.number) == (number, sender, message)
     });
     if piece.is_none() {
         errors.note(|| format!("mailbox {number}: {sender}'s message {message} is not whole"));
@@ -212,13 +215,13 @@ fn look(
 /// Checks that each mailbox has the sender's last message, and that the sender's messages form a chain.
 pub(super) fn verify(
     task: &Task,
-    account: Account,
+    indexes: LedgerIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let sender = ledger.writer();
-    for number in 0..account.mailboxes {
-        let Legal { certain, attempted } = ledger.number(account.message(number));
+    for number in 0..indexes.mailboxes {
+        let Legal { certain, attempted } = ledger.number(indexes.message(number));
         if attempted == 0 {
             continue;
         }
@@ -231,7 +234,7 @@ pub(super) fn verify(
         messages.dedup();
         let mut last = None;
         for &message in &messages {
-            if let Some(piece) = look(task, number, mailbox, (sender, message), errors)? {
+            if let Some(piece) = read_message(task, number, mailbox, (sender, message), errors)? {
                 piece.check_follows("mailbox", last, errors);
             }
             last = Some(message);

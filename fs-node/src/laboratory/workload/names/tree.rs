@@ -11,9 +11,9 @@ use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{IoError, Task};
 use rand::Rng;
 
-use super::account::Account;
+use super::indexes::LedgerIndexes;
 use super::model::{Model, ROOT, Step, name_of};
-use super::volume::{self, directory, if_there, list};
+use super::volume::{self, directory, if_found, list};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::worker::Worker;
@@ -27,11 +27,11 @@ pub(super) struct Tree {
     /// The directory that contains all trees.
     parent: u64,
     /// The task's own tree. `None` after a failed step, which leaves its state unknown.
-    own: Option<Own>,
+    own: Option<OwnTree>,
 }
 
 #[derive(Debug)]
-struct Own {
+struct OwnTree {
     model: Model,
     /// The directories' inodes, by their numbers in the model.
     inodes: BTreeMap<u64, u64>,
@@ -44,7 +44,7 @@ impl Tree {
         self.parent = directory(task, "trees")?;
         let root = files::directory_in(task, self.parent, &volume::name_of(worker.me))?;
         clear(task, root, 0)?;
-        self.own = Some(Own {
+        self.own = Some(OwnTree {
             model: Model::new(worker.plan.seed, worker.me),
             inodes: BTreeMap::from([(ROOT, root)]),
         });
@@ -53,7 +53,7 @@ impl Tree {
 
     /// Does the next step in the task's own tree, or lists a directory in its own or another task's.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
-        let reads = worker.reads();
+        let reads = worker.next_is_read();
         match self.own.take() {
             Some(mut own) if !reads => {
                 own.step(worker)?;
@@ -61,22 +61,22 @@ impl Tree {
                 Ok(())
             }
             Some(own) if worker.rng.random() => {
-                let listed = own.look(worker);
+                let listed = own.check_listing(worker);
                 self.own = Some(own);
                 listed
             }
             own => {
                 self.own = own;
-                self.look_at_others(worker)
+                self.walk_any_tree(worker)
             }
         }
     }
 
     /// Descends randomly into any task's tree, and checks for duplicate names.
-    fn look_at_others(&self, worker: &mut Worker) -> Result<(), IoError> {
+    fn walk_any_tree(&self, worker: &mut Worker) -> Result<(), IoError> {
         let owner = worker.any_writer();
         let task = &worker.io;
-        let mut open = if_there(task.open(self.parent, volume::name_of(owner)))?;
+        let mut open = if_found(task.open(self.parent, volume::name_of(owner)))?;
         while let Some(directory) = open.take() {
             let names = list(task, directory.inode())?;
             let distinct: BTreeSet<&String> = names.iter().map(|(name, _)| name).collect();
@@ -88,17 +88,17 @@ impl Tree {
             let inside: Vec<&String> = inside.map(|(name, _)| name).collect();
             if !inside.is_empty() && worker.rng.random() {
                 let name = inside[worker.rng.random_range(0..inside.len())];
-                open = if_there(task.open(directory.inode(), name))?;
+                open = if_found(task.open(directory.inode(), name))?;
             }
         }
         Ok(())
     }
 }
 
-impl Own {
+impl OwnTree {
     fn step(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let (number, step) = self.model.step();
-        let at = Account::new(&worker.plan.layout).tree();
+        let at = LedgerIndexes::new(&worker.plan.layout).tree();
         worker.ledger.begin_number(at, self.model.steps());
         let task = &worker.io;
         match step {
@@ -132,7 +132,7 @@ impl Own {
     }
 
     /// Lists a random directory, and compares it with the model.
-    fn look(&self, worker: &mut Worker) -> Result<(), IoError> {
+    fn check_listing(&self, worker: &mut Worker) -> Result<(), IoError> {
         let nth = worker.rng.random_range(0..self.inodes.len());
         let (&number, &inode) = self.inodes.iter().nth(nth).expect("the index is in range");
         let names = list(&worker.io, inode)?.into_iter().map(|(name, _)| name);
@@ -187,7 +187,7 @@ fn paths(
 /// Checks a task's tree against the model of its steps.
 pub(super) fn verify(
     task: &Task,
-    account: Account,
+    indexes: LedgerIndexes,
     seed: u64,
     ledger: &ExpectedContents,
     errors: &mut Errors,
@@ -196,18 +196,18 @@ pub(super) fn verify(
     let root = task.look_up(directory(task, "trees")?, volume::name_of(writer))?;
     let mut found = BTreeSet::new();
     paths(task, (root, ""), 0, &mut found)?;
-    let Legal { certain, attempted } = ledger.number(account.tree());
+    let Legal { certain, attempted } = ledger.number(indexes.tree());
     let model = Model::after(seed, writer, certain);
     let wanted = model.paths();
     // A failed step may or may not have taken effect.
     let as_attempted = || Model::after(seed, writer, attempted).paths() == found;
     if found != wanted && !(attempted > certain && as_attempted()) {
         let missing: Vec<&String> = wanted.difference(&found).take(3).collect();
-        let strange: Vec<&String> = found.difference(&wanted).take(3).collect();
+        let unexpected: Vec<&String> = found.difference(&wanted).take(3).collect();
         errors.note(|| {
             format!(
                 "{writer}'s tree after {certain} to {attempted} steps: {missing:?} and perhaps more are missing, \
-                 {strange:?} and perhaps more are unexpected"
+                 {unexpected:?} and perhaps more are unexpected"
             )
         });
     }

@@ -10,9 +10,9 @@ use dlm_admin::nodes::{Errors, Legal};
 use fs_node::{IoError, Open, Task, UserBuf};
 use rand::Rng;
 
-use super::account::Account;
+use super::indexes::LedgerIndexes;
 use super::piece::{Chain, Piece, WORDS_MAX};
-use super::volume::{directory, if_there, list, name_of, numbered, read, whole};
+use super::volume::{directory, if_found, list, name_of, numbered, read, require_full_write};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::worker::Worker;
@@ -21,7 +21,7 @@ use crate::laboratory::workload::worker::Worker;
 const OPEN_MAX: usize = 16;
 /// One in this many reads opens a random task's file instead. Of the rest, one in this many first drops the node's
 /// cache of the file, so that it reads from the volume.
-const RARELY: u32 = 8;
+const RARE_ONE_IN: u32 = 8;
 
 /// A task's open files.
 #[derive(Debug, Default)]
@@ -57,22 +57,22 @@ impl Unlinked {
 
     /// Unlinks the previous file and creates a new one, or reads a file.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
-        if !worker.reads() || self.open.is_empty() {
-            return self.make(worker);
+        if !worker.next_is_read() || self.open.is_empty() {
+            return self.create_next(worker);
         }
-        if worker.rng.random_ratio(1, RARELY) {
+        if worker.rng.random_ratio(1, RARE_ONE_IN) {
             return self.open_another(worker);
         }
         let nth = worker.rng.random_range(0..self.open.len());
         let held = self.other.as_ref().filter(|_| nth == 0);
         let held = held.unwrap_or(&self.open[nth]);
-        if worker.rng.random_ratio(1, RARELY) {
+        if worker.rng.random_ratio(1, RARE_ONE_IN) {
             worker.node.forget(held.file.inode());
         }
         check(&worker.io, held, &mut worker.tally.data_errors)
     }
 
-    fn make(&mut self, worker: &mut Worker) -> Result<(), IoError> {
+    fn create_next(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.unlink_newest(worker)?;
         if self.open.len() >= OPEN_MAX {
             // Closing frees the file's space. Otherwise the volume would soon fill up.
@@ -81,12 +81,12 @@ impl Unlinked {
         let (number, previous) = self.chain.next();
         let piece = Piece {
             writer: worker.me,
-            place: 0,
+            destination: 0,
             number,
             previous,
             words: worker.rng.random_range(4..=WORDS_MAX),
         };
-        let at = Account::new(&worker.plan.layout).unlinked();
+        let at = LedgerIndexes::new(&worker.plan.layout).unlinked();
         worker.ledger.begin_number(at, 1);
         let name = numbered(worker.me, number);
         let task = &worker.io;
@@ -95,7 +95,7 @@ impl Unlinked {
         let file = task.open(self.directory, name)?;
         let mut data = piece.to_bytes();
         let written = task.write(file.inode(), 0, &[UserBuf::of(&mut data)])?;
-        whole(written, data.len())?;
+        require_full_write(written, data.len())?;
         self.open.push_back(OpenFile { file, piece });
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Unlinked {
     fn unlink_newest(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         if let Some(name) = self.named.take() {
             worker.io.unlink(self.directory, name)?;
-            let at = Account::new(&worker.plan.layout).unlinked();
+            let at = LedgerIndexes::new(&worker.plan.layout).unlinked();
             worker.ledger.set_number(at, 0);
         }
         Ok(())
@@ -114,14 +114,14 @@ impl Unlinked {
         self.other = None;
         let owner = worker.any_writer();
         let task = &worker.io;
-        let Some(directory) = if_there(task.look_up(self.parent, name_of(owner)))? else {
+        let Some(directory) = if_found(task.look_up(self.parent, name_of(owner)))? else {
             return Ok(());
         };
         let names = list(task, directory)?;
         let Some((name, _)) = names.first() else {
             return Ok(());
         };
-        let Some(file) = if_there(task.open(directory, name))? else {
+        let Some(file) = if_found(task.open(directory, name))? else {
             return Ok(());
         };
         let data = read(task, file.inode())?;
@@ -161,14 +161,14 @@ fn check(task: &Task, held: &OpenFile, errors: &mut Errors) -> Result<(), IoErro
 /// Checks that a task left only as many names as its `ledger`, the record of its own operations, allows.
 pub(super) fn verify(
     task: &Task,
-    account: Account,
+    indexes: LedgerIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let writer = ledger.writer();
     let own = task.look_up(directory(task, "unlinked")?, name_of(writer))?;
     let names = list(task, own)?;
-    let Legal { certain, attempted } = ledger.number(account.unlinked());
+    let Legal { certain, attempted } = ledger.number(indexes.unlinked());
     if !(certain..=attempted).contains(&(names.len() as u64)) {
         errors.note(|| {
             format!("{writer} has left {certain} to {attempted} names of unlinked files, and {names:?} are there")

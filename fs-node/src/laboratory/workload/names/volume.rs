@@ -19,7 +19,7 @@ pub(super) fn directory(task: &Task, name: &str) -> Result<u64, IoError> {
 }
 
 /// Converts `NotFound` to `None`.
-pub(super) fn if_there<T>(result: Result<T, IoError>) -> Result<Option<T>, IoError> {
+pub(super) fn if_found<T>(result: Result<T, IoError>) -> Result<Option<T>, IoError> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(IoError::Filesystem(Error::NotFound)) => Ok(None),
@@ -59,7 +59,7 @@ pub(super) fn read(task: &Task, inode: u64) -> Result<Vec<u8>, IoError> {
 }
 
 /// Fails if a write of `bytes` was short. That is legal, but readers would report the partial record as corruption.
-pub(super) fn whole(written: Outcome, bytes: usize) -> Result<(), IoError> {
+pub(super) fn require_full_write(written: Outcome, bytes: usize) -> Result<(), IoError> {
     let short = IoError::Filesystem(Error::NoSpace);
     (written.bytes == bytes).then_some(()).ok_or(short)
 }

@@ -16,16 +16,16 @@ use super::files;
 use super::progress::Progress;
 
 /// The lock's name.
-const TURNS: &str = "turns";
+const LOCK_NAME: &str = "turns";
 /// How long a holder waits before it rereads its mark.
-const TURN: Duration = Duration::from_millis(1);
+const HOLD_TIME: Duration = Duration::from_millis(1);
 /// How long a node leaves the lock to others.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a node waits for the lock before it checks whether to stop.
 const WAIT: Duration = Duration::from_millis(200);
 
 /// One node's part in the check.
-pub(super) struct Turns {
+pub(super) struct ExclusionCheck {
     node: Node,
     page: RawPage,
     run: u64,
@@ -40,12 +40,12 @@ struct Mark {
     node: u64,
 }
 
-impl Turns {
+impl ExclusionCheck {
     /// Prepares the check for the given run. Fails if the shared page's file is unavailable.
     pub(super) fn new(node: &Node, plan: &Plan, run: u64) -> Result<Self, NodeError> {
         Ok(Self {
             node: node.clone(),
-            page: node.raw_page(files::witness(node)?)?,
+            page: node.raw_page(files::exclusion_file(node)?)?,
             run,
             index: plan.node,
         })
@@ -54,23 +54,23 @@ impl Turns {
     /// Starts a thread that takes turns until `progress` is stopped.
     pub(super) fn start(self, progress: Arc<Progress>) -> std::io::Result<JoinHandle<Witnessed>> {
         let thread = thread::Builder::new().name("turns".into());
-        thread.spawn(move || self.take(&progress))
+        thread.spawn(move || self.run_until_stopped(&progress))
     }
 
-    fn take(mut self, progress: &Progress) -> Witnessed {
+    fn run_until_stopped(mut self, progress: &Progress) -> Witnessed {
         let mut witnessed = Witnessed::default();
         let mut last = Instant::now();
-        let mut pause_ends = |witnessed: &mut Witnessed| {
+        let mut record_stall = |witnessed: &mut Witnessed| {
             let pause = last.elapsed().as_micros() as u64;
             witnessed.stall_us = witnessed.stall_us.max(pause);
             last = Instant::now();
         };
         while !progress.stopping() {
-            match self.node.claim_within(TURNS, WAIT) {
+            match self.node.claim_within(LOCK_NAME, WAIT) {
                 Ok(Some(claim)) => {
                     // A turn does not count if the session ends or the volume fails during it.
                     if self.turn(&claim, &mut witnessed.violations).is_some() {
-                        pause_ends(&mut witnessed);
+                        record_stall(&mut witnessed);
                         witnessed.grants += 1;
                     }
                     drop(claim);
@@ -80,7 +80,7 @@ impl Turns {
                 Err(_) => break,
             }
         }
-        pause_ends(&mut witnessed);
+        record_stall(&mut witnessed);
         witnessed
     }
 
@@ -93,17 +93,17 @@ impl Turns {
         };
         let found = self.read()?;
         if found.run == mine.run && found.token >= mine.token {
-            violations.note(|| mine.not_alone(found));
+            violations.note(|| mine.violation_message(found));
         }
         // Check the lease before writing: once it has expired, another node may hold the lock.
         if claim.is_lost() {
             return None;
         }
         self.write(mine)?;
-        thread::sleep(TURN);
+        thread::sleep(HOLD_TIME);
         let found = self.read()?;
         if found != mine && !claim.is_lost() {
-            violations.note(|| mine.not_alone(found));
+            violations.note(|| mine.violation_message(found));
         }
         Some(())
     }
@@ -127,7 +127,7 @@ impl Turns {
 }
 
 impl Mark {
-    fn not_alone(self, found: Self) -> String {
+    fn violation_message(self, found: Self) -> String {
         format!(
             "node{} with token {} found what node{} wrote with token {}",
             self.node, self.token, found.node, found.token

@@ -1,6 +1,7 @@
 //! Runs the benchmark. Glockwork, the other lock services (*peers*) and the echo servers run each scenario alternately.
 //!
-//! A *turn* is one timed run. An echo server only replies, so it shows the *floor*: the minimum cost of a round trip.
+//! A *turn* is one timed run. An echo server only replies, so it shows the *baseline*: the minimum cost of a round
+//! trip.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ use crate::tally::Tally;
 const LOCKS: u32 = 100_000;
 /// When the `failover` scenario kills the leader, and how long it runs in total.
 const KILLED_AFTER: Duration = Duration::from_secs(1);
-const LASTS: Duration = Duration::from_secs(6);
+const FAILOVER_DURATION: Duration = Duration::from_secs(6);
 
 /// Runs the scenarios that `arguments` select, and prints progress to standard error. Dropping the future kills all
 /// processes that it has started.
@@ -87,7 +88,7 @@ struct Bench {
     /// Other services that are running.
     peers: Vec<Peer>,
     clients: usize,
-    lasts: Duration,
+    duration: Duration,
     report: Report,
 }
 
@@ -122,30 +123,30 @@ impl Bench {
             others,
             peers: Vec::new(),
             clients,
-            lasts: Duration::from_secs(arguments.seconds),
+            duration: Duration::from_secs(arguments.seconds),
             report: Report::new(arguments.start, clients),
         })
     }
 
     async fn start_peers(&mut self) {
         for one in self.others.clone() {
-            let started = peers::start(&mut self.others, &one, self.clients, self.lasts).await;
+            let started = peers::start(&mut self.others, &one, self.clients, self.duration).await;
             self.peers.extend(started);
         }
     }
 
     /// Runs one turn of a scenario on every service that supports it.
     async fn turn(&mut self, scenario: Scenario) -> Result<(), BenchError> {
-        let echo = match scenario.floor() {
-            Some(floor) => {
-                self.floor(Transport::Tcp, floor).await?;
-                Some(self.floor(Transport::Grpc, floor).await?)
+        let echo = match scenario.baseline() {
+            Some(baseline) => {
+                self.baseline(Transport::Tcp, baseline).await?;
+                Some(self.baseline(Transport::Grpc, baseline).await?)
             }
             None => None,
         };
         let servers = self.cluster.as_ref().map(Cluster::processes);
         let pinned = self.pin(scenario, servers.as_deref())?;
-        let work = self.load.run(scenario, self.lasts);
+        let work = self.load.run(scenario, self.duration);
         let turn = measured(servers.as_deref(), echo, work).await?;
         drop(pinned);
         self.report.add(scenario, &self.service, turn);
@@ -153,7 +154,7 @@ impl Bench {
             if peer.has(scenario) {
                 let servers = peer.processes();
                 let pinned = self.pin(scenario, Some(&servers))?;
-                let work = peer.run(scenario, self.lasts);
+                let work = peer.run(scenario, self.duration);
                 let turn = measured(Some(&servers), echo, work).await;
                 drop(pinned);
                 match turn {
@@ -170,17 +171,17 @@ impl Bench {
     }
 
     /// Runs an echo for half the length of a turn.
-    async fn floor(
+    async fn baseline(
         &mut self,
         transport: Transport,
         scenario: Scenario,
     ) -> Result<EchoBaseline, BenchError> {
-        let answers = self.echo.processes();
-        let pinned = self.pin(scenario, Some(&answers))?;
-        let work = self.echo.run(transport, scenario, self.lasts / 2);
-        let turn = measured(Some(&answers), None, work).await?;
+        let echo_processes = self.echo.processes();
+        let pinned = self.pin(scenario, Some(&echo_processes))?;
+        let work = self.echo.run(transport, scenario, self.duration / 2);
+        let turn = measured(Some(&echo_processes), None, work).await?;
         drop(pinned);
-        let beside = EchoBaseline {
+        let result = EchoBaseline {
             per_second: turn.per_second(),
             median_us: turn.tally.median(),
         };
@@ -190,7 +191,7 @@ impl Bench {
             servers: None,
         };
         self.report.add(scenario, &service, turn);
-        Ok(beside)
+        Ok(result)
     }
 
     /// Pins this process and the servers to one processor to measure latency, or to different ones to measure one
@@ -243,7 +244,7 @@ impl Bench {
             tokio::time::sleep(KILLED_AFTER).await;
             cluster.kill_leader().await
         };
-        let work = self.load.run(Scenario::Failover, LASTS);
+        let work = self.load.run(Scenario::Failover, FAILOVER_DURATION);
         let (tally, killed) = tokio::join!(work, killed);
         killed?;
         self.report.add_failover(&self.service, tally?.longest());
@@ -251,10 +252,10 @@ impl Bench {
             if one.servers == 1 {
                 continue;
             }
-            let started = peers::start(&mut self.others, &one, self.clients, self.lasts).await;
+            let started = peers::start(&mut self.others, &one, self.clients, self.duration).await;
             let Some(mut peer) = started else { continue };
             eprintln!("failover, {}", peer.service);
-            match peer.fail_over(KILLED_AFTER, LASTS).await {
+            match peer.fail_over(KILLED_AFTER, FAILOVER_DURATION).await {
                 Ok(tally) => self.report.add_failover(&peer.service, tally.longest()),
                 Err(error) => {
                     eprintln!("{} is left out of this measurement: {error}", peer.service)

@@ -8,13 +8,13 @@ use crate::laboratory::workload::layout::Layout;
 
 /// Computes the index of each counter in the ledger.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::laboratory::workload) struct Account {
+pub(in crate::laboratory::workload) struct LedgerIndexes {
     pub(super) logs: usize,
     /// The number of mailboxes: one for each task of each node.
     pub(super) mailboxes: usize,
 }
 
-impl Account {
+impl LedgerIndexes {
     pub(in crate::laboratory::workload) const fn new(layout: &Layout) -> Self {
         Self {
             logs: layout.files,
@@ -59,11 +59,11 @@ mod tests {
 
     #[test]
     fn counter_indexes_are_distinct_and_contiguous() {
-        let account = Account::new(&Layout::of_two_parts(3, 2, 4, 1));
-        let logs = (0..4).flat_map(|log| [account.record(log), account.segment(log)]);
-        let mailboxes = (0..6).map(|mailbox| account.message(mailbox));
+        let indexes = LedgerIndexes::new(&Layout::of_two_parts(3, 2, 4, 1));
+        let logs = (0..4).flat_map(|log| [indexes.record(log), indexes.segment(log)]);
+        let mailboxes = (0..6).map(|mailbox| indexes.message(mailbox));
         let all = logs.chain(mailboxes);
-        let all: Vec<usize> = all.chain([account.tree(), account.unlinked()]).collect();
-        assert_eq!(all, (0..account.len()).collect::<Vec<_>>());
+        let all: Vec<usize> = all.chain([indexes.tree(), indexes.unlinked()]).collect();
+        assert_eq!(all, (0..indexes.len()).collect::<Vec<_>>());
     }
 }

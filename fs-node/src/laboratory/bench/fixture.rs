@@ -1,4 +1,4 @@
-//! The fixture of `fs-node bench`, called its *stage*: the filesystem nodes that are measured, and their files.
+//! The fixture of `fs-node bench`: the filesystem nodes that are measured, and their files.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,12 @@ use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMo
 use super::BenchError;
 
 /// Some nodes in this process, on one volume.
-pub(super) struct Stage {
+pub(super) struct Fixture {
     volume: PathBuf,
     nodes: Vec<Node>,
 }
 
-impl Stage {
+impl Fixture {
     /// Starts `count` nodes.
     pub(super) fn start(volume: PathBuf, endpoint: &str, count: usize) -> Result<Self, BenchError> {
         let servers = Servers::parse(endpoint).expect("the address of a server");
