@@ -55,9 +55,9 @@ impl Load {
             let many = || (0..NAMES).map(|name| format!("{own}, {name}")).collect();
             match scenario {
                 Scenario::Seq | Scenario::Waited => {
-                    tasks.spawn(lock_and_await_unlock(space, vec![own], until))
+                    tasks.spawn(lock_and_unlock(space, vec![own], until))
                 }
-                Scenario::Failover => tasks.spawn(lock_and_await_unlock(space, many(), until)),
+                Scenario::Failover => tasks.spawn(lock_and_unlock(space, many(), until)),
                 Scenario::Spread => tasks.spawn(lock_and_drop(space, many(), until)),
                 Scenario::Pipelined => tasks.spawn(pipelined::run(space, until)),
                 Scenario::Cached => tasks.spawn(threads::cached(space, 1, until)),
@@ -112,7 +112,7 @@ pub(crate) async fn release(held: Vec<Guard>) -> Result<(), BenchError> {
 }
 
 /// Locks each name in turn and waits for each unlock: two round trips per pair.
-async fn lock_and_await_unlock(
+async fn lock_and_unlock(
     space: Lockspace,
     names: Vec<String>,
     until: Instant,

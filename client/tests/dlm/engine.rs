@@ -65,12 +65,7 @@ impl FakeEngine {
     pub(crate) fn start(containers: impl IntoIterator<Item = Container>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let containers = containers.into_iter();
-        let named = containers.map(|container| {
-            (
-                format!("id-{}-{}", container.cluster, container.node),
-                container,
-            )
-        });
+        let named = containers.map(|fake| (format!("id-{}-{}", fake.cluster, fake.node), fake));
         let containers: Containers = Arc::new(Mutex::new(named.collect()));
         let listener = UnixListener::bind(socket(directory.path())).unwrap();
         let all = Arc::clone(&containers);
@@ -98,15 +93,13 @@ impl FakeEngine {
     }
 
     pub(crate) fn kills_and_starts(&self, node: &str) -> (usize, usize) {
-        let container = self.of(node);
-        (container.kills, container.starts)
+        let fake = self.of(node);
+        (fake.kills, fake.starts)
     }
 
     pub(crate) fn of(&self, node: &str) -> Container {
         let containers = self.containers.lock().unwrap();
-        let mut found = containers
-            .values()
-            .filter(|container| container.node == node);
+        let mut found = containers.values().filter(|fake| fake.node == node);
         found.next().expect("a container").clone()
     }
 }
@@ -151,26 +144,24 @@ async fn answer(method: &str, path: &str, containers: &Containers) -> (u16, Valu
         .nth(2)
         .expect("a container's number")
         .to_owned();
-    let Some(container) = containers.lock().unwrap().get(&id).cloned() else {
+    let Some(fake) = containers.lock().unwrap().get(&id).cloned() else {
         return (404, json!({ "message": "No such container" }));
     };
     let change = |what: fn(&mut Container)| what(containers.lock().unwrap().get_mut(&id).unwrap());
     match (method, path.rsplit('/').next().unwrap()) {
-        ("GET", "json") => (200, describe(&id, &container)),
-        ("POST", "kill?signal=SIGKILL") if container.kill_fails => {
+        ("GET", "json") => (200, describe(&id, &fake)),
+        ("POST", "kill?signal=SIGKILL") if fake.kill_fails => {
             (500, json!({ "message": "the host is on fire" }))
         }
         ("POST", "kill?signal=SIGKILL") => {
-            sleep(container.kill_takes).await;
-            change(|container| {
-                (container.state, container.kills) = (RunState::Down, container.kills + 1)
-            });
+            sleep(fake.kill_takes).await;
+            change(|fake| (fake.state, fake.kills) = (RunState::Down, fake.kills + 1));
             (204, Value::Null)
         }
         ("POST", "start") => {
-            change(|container| {
-                (container.state, container.started) = (RunState::Up, SystemTime::now());
-                container.starts += 1;
+            change(|fake| {
+                (fake.state, fake.started) = (RunState::Up, SystemTime::now());
+                fake.starts += 1;
             });
             (204, Value::Null)
         }
@@ -184,28 +175,28 @@ fn list(filters: &str, containers: &Containers) -> Value {
         .unwrap();
     let filters: Value = serde_json::from_str(&filters).unwrap();
     let labels = filters["label"].as_array().unwrap();
-    let has = |container: &Container, label: &Value| {
+    let has = |fake: &Container, label: &Value| {
         let labels = [
-            format!("io.glockwork.node={}", container.node),
-            format!("io.glockwork.cluster={}", container.cluster),
+            format!("io.glockwork.node={}", fake.node),
+            format!("io.glockwork.cluster={}", fake.cluster),
         ];
         labels.iter().any(|one| label == one)
     };
     let containers = containers.lock().unwrap();
-    let fits = |container: &Container| labels.iter().all(|label| has(container, label));
-    let found = containers.iter().filter(|(_, container)| fits(container));
+    let fits = |fake: &Container| labels.iter().all(|label| has(fake, label));
+    let found = containers.iter().filter(|(_, fake)| fits(fake));
     found.map(|(id, _)| json!({ "Id": id })).collect()
 }
 
-fn describe(id: &str, container: &Container) -> Value {
-    let started = prost_types::Timestamp::from(container.started);
+fn describe(id: &str, fake: &Container) -> Value {
+    let started = prost_types::Timestamp::from(fake.started);
     json!({
         "Id": id,
-        "Name": format!("/{}-{}", container.cluster, container.node),
+        "Name": format!("/{}-{}", fake.cluster, fake.node),
         "State": {
-            "Running": container.state != RunState::Down,
-            "Restarting": container.state == RunState::Restarting,
-            "Pid": if container.state == RunState::Up { 4711 } else { 0 },
+            "Running": fake.state != RunState::Down,
+            "Restarting": fake.state == RunState::Restarting,
+            "Pid": if fake.state == RunState::Up { 4711 } else { 0 },
             "StartedAt": started.to_string(),
         },
     })

@@ -18,7 +18,7 @@ use crate::{eventually, serve};
 const HOUR: Duration = Duration::from_secs(3600);
 /// The variables that a server passes to its fence command: the cluster's id, the session's age and its remaining
 /// lease. These describe a session that is a minute old, and whose lease has expired.
-const EXPIRED_SESSION: [(&str, &str); 3] = [
+const EXPIRED: [(&str, &str); 3] = [
     ("GLOCKWORK_CLUSTER_ID", "000000000000000000000000000000a1"),
     ("GLOCKWORK_AGE_MS", "60000"),
     ("GLOCKWORK_LEASE_LEFT_MS", "0"),
@@ -78,21 +78,17 @@ impl Fencer {
 async fn a_node_is_killed_once_and_started_again() {
     let engine = FakeEngine::start([Container::up("node1", HOUR), Container::up("node2", HOUR)]);
     let fencer = Fencer::start(&engine, &[]).await;
-    let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
+    let said = fencer.fences("7", "node1", &EXPIRED).await;
     assert_eq!(said, "node1 is fenced: one-node1 was killed.\n");
     eventually("node1 is started again", || engine.of("node1").starts == 1).await;
     // Another leader runs the command again, and an older session's fence comes late.
     for session in ["7", "6"] {
-        let said = fencer.fences(session, "node1", &EXPIRED_SESSION).await;
+        let said = fencer.fences(session, "node1", &EXPIRED).await;
         assert_eq!(said, "node1 is fenced: it was fenced earlier.\n");
     }
     assert_eq!((engine.of("node1").kills, engine.of("node2").kills), (1, 0));
     // A later session of the node needs its own fence, and so does a session of another cluster.
-    let young = [
-        EXPIRED_SESSION[0],
-        ("GLOCKWORK_AGE_MS", "0"),
-        EXPIRED_SESSION[2],
-    ];
+    let young = [EXPIRED[0], ("GLOCKWORK_AGE_MS", "0"), EXPIRED[2]];
     let said = fencer.fences("8", "node1", &young).await;
     assert_eq!(said, "node1 is fenced: one-node1 was killed.\n");
     let others = [("GLOCKWORK_CLUSTER_ID", "ffffffffffffffffffffffffffffffff")];
@@ -104,7 +100,7 @@ async fn a_node_is_killed_once_and_started_again() {
 async fn container_that_started_after_the_session_joined_is_not_killed() {
     let engine = FakeEngine::start([Container::up("node1", Duration::from_secs(30))]);
     let fencer = Fencer::start(&engine, &[]).await;
-    let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
+    let said = fencer.fences("7", "node1", &EXPIRED).await;
     assert_eq!(
         said,
         "node1 is fenced: one-node1 was started after it had joined.\n"
@@ -124,15 +120,15 @@ async fn fencer_does_not_restart_a_container_that_was_down_or_if_the_action_is_o
         };
         let engine = FakeEngine::start([down]);
         let fencer = Fencer::start(&engine, &[]).await;
-        let said = fencer.fences("7", "node1", &EXPIRED_SESSION).await;
+        let said = fencer.fences("7", "node1", &EXPIRED).await;
         assert_eq!(said, "node1 is fenced: one-node1 does not run.\n");
         assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     }
     let engine = FakeEngine::start([Container::up("node1", HOUR)]);
     let fencer = Fencer::start(&engine, &["--action", "off"]).await;
-    fencer.fences("7", "node1", &EXPIRED_SESSION).await;
+    fencer.fences("7", "node1", &EXPIRED).await;
     // The fencer handles calls one at a time, so the first one has finished when this one returns.
-    fencer.fences("7", "node1", &EXPIRED_SESSION).await;
+    fencer.fences("7", "node1", &EXPIRED).await;
     assert_eq!(engine.kills_and_starts("node1"), (1, 0));
 }
 
@@ -153,7 +149,7 @@ async fn without_a_container_the_fencer_waits_for_lease_expiry_or_refuses() {
     );
     assert!(before.elapsed() >= Duration::from_millis(300));
     let strict = Fencer::start(&engine, &["--cluster", "one", "--others", "refuse"]).await;
-    let said = strict.refuses("7", "node1", &EXPIRED_SESSION).await;
+    let said = strict.refuses("7", "node1", &EXPIRED).await;
     assert!(said.contains("io.glockwork.node=node1"), "{said}");
     assert_eq!(engine.of("node1").kills, 0);
 }
@@ -170,14 +166,14 @@ async fn failed_fence_gives_the_cause_and_an_abandoned_fence_completes() {
     };
     let engine = FakeEngine::start([broken, slow]);
     let fencer = Fencer::start(&engine, &[]).await;
-    let said = fencer.refuses("7", "node1", &EXPIRED_SESSION).await;
+    let said = fencer.refuses("7", "node1", &EXPIRED).await;
     assert!(said.contains("the host is on fire"), "{said}");
-    let mut hasty = fencer.call("8", "node2", &EXPIRED_SESSION);
+    let mut hasty = fencer.call("8", "node2", &EXPIRED);
     let output = hasty.args(["--timeout", "200ms"]).output().await.unwrap();
     assert_eq!(output.status.code(), Some(1));
     eventually("node2 is started again", || engine.of("node2").starts == 1).await;
     engine.stop();
-    let said = fencer.refuses("9", "node2", &EXPIRED_SESSION).await;
+    let said = fencer.refuses("9", "node2", &EXPIRED).await;
     assert!(said.contains("engine.sock"), "{said}");
     let gone = ["fence", "call", "127.0.0.1:1", "7", "node1"];
     let said = run("127.0.0.1:1", &gone).await;

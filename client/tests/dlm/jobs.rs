@@ -46,14 +46,14 @@ impl Shell {
     }
 
     /// Types `keys`, and waits until the terminal shows `answer`.
-    async fn type_and_expect(&mut self, keys: &str, answer: &str) {
+    async fn interact(&mut self, keys: &str, answer: &str) {
         self.terminal.type_keys(keys);
         self.terminal.read_until(answer).await;
     }
 
     /// Starts a job, and returns the process id of its command.
     async fn start_job(&mut self, job: &str) -> Pid {
-        self.type_and_expect(&format!("{job}\n"), "pid ").await;
+        self.interact(&format!("{job}\n"), "pid ").await;
         Pid::from_raw(self.terminal.read_until(".").await.parse().unwrap()).unwrap()
     }
 
@@ -69,12 +69,12 @@ async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     for job in JOBS {
         let mut shell = Shell::start().await;
         let command = shell.stops_in_background(job).await;
-        shell.type_and_expect("fg\none\n", "read:one").await;
-        shell.type_and_expect(CTRL_Z, "[status 148]").await;
+        shell.interact("fg\none\n", "read:one").await;
+        shell.interact(CTRL_Z, "[status 148]").await;
         assert!(is_stopped(command), "{job}");
-        shell.type_and_expect("bg\n", "Stopped").await;
-        shell.type_and_expect("fg\ntwo\n", "read:two").await;
-        shell.type_and_expect(CTRL_D, "[status 0]").await;
+        shell.interact("bg\n", "Stopped").await;
+        shell.interact("fg\ntwo\n", "read:two").await;
+        shell.interact(CTRL_D, "[status 0]").await;
         wait_for_counts(&shell.endpoint, 0, 0).await;
     }
 }
@@ -104,20 +104,20 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
 async fn a_stopped_job_keeps_its_lock_for_longer_than_a_lease() {
     let mut shell = Shell::start().await;
     shell.start_job(JOBS[0]).await;
-    shell.type_and_expect(CTRL_Z, "[status 148]").await;
+    shell.interact(CTRL_Z, "[status 148]").await;
     sleep(Duration::from_millis(5500)).await;
     shell
-        .type_and_expect("$dlm lock a --try -- true\n", "[status 75]")
+        .interact("$dlm lock a --try -- true\n", "[status 75]")
         .await;
-    shell.type_and_expect("fg\none\n", "read:one").await;
-    shell.type_and_expect(CTRL_D, "[status 0]").await;
+    shell.interact("fg\none\n", "read:one").await;
+    shell.interact(CTRL_D, "[status 0]").await;
 }
 
 #[tokio::test]
 async fn a_stopped_job_that_loses_its_lock_is_ended() {
     let mut shell = Shell::start().await;
     let command = shell.stops_in_background(JOBS[0]).await;
-    shell.type_and_expect("stty tostop\n", "stty tostop").await;
+    shell.interact("stty tostop\n", "stty tostop").await;
     let servers = servers(&shell.endpoint);
     let session = inspect::status(&servers).await.unwrap().sessions[0].session;
     inspect::evict(&servers, session).await.unwrap();
@@ -130,7 +130,7 @@ async fn a_stopped_job_that_loses_its_lock_is_ended() {
 async fn sigstop_to_either_the_job_or_the_command_stops_both() {
     let mut shell = Shell::start().await;
     shell
-        .type_and_expect(
+        .interact(
             "run='echo pid $$.; kill -STOP $$; exec sleep 100'\n",
             "[status 0]",
         )
@@ -138,13 +138,13 @@ async fn sigstop_to_either_the_job_or_the_command_stops_both() {
     let command = shell.stops_in_background(JOBS[0]).await;
     kill_process(command, Signal::CONT).unwrap();
     shell
-        .type_and_expect(
+        .interact(
             "until jobs -r | grep -q .; do sleep 0.1; done; kill -STOP %1\n",
             "Stopped",
         )
         .await;
     eventually("the command stops", || is_stopped(command)).await;
-    shell.type_and_expect("kill %1\n", "Terminated").await;
+    shell.interact("kill %1\n", "Terminated").await;
 }
 
 #[tokio::test]
@@ -154,11 +154,11 @@ async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
     let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
     shell.terminal.type_keys("$dlm lock a -- true\n");
     wait_for_counts(&shell.endpoint, 2, 1).await;
-    shell.type_and_expect(CTRL_Z, "[status 148]").await;
+    shell.interact(CTRL_Z, "[status 148]").await;
     wait_for_counts(&shell.endpoint, 2, 0).await;
     shell.terminal.type_keys("fg\n");
     wait_for_counts(&shell.endpoint, 2, 1).await;
-    shell.type_and_expect(CTRL_C, "[status 130]").await;
+    shell.interact(CTRL_C, "[status 130]").await;
     wait_for_counts(&shell.endpoint, 1, 0).await;
 }
 
@@ -168,8 +168,8 @@ async fn ctrl_c_ends_a_shell_loop_around_dlm_lock() {
     for job in [JOBS[0], JOBS[1], in_script] {
         let mut shell = Shell::start().await;
         shell.start_job(&format!("while :; do {job}; done")).await;
-        shell.type_and_expect("one\n", "read:one").await;
-        shell.type_and_expect(CTRL_C, "[status 130]").await;
+        shell.interact("one\n", "read:one").await;
+        shell.interact(CTRL_C, "[status 130]").await;
     }
 }
 
@@ -183,9 +183,7 @@ async fn terminal_goes_to_the_process_that_reads_it() {
         "$dlm lock a -- sh -c 'read x; exec yes' | sh -c 'read x; head -1 /dev/tty'\nfirst",
     ] {
         // The typed line appears twice: as the terminal's echo, and as the command's output.
-        shell
-            .type_and_expect(&format!("{job}\ntyped\n"), "typed")
-            .await;
+        shell.interact(&format!("{job}\ntyped\n"), "typed").await;
         shell.terminal.read_until("typed\r\n[status 0]").await;
     }
 }
@@ -200,7 +198,7 @@ async fn a_job_without_a_shell_fails_to_read_the_terminal() {
         go.display()
     );
     shell
-        .type_and_expect(
+        .interact(
             &format!("($dlm lock a -- sh -c '{script}' &)\n"),
             "[status 0]",
         )

@@ -11,7 +11,7 @@ use crate::within;
 const PLAIN: RequestFlags = RequestFlags::empty();
 
 /// Waits for the next event, which must be a completion.
-async fn next_completion(events: &mut AstEvents) -> (Ticket, LockId, Status, Option<Mode>) {
+async fn completion(events: &mut AstEvents) -> (Ticket, LockId, Status, Option<Mode>) {
     match within(events.next()).await {
         Some(Ast::Completion {
             ticket,
@@ -36,42 +36,42 @@ async fn invalid_lock_ids_flags_and_lengths_are_refused() {
         .unwrap();
     let no_such = refused(Refusal::NoSuchLock);
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, stale, no_such, None)
     );
     let ticket = asts.unlock(stale, PLAIN, Some(b"value")).unwrap();
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, stale, no_such, None)
     );
     let ticket = asts.cancel(stale).unwrap();
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, stale, no_such, None)
     );
 
     let lock = asts.new_lock();
     asts.request(&space, lock, "x", Mode::Ex, PLAIN, Owner(1))
         .unwrap();
-    assert_eq!(next_completion(&mut events).await.2, Status::Granted);
+    assert_eq!(completion(&mut events).await.2, Status::Granted);
     let ticket = asts
         .request(&space, lock, "y", Mode::Pr, PLAIN, Owner(1))
         .unwrap();
     let in_use = refused(Refusal::LockIdInUse);
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, lock, in_use, Some(Mode::Ex))
     );
     let ticket = asts.unlock(lock, RequestFlags::NOQUEUE, None).unwrap();
     let flags = refused(Refusal::Flags);
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, lock, flags, Some(Mode::Ex))
     );
     let nothing = Status::NothingToCancel;
     let ticket = asts.cancel(lock).unwrap();
     assert_eq!(
-        next_completion(&mut events).await,
+        completion(&mut events).await,
         (ticket, lock, nothing, Some(Mode::Ex))
     );
 
@@ -160,7 +160,7 @@ async fn event_streams_are_separate_and_end_with_the_session() {
     let lock = one.new_lock();
     one.request(&space, lock, "x", Mode::Pr, PLAIN, Owner(0))
         .unwrap();
-    assert_eq!(next_completion(&mut events).await.2, Status::Granted);
+    assert_eq!(completion(&mut events).await.2, Status::Granted);
     let waits = other.new_lock();
     other
         .request(&space, waits, "x", Mode::Ex, PLAIN, Owner(0))

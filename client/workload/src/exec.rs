@@ -202,7 +202,7 @@ impl Runner {
     }
 
     fn record(&self, kind: EventKind, text: impl Into<String>) {
-        self.shared.record_for_node(self.index, kind, text);
+        self.shared.node_event(self.index, kind, text);
     }
 }
 

@@ -103,11 +103,8 @@ impl Follower {
             match found {
                 Some(node) if node.session == session && handle.status().await.is_ok() => {
                     if reported_gone {
-                        self.shared.record_for_node(
-                            self.index,
-                            EventKind::Back,
-                            "it answers again",
-                        );
+                        self.shared
+                            .node_event(self.index, EventKind::Back, "it answers again");
                     }
                     return true;
                 }
@@ -121,8 +118,7 @@ impl Follower {
             }
             if !reported_gone {
                 reported_gone = true;
-                self.shared
-                    .record_for_node(self.index, EventKind::Gone, why);
+                self.shared.node_event(self.index, EventKind::Gone, why);
             }
             if tokio::time::Instant::now() >= until {
                 self.record_loss(silent_since_us, why);
@@ -184,7 +180,7 @@ impl Follower {
             }
         }
         self.begin_life();
-        self.shared.record_for_node(
+        self.shared.node_event(
             self.index,
             EventKind::Back,
             "a new session resumes the workload",

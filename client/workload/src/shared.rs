@@ -125,7 +125,7 @@ impl Shared {
     }
 
     /// Records an event of one node at the current time.
-    pub(crate) fn record_for_node(&self, index: usize, kind: EventKind, text: impl Into<String>) {
+    pub(crate) fn node_event(&self, index: usize, kind: EventKind, text: impl Into<String>) {
         let name = &self.config.nodes[index];
         self.record(Event::of_node(self.now_us(), kind, name, text));
     }

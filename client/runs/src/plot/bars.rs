@@ -4,7 +4,7 @@
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{
-    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize, widest,
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_run, describe_runs, draw_title, ellipsize, widest,
 };
 use super::style::{AXIS, INK, LineStyle, NO_DATA, PALE_INK, SMALL, TEXT, width};
 use crate::humanize::short;
@@ -78,8 +78,8 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 /// Draws a row for each run.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| {
-        let line_style = LineStyle::of_policy(run.config.policy);
-        (run.config.policy.to_string(), line_style)
+        let style = LineStyle::of_policy(run.config.policy);
+        (run.config.policy.to_string(), style)
     });
     let rows: Vec<(String, LineStyle)> = rows.collect();
     let count = |title, unit, of: &dyn Fn(&Run) -> u64| Column {
@@ -105,7 +105,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
             cells: runs.iter().map(shares).collect(),
         },
     ];
-    let subtitle = describe_comparison(runs);
+    let subtitle = describe_runs(runs);
     draw(
         "What each policy did, and what it cost",
         &subtitle,
@@ -160,13 +160,7 @@ fn draw(title: &str, subtitle: &str, rows: &[(String, LineStyle)], columns: &[Co
     canvas.finish()
 }
 
-fn draw_cell(
-    canvas: &mut Canvas,
-    cell: &Cell,
-    line_style: LineStyle,
-    axis: &Axis,
-    (start, y): Point,
-) {
+fn draw_cell(canvas: &mut Canvas, cell: &Cell, style: LineStyle, axis: &Axis, (start, y): Point) {
     let end = match cell {
         Cell::Bar(value, _) => {
             let end = if *value > 0. {
@@ -177,7 +171,7 @@ fn draw_cell(
             canvas.rect(
                 (start, y - BAR / 2.),
                 (end, y + BAR / 2.),
-                line_style.color,
+                style.color,
                 0.85,
             );
             end
@@ -187,7 +181,7 @@ fn draw_cell(
             let (from, to) = ends.fold((f64::MAX, start), |(from, to), x| (from.min(x), to.max(x)));
             canvas.rect((from.min(to), y - 2.), (to, y + 2.), NO_DATA, 1.);
             for value in values {
-                canvas.dot((axis.at(*value), y), 4., line_style.color, 0.75);
+                canvas.dot((axis.at(*value), y), 4., style.color, 0.75);
             }
             to + 4.
         }

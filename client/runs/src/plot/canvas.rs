@@ -131,10 +131,10 @@ impl Canvas {
     }
 
     /// Draws a series' line, solid or dashed.
-    pub(super) fn series(&mut self, points: Vec<Point>, line_style: LineStyle, width: f64) {
-        match line_style.dash {
-            None => self.path(points, line_style.color, width),
-            Some(dash) => self.dashes(&points, line_style.color, width, dash),
+    pub(super) fn series(&mut self, points: Vec<Point>, style: LineStyle, width: f64) {
+        match style.dash {
+            None => self.path(points, style.color, width),
+            Some(dash) => self.dashes(&points, style.color, width, dash),
         }
     }
 

@@ -52,15 +52,15 @@ impl Curves {
             canvas.line((size.at(*at), top), (size.at(*at), bottom), GRID, 1.);
         }
         for (at, (name, points)) in self.lines.iter().enumerate() {
-            let line_style = LineStyle::of(at);
+            let style = LineStyle::of(at);
             let places = points.iter().map(|&(x, y)| (size.at(x), height.at(y)));
             let places: Vec<_> = places.collect();
             let y = top + 8. + at as f64 * LEGEND_LINE;
             let swatch = vec![(right + 20., y), (right + 46., y)];
-            canvas.series(places.clone(), line_style, 2.);
-            canvas.series(swatch, line_style, 2.);
+            canvas.series(places.clone(), style, 2.);
+            canvas.series(swatch, style, 2.);
             for place in places {
-                canvas.dot(place, 3., line_style.color, 1.);
+                canvas.dot(place, 3., style.color, 1.);
             }
             let name = ellipsize(name, TEXT, LEGEND - 54.);
             canvas.text((right + 54., y), Text::new(name, INK));

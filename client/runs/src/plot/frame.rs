@@ -22,7 +22,7 @@ pub(super) fn draw_title(canvas: &mut Canvas, title: &str, subtitle: &str) {
 }
 
 /// Describes the workload that the runs of a comparison share.
-pub(super) fn describe_comparison(runs: &[Run]) -> String {
+pub(super) fn describe_runs(runs: &[Run]) -> String {
     let first = runs.first();
     first.map_or_else(String::new, |run| describe_workload(&run.config))
 }

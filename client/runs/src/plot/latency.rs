@@ -4,8 +4,8 @@
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{
-    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize,
-    grid_line, x_axis,
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_run, describe_runs, draw_title, ellipsize, grid_line,
+    x_axis,
 };
 use super::style::{GRID, INK, LineStyle, PALE_INK, SMALL, TEXT};
 use crate::humanize::span;
@@ -21,7 +21,7 @@ const NINES_MAX: f64 = 5.;
 
 struct Curve<'r> {
     name: String,
-    line_style: LineStyle,
+    style: LineStyle,
     width: f64,
     summary: &'r Summary,
 }
@@ -30,13 +30,13 @@ struct Curve<'r> {
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let nodes = run.nodes.iter().enumerate().map(|(number, node)| Curve {
         name: node.name.clone(),
-        line_style: LineStyle::of(number),
+        style: LineStyle::of(number),
         width: 1.5,
         summary: &node.summary,
     });
     let all = Curve {
         name: "all nodes".into(),
-        line_style: LineStyle {
+        style: LineStyle {
             color: INK,
             dash: Some((1.5, 2.5)),
         },
@@ -58,12 +58,12 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let curves = runs.iter().map(|run| Curve {
         name: run.config.policy.to_string(),
-        line_style: LineStyle::of_policy(run.config.policy),
+        style: LineStyle::of_policy(run.config.policy),
         width: 2.,
         summary: &run.total,
     });
     let curves: Vec<Curve<'_>> = curves.collect();
-    let subtitle = describe_comparison(runs);
+    let subtitle = describe_runs(runs);
     draw(&curves, "Latency of operations, by policy", &subtitle)
 }
 
@@ -102,9 +102,9 @@ fn draw(curves: &[Curve<'_>], title: &str, subtitle: &str) -> Drawing {
     for curve in curves {
         let line = staircase(curve.summary, &time, &part);
         if let Some(&slowest) = line.last() {
-            canvas.dot(slowest, 3.5, curve.line_style.color, 1.);
+            canvas.dot(slowest, 3.5, curve.style.color, 1.);
         }
-        canvas.series(line, curve.line_style, curve.width);
+        canvas.series(line, curve.style, curve.width);
     }
     for (number, curve) in curves.iter().enumerate() {
         legend(
@@ -122,11 +122,7 @@ fn draw(curves: &[Curve<'_>], title: &str, subtitle: &str) -> Drawing {
 }
 
 fn legend(canvas: &mut Canvas, curve: &Curve<'_>, (x, y): Point) {
-    canvas.series(
-        vec![(x, y), (x + 26., y)],
-        curve.line_style,
-        curve.width + 0.5,
-    );
+    canvas.series(vec![(x, y), (x + 26., y)], curve.style, curve.width + 0.5);
     let name = ellipsize(&curve.name, TEXT, LEGEND - 60.);
     canvas.text((x + 34., y), Text::new(name, INK));
     let summary = curve.summary;

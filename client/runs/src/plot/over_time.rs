@@ -4,8 +4,8 @@
 use super::axis::{Axis, round_up};
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{
-    MARGIN, TITLE_HEIGHT, WIDTH, describe_comparison, describe_run, draw_title, ellipsize,
-    grid_line, number, widest, x_axis,
+    MARGIN, TITLE_HEIGHT, WIDTH, describe_run, describe_runs, draw_title, ellipsize, grid_line,
+    number, widest, x_axis,
 };
 use super::lane::{LINE, Lane};
 use super::style::{
@@ -24,7 +24,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
         Row {
             name: node.name.clone(),
             caption: format!("{} ops", short(node.summary.ops)),
-            line_style: LineStyle::of(number),
+            style: LineStyle::of(number),
             interval_us: run.interval_us,
             ops: widen(&node.ops_per_interval),
             troubles: troubles.iter().filter(|one| one.member == own).collect(),
@@ -42,7 +42,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| Row {
         name: run.config.policy.to_string(),
         caption: format!("{} ops", short(run.total.ops)),
-        line_style: LineStyle::of_policy(run.config.policy),
+        style: LineStyle::of_policy(run.config.policy),
         interval_us: run.interval_us,
         ops: sum_of_nodes(run),
         troubles: Vec::new(),
@@ -61,7 +61,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let events: Vec<Event> = actions(events).cloned().collect();
     let elapsed_us = runs.iter().map(|run| run.elapsed_us).max();
     let title = "Operations per second of all nodes, by policy";
-    let subtitle = describe_comparison(runs);
+    let subtitle = describe_runs(runs);
     Plot::new(&rows, &events, elapsed_us.unwrap_or_default()).draw(title, &subtitle)
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Row<'r> {
     pub(super) name: String,
     /// The text below the name.
     pub(super) caption: String,
-    pub(super) line_style: LineStyle,
+    pub(super) style: LineStyle,
     pub(super) interval_us: u64,
     pub(super) ops: Vec<Option<u64>>,
     /// The faults injected into this row's node.
@@ -256,8 +256,8 @@ impl<'r> Plot<'r> {
             let mut area = vec![(first.0, lower)];
             area.extend(&line);
             area.push((last.0, lower));
-            canvas.area(area, row.line_style.color, 0.22);
-            canvas.path(line, row.line_style.color, 1.25);
+            canvas.area(area, row.style.color, 0.22);
+            canvas.path(line, row.style.color, 1.25);
         }
         canvas.line((self.sides.0, lower), (self.sides.1, lower), AXIS, 1.);
         for (from, to) in gaps(steps) {

@@ -77,7 +77,7 @@ fn lines(points: &[Point], closed: bool) -> Option<tiny_skia::Path> {
 fn draw_text(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
     let font = if text.bold { BOLD } else { REGULAR };
     let face = Face::parse(font, 0).expect("the embedded font is valid");
-    let pixels_per_unit = text.size as f32 / f32::from(face.units_per_em());
+    let unit_px = text.size as f32 / f32::from(face.units_per_em());
     let glyph = |character: char| {
         let found = face
             .glyph_index(character)
@@ -85,8 +85,7 @@ fn draw_text(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
         found.unwrap_or_default()
     };
     let glyphs: Vec<GlyphId> = text.text.chars().map(glyph).collect();
-    let advance =
-        |glyph: GlyphId| f32::from(face.glyph_hor_advance(glyph).unwrap_or(0)) * pixels_per_unit;
+    let advance = |glyph: GlyphId| f32::from(face.glyph_hor_advance(glyph).unwrap_or(0)) * unit_px;
     let width: f32 = glyphs.iter().copied().map(advance).sum();
     let start = match text.anchor {
         Anchor::Start => 0.,
@@ -94,11 +93,11 @@ fn draw_text(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
         Anchor::End => width,
     };
     // As in SVG, `y` is the middle of the lowercase letters.
-    let middle = f32::from(face.x_height().unwrap_or(0)) * pixels_per_unit / 2.;
+    let middle = f32::from(face.x_height().unwrap_or(0)) * unit_px / 2.;
     let mut outline = Outline {
         path: PathBuilder::new(),
         at: (x as f32 - start, y as f32 + middle),
-        pixels_per_unit,
+        unit_px,
     };
     for glyph in glyphs {
         face.outline_glyph(glyph, &mut outline);
@@ -115,15 +114,12 @@ struct Outline {
     path: PathBuilder,
     at: (f32, f32),
     /// Pixels per font unit.
-    pixels_per_unit: f32,
+    unit_px: f32,
 }
 
 impl Outline {
     fn to_canvas(&self, x: f32, y: f32) -> (f32, f32) {
-        (
-            self.at.0 + x * self.pixels_per_unit,
-            self.at.1 - y * self.pixels_per_unit,
-        )
+        (self.at.0 + x * self.unit_px, self.at.1 - y * self.unit_px)
     }
 }
 

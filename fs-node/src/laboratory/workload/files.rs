@@ -31,7 +31,7 @@ impl Files {
         let task = node.task("files");
         let directory = directory(&task)?;
         let bytes = layout.inode_bytes();
-        let open = |file| allocated_file(&task, directory, &name_of(file), bytes);
+        let open = |file| ensure_file(&task, directory, &name_of(file), bytes);
         Ok(Self {
             inodes: (0..layout.files).map(open).collect::<Result<_, _>>()?,
             mappings: Vec::new(),
@@ -60,7 +60,7 @@ impl Files {
 pub(super) fn exclusion_file(node: &Node) -> Result<u64, NodeError> {
     let task = node.task("files");
     let directory = directory(&task)?;
-    Ok(allocated_file(
+    Ok(ensure_file(
         &task,
         directory,
         EXCLUSION_FILE,
@@ -80,24 +80,19 @@ pub(super) fn directory_in(task: &Task, parent: u64, name: &str) -> Result<u64, 
         return existing;
     }
     let made = task.make_directory(parent, name);
-    made.or_else(|error| look_up_existing(task, parent, name, error))
+    made.or_else(|error| find_existing(task, parent, name, error))
 }
 
 /// Finds or creates a file and allocates its first `bytes`, so that no write of the workload has to allocate blocks.
-fn allocated_file(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, IoError> {
+fn ensure_file(task: &Task, directory: u64, name: &str, bytes: u64) -> Result<u64, IoError> {
     let made = task.create_file(directory, name);
-    let inode = made.or_else(|error| look_up_existing(task, directory, name, error))?;
+    let inode = made.or_else(|error| find_existing(task, directory, name, error))?;
     task.allocate(inode, 0..bytes, false)?;
     Ok(inode)
 }
 
 /// Looks up `name` if its creation failed with `Exists`. Returns any other error.
-fn look_up_existing(
-    task: &Task,
-    directory: u64,
-    name: &str,
-    error: IoError,
-) -> Result<u64, IoError> {
+fn find_existing(task: &Task, directory: u64, name: &str, error: IoError) -> Result<u64, IoError> {
     match error {
         IoError::Filesystem(Error::Exists) => task.look_up(directory, name),
         error => Err(error),

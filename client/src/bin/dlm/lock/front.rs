@@ -55,9 +55,9 @@ struct Front {
     /// The command gets the terminal whenever the job does.
     wants_terminal: bool,
     /// The command has the terminal, so the rest of the job does not receive Ctrl-C.
-    command_has_terminal: bool,
+    terminal_lent: bool,
     /// The last signal that was forwarded to end the command.
-    forwarded_signal: Option<Signal>,
+    forwarded: Option<Signal>,
 }
 
 /// Runs this command line again as the keeper, and represents the command until the keeper exits.
@@ -78,8 +78,8 @@ pub(super) async fn run() -> Result<ExitCode, CommandError> {
     let (mut keeper, mut front) = start().map_err(CommandError::Watchdog)?;
     let ending = front.follow().await;
     let Front {
-        command_has_terminal,
-        forwarded_signal,
+        terminal_lent,
+        forwarded,
         ..
     } = front;
     drop(front);
@@ -87,10 +87,7 @@ pub(super) async fn run() -> Result<ExitCode, CommandError> {
     if let Some(Ending::Killed(signal)) = ending
         && let Some(signal) = Signal::from_named_raw(signal)
     {
-        die_by(
-            signal,
-            command_has_terminal && forwarded_signal != Some(signal),
-        );
+        die_by(signal, terminal_lent && forwarded != Some(signal));
     }
     let code = status.code().ok_or(CommandError::WatchdogDied)?;
     Ok(Ending::Exited(code).exit_code())
@@ -120,8 +117,8 @@ impl Front {
             signals,
             command: None,
             wants_terminal: is_whole_job(getpid()),
-            command_has_terminal: false,
-            forwarded_signal: None,
+            terminal_lent: false,
+            forwarded: None,
         })
     }
 
@@ -176,7 +173,7 @@ impl Front {
             },
             Signal::WINCH => self.forward(signal),
             _ => {
-                self.forwarded_signal = Some(signal);
+                self.forwarded = Some(signal);
                 self.forward(signal);
             }
         }
@@ -235,7 +232,7 @@ impl Front {
         if let Some(command) = self.command.filter(|_| self.wants_terminal) {
             terminal::hand_over(getpgrp(), command);
         }
-        self.command_has_terminal = self.command_foreground_group().is_some();
+        self.terminal_lent = self.command_foreground_group().is_some();
         self.forward(Signal::CONT);
     }
 
@@ -250,7 +247,7 @@ impl Front {
         if let Some(group) = self.command_foreground_group() {
             terminal::hand_over(group, getpgrp());
         }
-        self.command_has_terminal = false;
+        self.terminal_lent = false;
         terminal::foreground() == Some(getpgrp())
     }
 }
