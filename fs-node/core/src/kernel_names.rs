@@ -159,6 +159,7 @@ impl Find {
     }
 }
 
+/// A request whose answer the driver delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Waiter {
     id: u64,
@@ -169,8 +170,10 @@ struct Waiter {
     has_sweep: bool,
 }
 
+/// A running sweep.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Sweep {
+    /// The names that it drops, each with its inode.
     stale: Vec<(Name, u64)>,
     /// The inodes whose doubts this sweep ends.
     doubted: BTreeSet<u64>,
@@ -201,7 +204,7 @@ struct Directory {
 }
 
 impl Directory {
-    fn has_right_names(&self) -> bool {
+    fn has_valid_names(&self) -> bool {
         !self.needs_check && self.stale.is_empty()
     }
 
@@ -219,6 +222,21 @@ struct Lifetime {
     unapplied: u32,
 }
 
+impl Lifetime {
+    fn is_running(&self, now: Tick) -> bool {
+        self.unapplied > 0 || now < self.ends_at
+    }
+}
+
+/// The inodes that the kernel may have cached under a name.
+#[derive(Default)]
+struct RemovedName {
+    cached: Option<Inum>,
+    /// Whether `cached` may be stale too.
+    needs_check: bool,
+    stale: Vec<u64>,
+}
+
 /// What applying an answer does: it starts the lifetime of an inode's name, or changes these directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Effect {
@@ -226,11 +244,18 @@ enum Effect {
     Changes([u64; 2]),
 }
 
+/// An answer that its thread may not have applied yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Unapplied {
     request: u64,
     effect: Effect,
     is_sent: bool,
+}
+
+impl Unapplied {
+    fn changes(&self, directory: u64) -> bool {
+        matches!(self.effect, Effect::Changes(changed) if changed.contains(&directory))
+    }
 }
 
 /// The driver's knowledge of all names in the kernel.
@@ -244,10 +269,10 @@ pub struct KernelNames {
     /// By inode and directory: the finds from before this node gave up that directory's glock.
     doubts: BTreeMap<(u64, u64), Find>,
     /// By inode number (a block address), the generation ([`Inum::formal`]) that the kernel last got for it.
-    formals: BTreeMap<u64, u64>,
+    generations: BTreeMap<u64, u64>,
     /// By inode, a Bloom filter of its former names: the places from which this node has renamed it. A lookup that
     /// finds the inode in such a place gets no lifetime (see the table of rules). A false hit only loses caching.
-    left: BTreeMap<u64, u64>,
+    former_places: BTreeMap<u64, u64>,
     /// By thread, the last answer, if the thread may not have applied it yet.
     unapplied: BTreeMap<u32, Unapplied>,
 }
@@ -264,9 +289,9 @@ impl KernelNames {
     /// Returns whether the driver may answer with a directory's attributes, and let the kernel cache them.
     #[must_use]
     pub fn is_searchable(&self, directory: u64) -> bool {
-        let is_clean = |it: &Directory| {
-            let has_doubts = it.sweep.iter().any(|sweep| !sweep.doubted.is_empty());
-            it.has_right_names() && it.changed.is_empty() && it.doubted.is_empty() && !has_doubts
+        let is_clean = |dir: &Directory| {
+            let has_doubts = dir.sweep.iter().any(|sweep| !sweep.doubted.is_empty());
+            dir.has_valid_names() && dir.changed.is_empty() && dir.doubted.is_empty() && !has_doubts
         };
         self.directories.get(&directory).is_none_or(is_clean)
     }
@@ -274,13 +299,12 @@ impl KernelNames {
     /// Returns whether a lookup's answer may have a lifetime.
     #[must_use]
     pub fn may_cache(&self, place @ (directory, name): Place<'_>, inode: u64) -> bool {
-        let has_room = |it: &Directory| it.cached.len() < NAMES_MAX || it.cached.contains_key(name);
+        let has_room =
+            |dir: &Directory| dir.cached.len() < NAMES_MAX || dir.cached.contains_key(name);
         let known = self.directories.get(&directory);
-        known.is_none_or(|it| it.has_right_names() && has_room(it))
-            && self
-                .left
-                .get(&inode)
-                .is_none_or(|left| left & bit(place) == 0)
+        let former_places = self.former_places.get(&inode);
+        known.is_none_or(|dir| dir.has_valid_names() && has_room(dir))
+            && former_places.is_none_or(|filter| filter & bloom_bit(place) == 0)
             && self.unapplied.len() < UNAPPLIED_MAX
     }
 
@@ -296,25 +320,25 @@ impl KernelNames {
     #[must_use]
     pub fn cached(&self, directory: u64) -> Vec<(Name, Inum)> {
         let known = self.directories.get(&directory).into_iter();
-        let names = known.flat_map(|it| &it.cached);
+        let names = known.flat_map(|dir| &dir.cached);
         names.map(|(name, inum)| (name.clone(), *inum)).collect()
     }
 
     /// Lists the answers that were sent, but that their threads may not have applied yet.
     #[must_use]
     pub fn unapplied(&self) -> Vec<Asker> {
-        let sent = self.unapplied.iter().filter(|(_, it)| it.is_sent);
+        let sent = self.unapplied.iter().filter(|(_, answer)| answer.is_sent);
         sent.map(|(&thread, &Unapplied { request, .. })| Asker { thread, request })
             .collect()
     }
 
     pub fn step(&mut self, now: Tick, input: Input<'_>, out: &mut Vec<Output>) {
         let number = match input {
-            Input::Found(place, inum, asker) => self.find(now, place, inum, asker, out),
+            Input::Found(place, inum, asker) => self.note_lookup(now, place, inum, asker, out),
             Input::Locked(number) => self.note_lock(number),
             Input::Removed(place, asker) => {
-                self.take_names(place, out);
-                self.expect(now, asker, Effect::Changes([place.0; 2]), out);
+                self.remove_name(place, out);
+                self.add_unapplied(now, asker, Effect::Changes([place.0; 2]), out);
                 place.0
             }
             Input::Renamed {
@@ -325,17 +349,17 @@ impl KernelNames {
                 asker,
             } => {
                 self.rename((from, to), (forth, back), out);
-                self.expect(now, asker, Effect::Changes([from.0, to.0]), out);
+                self.add_unapplied(now, asker, Effect::Changes([from.0, to.0]), out);
                 from.0
             }
             Input::Sent(asker) => {
                 let answer = self.unapplied.get_mut(&asker.thread).into_iter();
-                return answer.for_each(|it| it.is_sent |= it.request == asker.request);
+                return answer.for_each(|answer| answer.is_sent |= answer.request == asker.request);
             }
-            Input::Heard(thread) => return self.confirm(now, thread, out),
+            Input::Heard(thread) => return self.note_applied(now, thread, out),
             Input::Applied(Asker { thread, request }) => {
-                if (self.unapplied.get(&thread)).is_some_and(|it| it.request == request) {
-                    self.confirm(now, thread, out);
+                if (self.unapplied.get(&thread)).is_some_and(|answer| answer.request == request) {
+                    self.note_applied(now, thread, out);
                 }
                 return;
             }
@@ -357,10 +381,12 @@ impl KernelNames {
             Input::Swept(number) => self.note_sweep(number, out),
             Input::Tick => {
                 for number in Vec::from_iter(self.directories.keys().copied()) {
-                    self.end_names(now, number);
+                    self.expire_names(now, number);
                     self.advance(now, number, out);
                 }
-                return self.lifetimes.retain(|_, it| it.runs(now));
+                return self
+                    .lifetimes
+                    .retain(|_, lifetime| lifetime.is_running(now));
             }
         };
         self.advance(now, number, out);
@@ -368,15 +394,18 @@ impl KernelNames {
 
     /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
     pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
-        let waiters = self.directories.values_mut().flat_map(|it| &mut it.waiters);
-        let ends = self.lifetimes.values_mut().map(|it| &mut it.ends_at);
-        for at in waiters.map(|it| &mut it.since).chain(ends) {
+        let directories = self.directories.values_mut();
+        let waiters = directories.flat_map(|dir| &mut dir.waiters);
+        let lifetimes = self.lifetimes.values_mut();
+        let ends = lifetimes.map(|lifetime| &mut lifetime.ends_at);
+        for at in waiters.map(|waiter| &mut waiter.since).chain(ends) {
             *at = shift(*at);
         }
     }
 
-    /// Records a lookup. Like the other input handlers, it returns the directory that `step` has to advance.
-    fn find(
+    /// Records a lookup. Like the other input handlers, it returns the directory that `step` has to advance. In all of
+    /// them, `number` is a directory's inode number.
+    fn note_lookup(
         &mut self,
         now: Tick,
         place @ (number, name): Place<'_>,
@@ -385,7 +414,7 @@ impl KernelNames {
         out: &mut Vec<Output>,
     ) -> u64 {
         // No rename can have found an inode that is new to the kernel, even if its block has held another.
-        if self.formals.insert(inum.address, inum.formal) != Some(inum.formal) {
+        if self.generations.insert(inum.address, inum.formal) != Some(inum.formal) {
             let old = self
                 .doubts
                 .range((inum.address, 0)..=(inum.address, u64::MAX));
@@ -398,22 +427,30 @@ impl KernelNames {
         if asker.is_some() {
             directory.cached.insert(name.into(), inum);
             self.lifetimes.entry(inum.address).or_default().unapplied += 1;
-            self.expect(now, asker, Effect::BeginsLifetime(inum.address), out);
+            self.add_unapplied(now, asker, Effect::BeginsLifetime(inum.address), out);
         }
         number
     }
 
     /// Records that the asker's thread has yet to apply an answer with this effect.
-    fn expect(&mut self, now: Tick, asker: Option<Asker>, effect: Effect, out: &mut Vec<Output>) {
+    fn add_unapplied(
+        &mut self,
+        now: Tick,
+        asker: Option<Asker>,
+        effect: Effect,
+        out: &mut Vec<Output>,
+    ) {
         let is_needed = match effect {
             Effect::BeginsLifetime(_) => true,
             Effect::Changes(numbers) => {
-                let mut known = numbers.iter().filter_map(|it| self.directories.get(it));
-                known.any(|it| !it.changed.is_empty()) && self.unapplied.len() < UNAPPLIED_MAX
+                let mut known = numbers
+                    .iter()
+                    .filter_map(|number| self.directories.get(number));
+                known.any(|dir| !dir.changed.is_empty()) && self.unapplied.len() < UNAPPLIED_MAX
             }
         };
         if let Some(Asker { thread, request }) = asker.filter(|_| is_needed) {
-            self.confirm(now, thread, out);
+            self.note_applied(now, thread, out);
             let answer = Unapplied {
                 request,
                 effect,
@@ -424,8 +461,8 @@ impl KernelNames {
     }
 
     /// Notes that a thread has applied its last answer.
-    fn confirm(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
-        match self.unapplied.remove(&thread).map(|it| it.effect) {
+    fn note_applied(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
+        match self.unapplied.remove(&thread).map(|answer| answer.effect) {
             Some(Effect::BeginsLifetime(inode)) => {
                 let lifetime = self
                     .lifetimes
@@ -437,7 +474,7 @@ impl KernelNames {
             Some(Effect::Changes(numbers)) => {
                 for number in numbers {
                     let known = self.directories.get_mut(&number).into_iter();
-                    known.for_each(|it| it.changed.clear());
+                    known.for_each(|dir| dir.changed.clear());
                     self.advance(now, number, out);
                 }
             }
@@ -452,12 +489,10 @@ impl KernelNames {
         };
         if !take(&mut directory.changed).is_empty() {
             // Forget the earlier change's answer, or its thread's next request would mark the new change as applied.
-            let changes =
-                |it: &Unapplied| matches!(it.effect, Effect::Changes(all) if all.contains(&number));
-            self.unapplied.retain(|_, it| !changes(it));
+            self.unapplied.retain(|_, answer| !answer.changes(number));
         }
         directory.finds.clear();
-        if directory.has_right_names() && directory.sweep.is_none() {
+        if directory.has_valid_names() && directory.sweep.is_none() {
             for inode in take(&mut directory.doubted) {
                 self.doubts.remove(&(inode, number));
             }
@@ -466,27 +501,28 @@ impl KernelNames {
     }
 
     /// Removes a name that this node has changed. Returns the inodes that the kernel may have cached under it.
-    fn take_names(&mut self, place: Place<'_>, out: &mut Vec<Output>) -> Taken {
+    fn remove_name(&mut self, place: Place<'_>, out: &mut Vec<Output>) -> RemovedName {
         let Some(directory) = self.directories.get_mut(&place.0) else {
-            return Taken::default();
+            return RemovedName::default();
         };
-        let stale = directory.stale.extract_if(.., |it| it.0 == place.1);
-        let taken = Taken {
-            stale: stale.map(|it| it.1).collect(),
+        let stale = directory.stale.extract_if(.., |entry| entry.0 == place.1);
+        let removed = RemovedName {
+            stale: stale.map(|entry| entry.1).collect(),
             cached: directory.cached.remove(place.1),
             needs_check: directory.needs_check,
         };
         let before = directory.changed.len();
-        directory.changed.extend(&taken.stale);
-        directory.changed.extend(taken.cached.map(|it| it.address));
+        directory.changed.extend(&removed.stale);
+        let cached = removed.cached.map(|inum| inum.address);
+        directory.changed.extend(cached);
         if directory.changed.len() > before {
             directory
                 .sweep
                 .iter_mut()
-                .for_each(|it| it.ends_change = false);
+                .for_each(|sweep| sweep.ends_change = false);
             out.push(Output::DropAttributes(place.0));
         }
-        taken
+        removed
     }
 
     fn rename(
@@ -495,19 +531,19 @@ impl KernelNames {
         (forth, back): (u64, Option<u64>),
         out: &mut Vec<Output>,
     ) {
-        let (source, target) = (self.take_names(from, out), self.take_names(to, out));
+        let (source, target) = (self.remove_name(from, out), self.remove_name(to, out));
         let moves = [(Some(forth), source, from, to), (back, target, to, from)];
-        for (inode, taken, old, (number, name)) in moves {
+        for (inode, removed, old, (number, name)) in moves {
             let Some(inode) = inode else { continue };
-            *self.left.entry(inode).or_default() |= bit(old);
+            *self.former_places.entry(inode).or_default() |= bloom_bit(old);
             let directory = self.directories.entry(number).or_default();
-            let stale = taken.stale.iter().map(|&inode| (name.into(), inode));
+            let stale = removed.stale.iter().map(|&inode| (name.into(), inode));
             directory.stale.extend(stale);
-            if let Some(inum) = taken.cached {
+            if let Some(inum) = removed.cached {
                 directory.cached.insert(name.into(), inum);
-                directory.needs_check |= taken.needs_check;
+                directory.needs_check |= removed.needs_check;
             }
-            if !directory.has_right_names() {
+            if !directory.has_valid_names() {
                 out.push(Output::DropAttributes(number));
             }
         }
@@ -515,7 +551,7 @@ impl KernelNames {
 
     /// Handles the loss of a directory's glock: its cached names need a check, and all its finds are now in doubt.
     fn revoke(&mut self, now: Tick, number: u64) -> u64 {
-        self.end_names(now, number);
+        self.expire_names(now, number);
         let Some(directory) = self.directories.get_mut(&number) else {
             return number;
         };
@@ -523,7 +559,7 @@ impl KernelNames {
         let under = |name: &Name| Find::Under(hash((number, name)));
         let cached = (directory.cached.iter()).map(|(name, inum)| (inum.address, under(name)));
         let stale = (directory.stale.iter()).map(|(name, inode)| (*inode, under(name)));
-        let sweeping = directory.sweep.as_mut().map(|it| take(&mut it.finds));
+        let sweeping = directory.sweep.as_mut().map(|sweep| take(&mut sweep.finds));
         let finds = take(&mut directory.finds).into_iter();
         for (inode, find) in
             (finds.chain(sweeping.into_iter().flatten())).chain(cached.chain(stale))
@@ -536,8 +572,8 @@ impl KernelNames {
     }
 
     fn forget(&mut self, number: u64) -> u64 {
-        self.left.remove(&number);
-        self.formals.remove(&number);
+        self.former_places.remove(&number);
+        self.generations.remove(&number);
         if let Some(directory) = self.directories.get_mut(&number) {
             directory.cached.clear();
             directory.stale.clear();
@@ -551,16 +587,17 @@ impl KernelNames {
         let directory = directory.expect("a directory stays during its check");
         (directory.needs_check, directory.is_checking) = (false, false);
         for name in stale {
-            let inum = directory.cached.remove(&name);
-            directory.stale.extend(inum.map(|it| (name, it.address)));
+            if let Some(inum) = directory.cached.remove(&name) {
+                directory.stale.push((name, inum.address));
+            }
         }
         number
     }
 
     fn note_stuck(&mut self, now: Tick, number: u64) -> u64 {
-        self.end_names(now, number);
+        self.expire_names(now, number);
         let known = self.directories.get_mut(&number);
-        let sweep = known.and_then(|it| it.sweep.as_mut());
+        let sweep = known.and_then(|dir| dir.sweep.as_mut());
         sweep.expect("a sweep is running").is_stuck = true;
         number
     }
@@ -570,37 +607,42 @@ impl KernelNames {
         let directory = directory.expect("a directory stays during its sweep");
         let sweep = directory.sweep.take().expect("a sweep is running");
         let swept = BTreeSet::from_iter(sweep.stale);
-        directory.stale.retain(|it| !swept.contains(it));
+        directory.stale.retain(|entry| !swept.contains(entry));
         for &inode in sweep.doubted.difference(&directory.doubted) {
             self.doubts.remove(&(inode, number));
         }
-        let is_done = |it: &mut Waiter| it.has_sweep && it.need == Need::Move;
+        let is_done = |waiter: &mut Waiter| waiter.has_sweep && waiter.need == Need::Move;
         let done = directory.waiters.extract_if(.., is_done);
-        out.extend(done.map(|it| Output::Release(it.id, Verdict::Go)));
+        out.extend(done.map(|waiter| Output::Release(waiter.id, Verdict::Go)));
         if sweep.ends_change && !take(&mut directory.changed).is_empty() {
-            let changes =
-                |it: &Unapplied| matches!(it.effect, Effect::Changes(all) if all.contains(&number));
-            self.unapplied.retain(|_, it| !changes(it));
+            self.unapplied.retain(|_, answer| !answer.changes(number));
         }
         number
     }
 
     /// Forgets a directory's expired names. A rename may have found them before they expired.
-    fn end_names(&mut self, now: Tick, number: u64) {
+    fn expire_names(&mut self, now: Tick, number: u64) {
         let Some(directory) = self.directories.get_mut(&number) else {
             return;
         };
-        let runs = |inode: u64| self.lifetimes.get(&inode).is_some_and(|it| it.runs(now));
-        let mut ended = Vec::new();
-        let mut keeps = |name: &Name, inode: u64| {
-            ended.extend((!runs(inode)).then(|| (inode, Find::Under(hash((number, name))))));
-            runs(inode)
+        let is_unexpired = |inode: u64| {
+            let lifetime = self.lifetimes.get(&inode);
+            lifetime.is_some_and(|lifetime| lifetime.is_running(now))
         };
-        directory.cached.retain(|name, it| keeps(name, it.address));
-        directory.stale.retain(|(name, inode)| keeps(name, *inode));
-        directory.changed.retain(|&inode| runs(inode));
+        let mut expired = Vec::new();
+        let mut stays = |name: &Name, inode: u64| {
+            if !is_unexpired(inode) {
+                expired.push((inode, Find::Under(hash((number, name)))));
+                return false;
+            }
+            true
+        };
+        let (cached, stale) = (&mut directory.cached, &mut directory.stale);
+        cached.retain(|name, inum| stays(name, inum.address));
+        stale.retain(|(name, inode)| stays(name, *inode));
+        directory.changed.retain(|&inode| is_unexpired(inode));
         directory.needs_check &= !directory.cached.is_empty();
-        for (inode, find) in ended {
+        for (inode, find) in expired {
             directory.add_find(inode, find);
         }
     }
@@ -610,7 +652,7 @@ impl KernelNames {
         let Some(directory) = self.directories.get_mut(&number) else {
             return;
         };
-        let is_stuck = directory.sweep.as_ref().is_some_and(|it| it.is_stuck);
+        let is_stuck = directory.sweep.as_ref().is_some_and(|sweep| sweep.is_stuck);
         let is_sweeping = directory.sweep.is_some();
         let has_doubts = !directory.doubted.is_empty() || is_sweeping;
         let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
@@ -632,7 +674,7 @@ impl KernelNames {
             directory.is_checking = true;
             out.push(Output::Check(number));
         } else if is_wanted && !directory.needs_check && !is_sweeping {
-            (directory.waiters.iter_mut()).for_each(|it| it.has_sweep = true);
+            (directory.waiters.iter_mut()).for_each(|waiter| waiter.has_sweep = true);
             let names = directory.stale.iter().map(|(name, _)| name.clone());
             out.push(Output::Sweep(number, names.collect()));
             directory.sweep = Some(Sweep {
@@ -653,21 +695,6 @@ impl KernelNames {
     }
 }
 
-/// The inodes that the kernel may have cached under a name.
-#[derive(Default)]
-struct Taken {
-    cached: Option<Inum>,
-    /// Whether `cached` may be stale too.
-    needs_check: bool,
-    stale: Vec<u64>,
-}
-
-impl Lifetime {
-    fn runs(&self, now: Tick) -> bool {
-        self.unapplied > 0 || now < self.ends_at
-    }
-}
-
 /// Hashes a place with FNV-1a.
 fn hash((directory, name): Place<'_>) -> u64 {
     let bytes = directory
@@ -679,7 +706,7 @@ fn hash((directory, name): Place<'_>) -> u64 {
     })
 }
 
-fn bit(place: Place<'_>) -> u64 {
+fn bloom_bit(place: Place<'_>) -> u64 {
     1 << (hash(place) % u64::from(u64::BITS))
 }
 

@@ -51,6 +51,7 @@ pub enum Probe {
 /// The inode with which a lookup for a directory is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
+    /// The directory's real inode.
     Itself,
     StandIn,
     /// No answer yet: the lookup waits for a [`Probe`].
@@ -74,7 +75,8 @@ pub enum Input<C> {
     Found(Place, u64, Answer, Asker<C>),
     /// A lookup has found an inode that is not a directory.
     FoundFile(Place),
-    /// This node has moved the inode `forth`, and in an exchange `back`. The kernel has both parents locked.
+    /// This node has moved the inode `forth` from `from` to `to`, and in an exchange the inode `back` the other way.
+    /// The kernel has both parents locked.
     Renamed {
         from: Place,
         to: Place,
@@ -87,6 +89,7 @@ pub enum Input<C> {
     Forgotten(u64),
 }
 
+/// How a fetch has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// The kernel has accepted the last lookup, which gave it this inode.
@@ -107,7 +110,7 @@ pub enum Output<C> {
 
 /// What the machine knows about one directory's dentry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Whereabouts<C> {
+struct Dentry<C> {
     /// Where the dentry is, or where it will be once `fetch` has succeeded.
     place: Place,
     fetch: Option<Fetch<C>>,
@@ -115,34 +118,36 @@ struct Whereabouts<C> {
     has_stand_in: bool,
 }
 
+/// The driver's own lookup that makes the kernel move a dentry. It has no `outcome` while it runs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Fetch<C> {
     call: C,
     outcome: Option<Outcome>,
     /// Whether a program's lookup was answered with the real inode, which usually makes the kernel move the dentry. The
     /// machine relies on that only if the fetch ends with `Outcome::Unable`.
-    is_shown: bool,
+    gave_real_inode: bool,
     /// Whether an earlier fetch of this directory was still running when this one started. Lookups of the earlier name
     /// can be unfinished for as long as that fetch runs, and could move the dentry back.
-    has_rival: bool,
+    overlaps_earlier: bool,
 }
 
 /// A thread that waits for the fetch of a directory in `parent`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Arrival<C> {
+struct Waiter<C> {
     parent: u64,
     thread: u32,
     call: C,
 }
 
+/// The machine. In its methods, `number` is a directory's inode number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KernelPlaces<C> {
-    directories: BTreeMap<u64, Whereabouts<C>>,
+    directories: BTreeMap<u64, Dentry<C>>,
     /// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere.
-    found: BTreeMap<Place, u64>,
+    by_place: BTreeMap<Place, u64>,
     /// The running fetches, each as the directory's inode number and the call.
     fetching: Vec<(u64, C)>,
-    arrivals: Vec<Arrival<C>>,
+    waiters: Vec<Waiter<C>>,
     blind_renames: u64,
 }
 
@@ -150,9 +155,9 @@ impl<C> Default for KernelPlaces<C> {
     fn default() -> Self {
         Self {
             directories: BTreeMap::new(),
-            found: BTreeMap::new(),
+            by_place: BTreeMap::new(),
             fetching: Vec::new(),
-            arrivals: Vec::new(),
+            waiters: Vec::new(),
             blind_renames: 0,
         }
     }
@@ -176,7 +181,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
     #[must_use]
     pub fn parent_of(&self, number: u64) -> Option<u64> {
         let place = self.directories.get(&number)?.place;
-        (!self.is_elsewhere(number, place)).then_some(place.parent)
+        (!self.may_be_elsewhere(number, place)).then_some(place.parent)
     }
 
     /// Returns a directory's last fetch, which may have ended.
@@ -188,9 +193,9 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
     /// Returns a fetch that a search of `parent` has to wait for. If `thread` is `None`, any thread's fetch counts.
     #[must_use]
     pub fn awaited(&self, parent: u64, thread: Option<u32>) -> Option<&C> {
-        let mut all = self.arrivals.iter().filter(|it| it.parent == parent);
-        let found = all.find(|it| thread.is_none_or(|thread| thread == it.thread));
-        found.map(|it| &it.call)
+        let mut all = self.waiters.iter().filter(|waiter| waiter.parent == parent);
+        let found = all.find(|waiter| thread.is_none_or(|thread| thread == waiter.thread));
+        found.map(|waiter| &waiter.call)
     }
 
     /// Counts the blind renames. A fetch has worked only if this count did not change during its last lookup.
@@ -201,11 +206,11 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
 
     pub fn step(&mut self, input: Input<C>, out: &mut Vec<Output<C>>) {
         match input {
-            Input::Made(place, number) => self.put(number, place),
+            Input::Made(place, number) => self.set_place(number, place),
             Input::Found(place, number, answer, asker) => {
                 self.note_found((place, number), answer, asker, out)
             }
-            Input::FoundFile(place) => _ = self.found.remove(&place),
+            Input::FoundFile(place) => _ = self.by_place.remove(&place),
             Input::Renamed {
                 from,
                 to,
@@ -216,26 +221,24 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
                     let number = number.filter(|&number| self.follows_rename(number, from))?;
                     Some((number, to))
                 });
-                self.found.remove(&from);
-                self.found.remove(&to);
+                self.by_place.remove(&from);
+                self.by_place.remove(&to);
                 for (number, to) in moves.into_iter().flatten() {
-                    self.put(number, to);
+                    self.set_place(number, to);
                 }
             }
             Input::Ended(call, outcome) => {
-                self.arrivals.retain(|it| it.call != call);
-                for (number, _) in self.fetching.extract_if(.., |(_, it)| *it == call) {
-                    let fetch = self
-                        .directories
-                        .get_mut(&number)
-                        .and_then(|it| it.fetch.as_mut());
-                    if let Some(fetch) = fetch.filter(|it| it.call == call) {
+                self.waiters.retain(|waiter| waiter.call != call);
+                for (number, _) in self.fetching.extract_if(.., |(_, other)| *other == call) {
+                    let dentry = self.directories.get_mut(&number);
+                    let fetch = dentry.and_then(|dentry| dentry.fetch.as_mut());
+                    if let Some(fetch) = fetch.filter(|fetch| fetch.call == call) {
                         fetch.outcome = Some(outcome);
                     }
                 }
             }
             Input::Forgotten(number) => {
-                self.leave(number);
+                self.clear_place(number);
                 self.directories.remove(&number);
             }
         }
@@ -249,81 +252,79 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         asker: Asker<C>,
         out: &mut Vec<Output<C>>,
     ) {
-        let is_elsewhere = self.is_elsewhere(number, place);
-        let is_same = self
-            .directories
-            .get(&number)
-            .is_some_and(|it| it.place == place);
-        self.put(number, place);
-        let whereabouts = self
+        let may_be_elsewhere = self.may_be_elsewhere(number, place);
+        let known = self.directories.get(&number);
+        let is_same_place = known.is_some_and(|dentry| dentry.place == place);
+        self.set_place(number, place);
+        let dentry = self
             .directories
             .get_mut(&number)
             .expect("the directory was just inserted");
-        whereabouts.has_stand_in |= answer == Answer::StandIn;
-        let last = whereabouts.fetch.take();
-        if !is_elsewhere {
+        dentry.has_stand_in |= answer == Answer::StandIn;
+        let last = dentry.fetch.take();
+        if !may_be_elsewhere {
             return;
         }
-        let running = last.filter(|it| is_same && it.outcome.is_none());
-        let fetch = whereabouts.fetch.insert(running.unwrap_or_else(|| {
+        let running = last.filter(|fetch| is_same_place && fetch.outcome.is_none());
+        let fetch = dentry.fetch.insert(running.unwrap_or_else(|| {
             let (Asker::Driver(call) | Asker::Program { spare: call, .. }) = &asker;
             if matches!(asker, Asker::Program { .. }) {
                 out.push(Output::Start(call.clone()));
             }
-            let has_rival = self.fetching.iter().any(|it| it.0 == number);
+            let overlaps_earlier = self.fetching.iter().any(|(other, _)| *other == number);
             self.fetching.push((number, call.clone()));
             Fetch {
-                has_rival,
+                overlaps_earlier,
                 call: call.clone(),
                 outcome: None,
-                is_shown: false,
+                gave_real_inode: false,
             }
         }));
         if let Asker::Program { thread, .. } = asker {
-            fetch.is_shown |= answer == Answer::Itself;
+            fetch.gave_real_inode |= answer == Answer::Itself;
             let (parent, call) = (place.parent, fetch.call.clone());
             out.push(Output::Await(call.clone()));
-            let arrival = Arrival {
+            let waiter = Waiter {
                 parent,
                 thread,
                 call,
             };
-            if !self.arrivals.contains(&arrival) {
-                self.arrivals.push(arrival);
+            if !self.waiters.contains(&waiter) {
+                self.waiters.push(waiter);
             }
         }
     }
 
     /// Returns whether the kernel moves this known directory in a rename from `from`. If not, that rename is blind.
     fn follows_rename(&mut self, number: u64, from: Place) -> bool {
-        let Some(whereabouts) = self.directories.get_mut(&number) else {
+        let Some(dentry) = self.directories.get_mut(&number) else {
             return false;
         };
-        let is_blind = take(&mut whereabouts.has_stand_in) || self.is_elsewhere(number, from);
+        let is_blind = take(&mut dentry.has_stand_in) || self.may_be_elsewhere(number, from);
         self.blind_renames += u64::from(is_blind);
         !is_blind
     }
 
     /// Returns whether the kernel may have a directory at another place.
-    fn is_elsewhere(&self, number: u64, place: Place) -> bool {
-        let has_arrived = |fetch: &Fetch<C>| match fetch.outcome {
-            _ if fetch.has_rival => false,
+    fn may_be_elsewhere(&self, number: u64, place: Place) -> bool {
+        let has_moved = |fetch: &Fetch<C>| match fetch.outcome {
+            _ if fetch.overlaps_earlier => false,
             // The name may belong to another inode by the time of the fetch.
             Some(Outcome::Found(found)) => found == number,
-            Some(Outcome::Unable) => fetch.is_shown,
+            Some(Outcome::Unable) => fetch.gave_real_inode,
             Some(Outcome::Missed) | None => false,
         };
         let known = self.directories.get(&number);
-        known.is_some_and(|it| {
-            self.found.get(&place) != Some(&number) || !it.fetch.iter().all(has_arrived)
+        known.is_some_and(|dentry| {
+            self.by_place.get(&place) != Some(&number) || !dentry.fetch.iter().all(has_moved)
         })
     }
 
     /// Records `place` as the directory's only place.
-    fn put(&mut self, number: u64, place: Place) {
-        self.leave(number);
-        self.found.insert(place, number);
-        let new = Whereabouts {
+    fn set_place(&mut self, number: u64, place: Place) {
+        self.clear_place(number);
+        self.by_place.insert(place, number);
+        let new = Dentry {
             place,
             fetch: None,
             has_stand_in: false,
@@ -331,28 +332,28 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         self.directories.entry(number).or_insert(new).place = place;
     }
 
-    /// Removes the directory's entry from `found`, unless another directory has taken its place.
-    fn leave(&mut self, number: u64) {
+    /// Removes the directory's entry from `by_place`, unless another directory has taken its place.
+    fn clear_place(&mut self, number: u64) {
         if let Some(old) = self.directories.get(&number)
-            && self.found.get(&old.place) == Some(&number)
+            && self.by_place.get(&old.place) == Some(&number)
         {
-            self.found.remove(&old.place);
+            self.by_place.remove(&old.place);
         }
     }
 
     /// Panics if the tables disagree, or if one has entries that nothing would remove.
     pub fn check_invariants(&self) {
-        for (place, number) in &self.found {
+        for (place, number) in &self.by_place {
             assert_eq!(
-                self.directories.get(number).map(|it| it.place),
+                self.directories.get(number).map(|dentry| dentry.place),
                 Some(*place)
             );
         }
-        for (number, whereabouts) in &self.directories {
-            let mut running = whereabouts.fetch.iter().filter(|it| it.outcome.is_none());
-            assert!(running.all(|it| self.fetching.contains(&(*number, it.call.clone()))));
+        for (number, dentry) in &self.directories {
+            let mut running = dentry.fetch.iter().filter(|fetch| fetch.outcome.is_none());
+            assert!(running.all(|fetch| self.fetching.contains(&(*number, fetch.call.clone()))));
         }
-        let is_running = |call| self.fetching.iter().any(|(_, it)| it == call);
-        assert!(self.arrivals.iter().all(|it| is_running(&it.call)));
+        let is_running = |call| self.fetching.iter().any(|(_, other)| other == call);
+        assert!(self.waiters.iter().all(|waiter| is_running(&waiter.call)));
     }
 }

@@ -128,7 +128,7 @@ fn a_set_that_needs_a_resource_group_asks_for_it() {
 
 /// Creates a file with `count` attributes of `length` bytes, spread over the resource groups, and unlinks it. Returns
 /// the volume and the file's inode number.
-fn removed(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
+fn unlinked_file(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
     let mut volume = Volume::make(block_bytes);
     let file = volume.create_in_root(b"file", Content::Regular);
     let groups = volume.groups();
@@ -148,7 +148,7 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> (Volume, u64) {
 #[test]
 fn a_removed_inode_leaves_nothing_behind() {
     for (size, count, length) in [(512, 61, 27_000), (1024, 100, 20_000), (4096, 80, 5000)] {
-        let (mut volume, number) = removed(size, count, length);
+        let (mut volume, number) = unlinked_file(size, count, length);
         volume.release_by_group(number, attribute::release, |_| {});
         let dinode = volume.inode(number);
         assert_eq!((dinode.blocks, dinode.attributes), (1, 0));
@@ -160,7 +160,7 @@ fn a_removed_inode_leaves_nothing_behind() {
 /// The work does not fit into one transaction.
 #[test]
 fn many_attribute_blocks_are_freed_in_several_steps() {
-    let (mut volume, number) = removed(2048, 540, 65_000);
+    let (mut volume, number) = unlinked_file(2048, 540, 65_000);
     let steps = volume.release_by_group(number, attribute::release, |volume| {
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 8);
     });
@@ -176,8 +176,10 @@ fn fsck_repairs_half_freed_attributes() {
         return;
     }
     for size in [512, 4096] {
-        let (mut volume, number) = removed(size, 6, 9000);
-        volume.release_by_group(number, attribute::release, |volume| volume.mended().check());
+        let (mut volume, number) = unlinked_file(size, 6, 9000);
+        volume.release_by_group(number, attribute::release, |volume| {
+            volume.repaired_by_fsck().check()
+        });
     }
 }
 

@@ -245,7 +245,7 @@ impl Volume {
     }
 
     /// Lets `fsck.gfs2` repair a copy, and returns the result. Panics if it repairs nothing.
-    pub(crate) fn mended(&self) -> Self {
+    pub(crate) fn repaired_by_fsck(&self) -> Self {
         let scratch = self.save();
         let output = gfs2_utils::fsck(&scratch.0, "-y");
         assert_eq!(

@@ -5,7 +5,7 @@
 use alloc::vec::Vec;
 
 use super::action::{Action, InodeLock, Why};
-use super::lock_set::{LockSet, Page, Then};
+use super::lock_set::{AfterGrant, LockSet, Page};
 
 /// Takes the lock that the buffer's next page needs, and pins the page.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
@@ -13,7 +13,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     match set.held.get(&page.mapping).copied() {
         Some(state) if state.covers(needed.state) => set.pin(out),
         // The task would wait for itself, which is not the deadlock that this policy is meant to show.
-        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
+        Some(_) if page.mapping == set.target => set.fall_back(Why::SameMapping, out),
         Some(state) => {
             set.unpin_all(out);
             set.unlock(page.mapping, false, out);
@@ -21,8 +21,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
                 key: page.mapping,
                 state: state.join(needed.state),
             };
-            set.take(alloc::vec![stronger], Then::Rewalk, out);
+            set.wait_for(alloc::vec![stronger], AfterGrant::Rewalk, out);
         }
-        None => set.take(alloc::vec![needed], Then::Pin, out),
+        None => set.wait_for(alloc::vec![needed], AfterGrant::Pin, out),
     }
 }

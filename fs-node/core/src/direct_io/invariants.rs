@@ -88,7 +88,7 @@ fn over_is_empty(set: &LockSet) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::super::action::{Direction, InodeLock};
-    use super::super::lock_set::Then;
+    use super::super::lock_set::AfterGrant;
     use super::*;
     use crate::order::Key;
     use glock_core::State;
@@ -109,7 +109,7 @@ mod tests {
         }];
         IoPhase::Taking {
             rest,
-            then: Then::Pin,
+            then: AfterGrant::Pin,
         }
     }
 

@@ -43,11 +43,14 @@ pub(super) enum IoPhase {
     /// The walk's next event.
     Walking,
     /// The grant of the first lock in `rest`. The locks are taken one at a time.
-    Taking { rest: Vec<InodeLock>, then: Then },
+    Taking {
+        rest: Vec<InodeLock>,
+        then: AfterGrant,
+    },
     /// The answer to a trylock for this page.
     Trying { page: Page, trial: Trial },
     /// The result of submitting the pages pinned so far. Then `next` deals with `page`, which could not be pinned.
-    Submitting { page: Page, next: Next },
+    Submitting { page: Page, next: AfterSubmit },
     /// The answer to a fault-in with no lock held.
     Prefaulting,
     /// No event: the lock set has released all its locks.
@@ -56,7 +59,7 @@ pub(super) enum IoPhase {
 
 /// The next step once all locks of a [`IoPhase::Taking`] are held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Then {
+pub(super) enum AfterGrant {
     /// The target is held for the first time: the walk may begin.
     Begin,
     /// The current page may be pinned.
@@ -69,7 +72,7 @@ pub(super) enum Then {
 
 /// The next step after a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Next {
+pub(super) enum AfterSubmit {
     /// `try-cycle`: wait for the page's lock, in order.
     Wait,
     /// `try-cycle`: cycle the locks.
@@ -88,9 +91,9 @@ pub struct LockSet {
     pub(super) phase: IoPhase,
     /// Whether pages are pinned that were not submitted.
     pub(super) pinned: bool,
-    /// Rounds (cycles or fault-ins) since the last byte of progress.
-    pub(super) rounds_idle: u32,
-    /// The limit of `rounds_idle`, if any.
+    /// The rounds (cycles or fault-ins) since the last byte of progress.
+    pub(super) failed_rounds: u32,
+    /// The limit of `failed_rounds`, if any.
     pub(super) rounds_max: Option<u32>,
     /// `nofault`: the next fault-in covers only one page, because a larger one brought no progress.
     pub(super) window_is_page: bool,
@@ -108,7 +111,7 @@ impl LockSet {
             held: BTreeMap::new(),
             phase: IoPhase::Start,
             pinned: false,
-            rounds_idle: 0,
+            failed_rounds: 0,
             rounds_max: match policy {
                 Policy::Nofault => Some(NOFAULT_READ_ROUNDS_MAX),
                 _ => Some(TRY_CYCLE_ROUNDS_MAX),
@@ -157,9 +160,9 @@ impl LockSet {
                 self.phase = IoPhase::Over;
             }
             (_, Event::NeedsExclusive) if self.held.contains_key(&self.target) => {
-                self.leave(Why::Exclusive, out);
+                self.fall_back(Why::Exclusive, out);
             }
-            (IoPhase::Start, Event::Begin) => self.lock_target(Then::Begin, out),
+            (IoPhase::Start, Event::Begin) => self.lock_target(AfterGrant::Begin, out),
             (
                 IoPhase::Walking,
                 Event::Page {
@@ -178,7 +181,7 @@ impl LockSet {
                 );
             }
             (IoPhase::Walking, Event::ChunkDone) => self.chunk_done(out),
-            (IoPhase::Taking { .. }, Event::Granted) => self.taken(out),
+            (IoPhase::Taking { .. }, Event::Granted) => self.granted(out),
             (&IoPhase::Trying { page, trial }, Event::Granted) => {
                 self.held.insert(page.mapping, page.access.state());
                 self.phase = IoPhase::Walking;
@@ -188,7 +191,7 @@ impl LockSet {
             (&IoPhase::Trying { page, trial }, Event::Refused) => self.refused(page, trial, out),
             (&IoPhase::Submitting { page, next }, Event::Submitted { bytes }) => {
                 self.pinned = false;
-                self.progress(bytes);
+                self.note_progress(bytes);
                 self.submitted(page, next, out);
             }
             (IoPhase::Prefaulting, Event::Prefaulted { bytes }) => {
@@ -220,17 +223,17 @@ impl LockSet {
         }
     }
 
-    fn submitted(&mut self, page: Page, next: Next, out: &mut Vec<Action>) {
+    fn submitted(&mut self, page: Page, next: AfterSubmit, out: &mut Vec<Action>) {
         match next {
-            Next::Wait => try_cycle::wait(self, page, out),
-            Next::Cycle => try_cycle::cycle(self, page, out),
-            Next::FaultIn => nofault::fault_in(self, out),
+            AfterSubmit::Wait => try_cycle::wait(self, page, out),
+            AfterSubmit::Cycle => try_cycle::cycle(self, page, out),
+            AfterSubmit::FaultIn => nofault::fault_in(self, out),
         }
     }
 
     fn chunk_done(&mut self, out: &mut Vec<Action>) {
         self.pinned = false;
-        self.rounds_idle = 0;
+        self.failed_rounds = 0;
         self.window_is_page = false;
         // These policies hold a mapping's lock only while they have its pages pinned.
         if matches!(self.policy, Policy::Nofault | Policy::TryCycle) {
@@ -238,35 +241,40 @@ impl LockSet {
         }
     }
 
-    const fn progress(&mut self, bytes: usize) {
+    const fn note_progress(&mut self, bytes: usize) {
         if bytes > 0 {
-            self.rounds_idle = 0;
+            self.failed_rounds = 0;
             self.window_is_page = false;
         }
     }
 
     /// Counts a round without progress. Without a limit the count stops at one, so that a model checker sees
     /// finitely many states.
-    pub(super) fn idle_round(&mut self) {
-        let most = self.rounds_max.unwrap_or(1).max(1);
-        self.rounds_idle = most.min(self.rounds_idle + 1);
+    pub(super) fn count_failed_round(&mut self) {
+        let limit = self.rounds_max.unwrap_or(1).max(1);
+        self.failed_rounds = limit.min(self.failed_rounds + 1);
     }
 
     pub(super) fn out_of_rounds(&self) -> bool {
-        self.rounds_max.is_some_and(|max| self.rounds_idle >= max)
+        self.rounds_max.is_some_and(|max| self.failed_rounds >= max)
     }
 
     /// Waits for `locks`, one after the other in the order given.
-    pub(super) fn take(&mut self, locks: Vec<InodeLock>, then: Then, out: &mut Vec<Action>) {
+    pub(super) fn wait_for(
+        &mut self,
+        locks: Vec<InodeLock>,
+        then: AfterGrant,
+        out: &mut Vec<Action>,
+    ) {
         let first = locks[0];
         self.phase = IoPhase::Taking { rest: locks, then };
         out.push(Action::Lock(first));
     }
 
     /// Waits for the target's lock.
-    pub(super) fn lock_target(&mut self, then: Then, out: &mut Vec<Action>) {
+    pub(super) fn lock_target(&mut self, then: AfterGrant, out: &mut Vec<Action>) {
         let (key, state) = (self.target, State::Df);
-        self.take(alloc::vec![InodeLock { key, state }], then, out);
+        self.wait_for(alloc::vec![InodeLock { key, state }], then, out);
     }
 
     /// Tries to get the lock that `page` needs, without waiting for it.
@@ -275,7 +283,7 @@ impl LockSet {
         out.push(Action::Try(page.needed(), trial));
     }
 
-    fn taken(&mut self, out: &mut Vec<Action>) {
+    fn granted(&mut self, out: &mut Vec<Action>) {
         let IoPhase::Taking { rest, then } = &mut self.phase else {
             unreachable!()
         };
@@ -293,12 +301,12 @@ impl LockSet {
         }
         self.phase = IoPhase::Walking;
         match then {
-            Then::Begin => {}
-            Then::Pin => self.pin(out),
-            Then::Rewalk => self.rewalk(out),
-            Then::ReleaseAndRetake(key) => {
+            AfterGrant::Begin => {}
+            AfterGrant::Pin => self.pin(out),
+            AfterGrant::Rewalk => self.rewalk(out),
+            AfterGrant::ReleaseAndRetake(key) => {
                 self.unlock(key, false, out);
-                self.lock_target(Then::Rewalk, out);
+                self.lock_target(AfterGrant::Rewalk, out);
             }
         }
     }
@@ -314,7 +322,7 @@ impl LockSet {
     }
 
     /// Submits the pinned pages, if there are any, and then continues with `next` for `page`.
-    pub(super) fn submit(&mut self, page: Page, next: Next, out: &mut Vec<Action>) {
+    pub(super) fn submit(&mut self, page: Page, next: AfterSubmit, out: &mut Vec<Action>) {
         if self.pinned {
             self.phase = IoPhase::Submitting { page, next };
             out.push(Action::Submit);
@@ -361,7 +369,7 @@ impl LockSet {
     }
 
     /// Releases all locks, and tells the driver to finish the I/O with a bounce buffer or through the page cache.
-    pub(super) fn leave(&mut self, why: Why, out: &mut Vec<Action>) {
+    pub(super) fn fall_back(&mut self, why: Why, out: &mut Vec<Action>) {
         self.release_all(false, out);
         self.phase = IoPhase::Over;
         out.push(Action::Leave(why));

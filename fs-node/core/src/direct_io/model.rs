@@ -63,7 +63,7 @@ impl Locks {
     }
 
     /// Runs a trylock, and returns whether it succeeded. A local one also needs the state to be cached on the node.
-    fn attempt(&mut self, task: usize, held: InodeLock, trial: Trial) -> bool {
+    fn try_lock(&mut self, task: usize, held: InodeLock, trial: Trial) -> bool {
         let waited_for = self
             .queue
             .get(&held.key)
@@ -90,7 +90,7 @@ impl Locks {
     }
 
     /// Grants waiting requests in order, and returns their tasks.
-    fn serve(&mut self) -> Vec<usize> {
+    fn grant_waiters(&mut self) -> Vec<usize> {
         let mut granted = Vec::new();
         let keys: Vec<Key> = self.queue.keys().copied().collect();
         for key in keys {
@@ -120,7 +120,7 @@ struct Task {
     /// The answer to the lock set's last action, if it is ready.
     next: Option<Event>,
     /// `Some` once the I/O has ended, with the reason if it left the direct path.
-    over: Option<Option<Why>>,
+    outcome: Option<Option<Why>>,
 }
 
 impl Task {
@@ -167,7 +167,7 @@ impl Task {
                         .push((me, held.state));
                 }
                 Action::Try(held, trial) => {
-                    let granted = locks.attempt(me, held, trial);
+                    let granted = locks.try_lock(me, held, trial);
                     self.next = Some(if granted {
                         Event::Granted
                     } else {
@@ -188,12 +188,12 @@ impl Task {
                     // retry, so the model assumes that they are.
                     self.next = Some(Event::Prefaulted { bytes: 1 });
                 }
-                Action::Leave(why) => self.over = Some(Some(why)),
+                Action::Leave(why) => self.outcome = Some(Some(why)),
                 Action::UnpinAll | Action::Revalidate | Action::Stop => {}
             }
         }
         if event == Event::End {
-            self.over = Some(None);
+            self.outcome = Some(None);
         }
     }
 }
@@ -220,7 +220,7 @@ fn tasks(policy: Policy, random: &mut Random) -> Vec<Task> {
                 at: 0,
                 done: 0,
                 next: Some(Event::Begin),
-                over: None,
+                outcome: None,
             }
         })
         .collect()
@@ -232,14 +232,14 @@ fn run(policy: Policy, seed: u64) -> Option<Vec<Task>> {
     let mut tasks = tasks(policy, &mut random);
     let mut locks = Locks::default();
     for _ in 0..100_000 {
-        for granted in locks.serve() {
+        for granted in locks.grant_waiters() {
             tasks[granted].next = Some(Event::Granted);
         }
         let waits = |me: usize| locks.queue.values().flatten().any(|&(task, _)| task == me);
         let ready: Vec<usize> = (0..tasks.len())
-            .filter(|&me| tasks[me].over.is_none() && !waits(me))
+            .filter(|&me| tasks[me].outcome.is_none() && !waits(me))
             .collect();
-        if tasks.iter().all(|task| task.over.is_some()) {
+        if tasks.iter().all(|task| task.outcome.is_some()) {
             assert!(
                 locks.holders.values().all(Vec::is_empty),
                 "seed {seed}: a lock was left behind"
@@ -266,7 +266,7 @@ fn ordered_never_deadlocks_and_cycles_at_most_once_per_mapped_file() {
             let cycles = task.set.stats().lock_cycles as usize;
             assert!(cycles <= task.mappings(), "seed {seed}: {cycles} cycles");
             assert_eq!(
-                task.over,
+                task.outcome,
                 Some(None),
                 "seed {seed}: ordered needs no fallback"
             );

@@ -1,56 +1,69 @@
-//! The direct-I/O policy `nofault`, which gfs2 uses since Linux 5.16. A direct I/O holds the glock (cluster lock) of
-//! its file, the *target*, in the state DF. If its buffer is mapped from a file, a page fault needs that file's glock
-//! too, and waiting for it could deadlock.
+//! The direct-I/O policy `nofault`: never take a page fault while holding a lock. gfs2 has used it since Linux 5.16.
 //!
-//! So no page is faulted in while the target is held. The I/O pins a resident page only if the node already has the
-//! page's glock. At any other page it submits the pinned pages, drops all locks, faults in the next part of the buffer
-//! (a *window*), and retries. Pages are pinned only under DF, and no pin survives the release of the target.
+//! A direct I/O holds the cluster lock of the file that it reads or writes, the *target*. If the user's buffer is an
+//! mmap of a file, a page fault on the buffer needs that file's cluster lock too. Waiting for this second lock could
+//! deadlock with another node. So the I/O works through the buffer in *rounds*:
+//!
+//! 1. Pin page after page, while each is in the page cache (*resident*) and this node already has its file's lock.
+//! 2. At the first other page, *submit* the pinned pages: transfer their data, and unpin them.
+//! 3. Release all locks, and fault in the next part of the buffer, the *window*.
+//! 4. Lock the target again, and go back to step 1.
+//!
+//! Another node can take the window's pages away before they are pinned. The round then *fails*: it transfers nothing.
+//! The next window is a single page. If that fails too, a write falls back to buffered I/O, as in gfs2. A read falls
+//! back to a bounce buffer after a limited number of failed rounds, whereas gfs2 retries forever.
+//!
+//! `LockSet`, the state machine of one I/O, calls these functions. They do no I/O themselves, but append actions to
+//! `out`, which the owner of the `LockSet` carries out.
 
 use alloc::vec::Vec;
 
 use super::action::{Action, Direction, Trial, Why};
-use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
+use super::lock_set::{AfterGrant, AfterSubmit, IoPhase, LockSet, Page};
 use crate::limits::{NOFAULT_WINDOW_BYTES, PAGE_BYTES};
 
-/// Handles the buffer's next page: pins it, tries to hold its glock without waiting, or prepares to fault it in.
+/// Steps 1 and 2: pins the buffer's next page if that needs no wait. `page.mapping` is the file that it is mapped from.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     if !page.resident {
-        set.submit(page, Next::FaultIn, out);
+        set.submit(page, AfterSubmit::FaultIn, out);
         return;
     }
     match set.held.get(&page.mapping).copied() {
-        // The page belongs to the target itself, so the node has that glock cached in EX. The I/O's hold in DF keeps
-        // the node from giving the glock up, and thus from dropping the page.
+        // The page is mapped from the target itself. Since it is resident, this node has the target's lock exclusively.
+        // The I/O's hold keeps the node from giving that lock up, and thus from dropping the page.
         Some(_) if page.mapping == set.target => set.pin(out),
         Some(state) if state.covers(needed.state) => set.pin(out),
-        Some(_) => set.submit(page, Next::FaultIn, out),
+        // The I/O holds the lock in too weak a state, and an upgrade would have to wait.
+        Some(_) => set.submit(page, AfterSubmit::FaultIn, out),
+        // A local trylock succeeds only if this node has the lock cached. If it fails, `LockSet` calls `refused`.
         None => set.try_lock(page, Trial::Local, out),
     }
 }
 
-/// Treats a page as missing because its glock was not available without waiting.
+/// Step 2, after the trylock for a resident page has failed.
 pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
-    set.submit(page, Next::FaultIn, out);
+    set.submit(page, AfterSubmit::FaultIn, out);
 }
 
-/// Drops all locks and requests the next window of the buffer, or gives up if gfs2 would.
+/// Step 3: releases all locks and has the next window faulted in, or falls back after too many failed rounds.
 pub(super) fn fault_in(set: &mut LockSet, out: &mut Vec<Action>) {
-    let idle = set.rounds_idle > 0;
+    let last_round_failed = set.failed_rounds > 0;
     match set.direction {
-        Direction::Write if idle && set.window_is_page && set.rounds_max.is_some() => {
-            set.leave(Why::Buffered, out);
+        // Without `rounds_max`, a write never falls back either.
+        Direction::Write if last_round_failed && set.window_is_page && set.rounds_max.is_some() => {
+            set.fall_back(Why::Buffered, out);
             return;
         }
         Direction::Read if set.out_of_rounds() => {
-            set.leave(Why::OutOfRounds, out);
+            set.fall_back(Why::OutOfRounds, out);
             return;
         }
         _ => {}
     }
-    // If the last window brought no progress, its pages were revoked before use. Try a single page.
-    set.window_is_page = idle;
-    set.idle_round();
+    set.window_is_page = last_round_failed;
+    // The new round counts as failed until it transfers a byte.
+    set.count_failed_round();
     set.release_all(false, out);
     set.phase = IoPhase::Prefaulting;
     let bytes = if set.window_is_page {
@@ -61,12 +74,12 @@ pub(super) fn fault_in(set: &mut LockSet, out: &mut Vec<Action>) {
     out.push(Action::Prefault { bytes });
 }
 
-/// Locks the target again after `bytes` of the window were faulted in. Stops the I/O if none were.
+/// Step 4: locks the target again after `bytes` of the window were faulted in. Stops the I/O if none were.
 pub(super) fn prefaulted(set: &mut LockSet, bytes: usize, out: &mut Vec<Action>) {
     if bytes == 0 {
         set.phase = IoPhase::Over;
         out.push(Action::Stop);
         return;
     }
-    set.lock_target(Then::Rewalk, out);
+    set.lock_target(AfterGrant::Rewalk, out);
 }

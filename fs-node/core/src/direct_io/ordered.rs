@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::action::{Action, InodeLock, Trial, Why};
-use super::lock_set::{LockSet, Page, Then};
+use super::lock_set::{AfterGrant, LockSet, Page};
 use crate::order::Key;
 
 /// Gets the lock for the buffer's next page, so that the page can be pinned. If the page is mapped from the target and
@@ -16,7 +16,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let highest = set.held.keys().next_back().copied();
     match set.held.get(&page.mapping).copied() {
         Some(state) if state.covers(needed.state) => set.pin(out),
-        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
+        Some(_) if page.mapping == set.target => set.fall_back(Why::SameMapping, out),
         Some(state) => {
             let stronger = InodeLock {
                 key: page.mapping,
@@ -25,7 +25,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
             cycle(set, stronger, out);
         }
         None if highest.is_none_or(|highest| page.mapping > highest) => {
-            set.take(alloc::vec![needed], Then::Pin, out);
+            set.wait_for(alloc::vec![needed], AfterGrant::Pin, out);
         }
         None => set.try_lock(page, Trial::OneCallback, out),
     }
@@ -59,5 +59,5 @@ fn cycle(set: &mut LockSet, wanted: InodeLock, out: &mut Vec<Action>) {
     }
     let mut again = alloc::vec![wanted];
     again.extend(dropped);
-    set.take(again, Then::Rewalk, out);
+    set.wait_for(again, AfterGrant::Rewalk, out);
 }

@@ -9,15 +9,15 @@
 use alloc::vec::Vec;
 
 use super::action::{Action, Trial, Why};
-use super::lock_set::{LockSet, Next, Page, Then};
+use super::lock_set::{AfterGrant, AfterSubmit, LockSet, Page};
 
 /// Handles the buffer's next page: pins it if its file's lock is held strongly enough, and tries that lock if not held.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     match set.held.get(&page.mapping).copied() {
         Some(state) if state.covers(needed.state) => set.pin(out),
-        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
-        Some(_) => set.submit(page, Next::Wait, out),
+        Some(_) if page.mapping == set.target => set.fall_back(Why::SameMapping, out),
+        Some(_) => set.submit(page, AfterSubmit::Wait, out),
         None if page.mapping > set.target => set.try_lock(page, Trial::Local, out),
         None => set.try_lock(page, Trial::OneCallback, out),
     }
@@ -26,8 +26,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
 /// Handles a failed try: submits the pinned pages, then waits if the lock sorts above the target, and otherwise cycles.
 pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec<Action>) {
     let next = match trial {
-        Trial::Local => Next::Wait,
-        Trial::OneCallback => Next::Cycle,
+        Trial::Local => AfterSubmit::Wait,
+        Trial::OneCallback => AfterSubmit::Cycle,
     };
     set.submit(page, next, out);
 }
@@ -36,7 +36,7 @@ pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec
 pub(super) fn wait(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     set.release_mappings(out);
     if page.mapping > set.target {
-        set.take(alloc::vec![page.needed()], Then::Pin, out);
+        set.wait_for(alloc::vec![page.needed()], AfterGrant::Pin, out);
     } else {
         // The lock was held in too weak a state and has been released. It is out of order, so only try it.
         set.try_lock(page, Trial::OneCallback, out);
@@ -46,15 +46,15 @@ pub(super) fn wait(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
 /// Drops the target, waits until the other lock is free, and takes the target back.
 pub(super) fn cycle(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     if set.out_of_rounds() {
-        set.leave(Why::OutOfRounds, out);
+        set.fall_back(Why::OutOfRounds, out);
         return;
     }
-    set.idle_round();
+    set.count_failed_round();
     set.stats.lock_cycles += 1;
     set.release_all(true, out);
-    set.take(
+    set.wait_for(
         alloc::vec![page.needed()],
-        Then::ReleaseAndRetake(page.mapping),
+        AfterGrant::ReleaseAndRetake(page.mapping),
         out,
     );
 }

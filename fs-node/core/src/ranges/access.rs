@@ -120,13 +120,13 @@ impl Access {
     /// one to the other, since it must keep the first until it has the second.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        let does = |access: Self| {
+        let covers_both = |access: Self| {
             let mut all = Self::ALL.into_iter();
             all.all(|third| {
                 access.excludes(third) || !(self.excludes(third) || other.excludes(third))
             })
         };
-        let found = Self::ALL.into_iter().find(|&access| does(access));
+        let found = Self::ALL.into_iter().find(|&access| covers_both(access));
         // `Exclusive` excludes everything.
         found.unwrap_or(Self::Exclusive)
     }

@@ -86,11 +86,11 @@ mod tests {
     use super::super::END;
     use super::*;
 
-    /// A simple model of an owner: its lock on each interval between two neighbouring `PLACES`.
+    /// A simple model of an owner: its lock on each interval between two neighbouring `OFFSETS`.
     type Bytes = Vec<Option<LockKind>>;
 
     /// The offsets at which a range may begin or end: some around block boundaries, and some far from them.
-    const PLACES: [u64; 24] = [
+    const OFFSETS: [u64; 24] = [
         0,
         1,
         2,
@@ -125,21 +125,21 @@ mod tests {
             Just(Some(LockKind::Shared)),
             Just(Some(LockKind::Exclusive))
         ];
-        let place = (0..PLACES.len(), 0..PLACES.len());
+        let place = (0..OFFSETS.len(), 0..OFFSETS.len());
         let range = place.prop_map(|(a, b)| a.min(b)..a.max(b));
         proptest::collection::vec((range, kind), 1..12)
     }
 
     /// Applies the same steps to a `Ranges` and to the model.
-    fn play(steps: &[Step]) -> (Ranges, Bytes) {
+    fn apply(steps: &[Step]) -> (Ranges, Bytes) {
         let mut ranges = Ranges::default();
-        let mut bytes = std::vec![None; PLACES.len() - 1];
+        let mut bytes = std::vec![None; OFFSETS.len() - 1];
         for (places, kind) in steps {
             if places.is_empty() {
-                ranges.set(PLACES[places.start]..PLACES[places.start], *kind);
+                ranges.set(OFFSETS[places.start]..OFFSETS[places.start], *kind);
                 continue;
             }
-            ranges.set(PLACES[places.start]..PLACES[places.end], *kind);
+            ranges.set(OFFSETS[places.start]..OFFSETS[places.end], *kind);
             bytes[places.clone()].fill(*kind);
         }
         (ranges, bytes)
@@ -150,11 +150,11 @@ mod tests {
 
         #[test]
         fn ranges_match_the_byte_model(steps in steps()) {
-            let (ranges, bytes) = play(&steps);
+            let (ranges, bytes) = apply(&steps);
             let mut expected: Vec<(Range<u64>, LockKind)> = Vec::new();
             for (index, kind) in bytes.iter().enumerate() {
                 let Some(kind) = *kind else { continue };
-                let (start, end) = (PLACES[index], PLACES[index + 1]);
+                let (start, end) = (OFFSETS[index], OFFSETS[index + 1]);
                 match expected.last_mut() {
                     Some((last, same)) if last.end == start && *same == kind => last.end = end,
                     _ => expected.push((start..end, kind)),
@@ -168,8 +168,8 @@ mod tests {
 
         #[test]
         fn covers_conflict_if_and_only_if_bytes_do(one in steps(), other in steps()) {
-            let (one, one_bytes) = play(&one);
-            let (other, other_bytes) = play(&other);
+            let (one, one_bytes) = apply(&one);
+            let (other, other_bytes) = apply(&other);
             let clash = |pair: (&Option<LockKind>, &Option<LockKind>)| match pair {
                 (Some(one), Some(other)) => one.excludes(*other),
                 _ => false,

@@ -36,7 +36,7 @@ pub struct Claim {
 
 impl Claim {
     /// Checks whether `other` is the same wait or hold, seen at another time.
-    fn is_still(&self, other: &Self) -> bool {
+    fn is_same_as(&self, other: &Self) -> bool {
         let of = |claim: &Self| {
             let Self {
                 owner, lock, token, ..
@@ -64,13 +64,13 @@ pub fn gives_up(before: &[Claim], now: &[Claim], me: Owner) -> bool {
             .iter()
             .map(|claim| ((claim.owner, claim.lock), claim)),
     );
-    let stands = |claim: &&Claim| {
+    let is_unchanged = |claim: &&Claim| {
         let before = known.get(&(claim.owner, claim.lock));
-        before.is_some_and(|before| before.is_still(claim))
+        before.is_some_and(|before| before.is_same_as(claim))
     };
     let mut holds: BTreeMap<&[u8], Vec<&Claim>> = BTreeMap::new();
     let mut waits: BTreeMap<Owner, &Claim> = BTreeMap::new();
-    for claim in now.iter().filter(stands) {
+    for claim in now.iter().filter(is_unchanged) {
         if claim.held.is_some() {
             holds.entry(&claim.name).or_default().push(claim);
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     /// Returns the owners that give up as a deadlock's victim.
-    fn givers(before: &[Claim], now: &[Claim]) -> Vec<u64> {
+    fn victims(before: &[Claim], now: &[Claim]) -> Vec<u64> {
         let gives = |&task: &u64| gives_up(before, now, owner(task));
         (1..9).filter(gives).collect()
     }
@@ -149,17 +149,17 @@ mod tests {
             claim("bb", 1, None, wants(300)),
             claim("ccc", 2, None, wants(100)),
         ]);
-        assert_eq!(givers(&seen, &seen), []);
+        assert_eq!(victims(&seen, &seen), []);
         seen.push(claim("a", 3, None, wants(200)));
-        assert_eq!(givers(&seen, &seen), [2]);
+        assert_eq!(victims(&seen, &seen), [2]);
         // An owner that waits from outside the cycle is not a victim.
         seen.push(claim("a", 4, None, wants(10)));
-        assert_eq!(givers(&seen, &seen), [2]);
+        assert_eq!(victims(&seen, &seen), [2]);
         // A lock counts only if it is the same in both listings.
-        assert_eq!(givers(&seen[1..], &seen), []);
+        assert_eq!(victims(&seen[1..], &seen), []);
         let mut moved = seen.clone();
         moved[0].token += 1;
-        assert_eq!(givers(&moved, &seen), []);
+        assert_eq!(victims(&moved, &seen), []);
     }
 
     #[test]
@@ -169,7 +169,7 @@ mod tests {
             claim("a", 2, PR, wants(10)),
             claim("a", 3, None, wants(5)),
         ];
-        assert_eq!(givers(&seen, &seen), [2]);
-        assert_eq!(givers(&seen[1..], &seen[1..]), []);
+        assert_eq!(victims(&seen, &seen), [2]);
+        assert_eq!(victims(&seen[1..], &seen[1..]), []);
     }
 }

@@ -10,15 +10,15 @@ use super::{BLOCK_SIZES, with_names};
 use crate::volume::Volume;
 
 /// Creates a directory with `count` names. Returns the volume, the directory and all its blocks.
-fn crowded(size: u32, count: u32) -> (Volume, u64, Vec<u64>) {
+fn filled_directory(size: u32, count: u32) -> (Volume, u64, Vec<u64>) {
     let names = (0..count).map(|nth| name(KINDS[nth as usize % KINDS.len()], nth));
     let (volume, _, number) = with_names(size, names);
     let kinds = [BlockKind::Leaf, BlockKind::Journaled, BlockKind::Indirect];
     let kinds = kinds.map(|kind| kind as u32);
-    let is_its = |&(at, block): &(u64, &fs_core::gfs2::Block)| {
+    let is_ours = |&(at, block): &(u64, &fs_core::gfs2::Block)| {
         at > number && BlockHeader::decode(block).is_some_and(|head| kinds.contains(&head.kind))
     };
-    let blocks = volume.image.written().filter(is_its).map(|(at, _)| at);
+    let blocks = volume.image.written().filter(is_ours).map(|(at, _)| at);
     let blocks = [number].into_iter().chain(blocks).collect();
     (volume, number, blocks)
 }
@@ -32,7 +32,7 @@ proptest! {
         count in prop_oneof![Just(5_u32), Just(60), Just(250)],
         flaws in proptest::collection::vec((any::<prop::sample::Index>(), 0..400_usize, any::<u8>()), 1..12),
     ) {
-        let (mut volume, number, blocks) = crowded(size, count);
+        let (mut volume, number, blocks) = filled_directory(size, count);
         for (block, at, byte) in flaws {
             volume.image.edit(*block.get(&blocks))[at] = byte;
         }

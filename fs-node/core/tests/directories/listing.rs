@@ -13,7 +13,7 @@ fn is_dots(listed: &Listed) -> bool {
 }
 
 /// Lists a directory in batches of `names_max`, and calls `meanwhile` with each batch before reading the next.
-fn in_pieces(
+fn list_in_batches(
     volume: &mut Volume,
     number: u64,
     names_max: usize,
@@ -54,7 +54,7 @@ fn order_and_cookies_match_the_kernel() {
         let names = expected.iter().map(|(_, name)| name);
         let (mut volume, _, number) = with_names(4096, names);
         for names_max in [1, 10, 1000] {
-            let listed = in_pieces(&mut volume, number, names_max, |_, _| ());
+            let listed = list_in_batches(&mut volume, number, names_max, |_, _| ());
             // Ignore the cookie's upper half. It distinguishes colliding names, and the kernel's cookies lack it.
             let given = |listed: &Listed| (listed.next & u64::from(u32::MAX), listed.name.clone());
             let given: Vec<_> = listed.iter().map(given).collect();
@@ -78,7 +78,7 @@ fn removing_names_while_listing_misses_none() {
         .collect();
     for names_max in [1, 7, 100] {
         let (mut volume, file, number) = with_names(1024, &names);
-        let listed = in_pieces(&mut volume, number, names_max, |volume, names| {
+        let listed = list_in_batches(&mut volume, number, names_max, |volume, names| {
             for listed in names {
                 volume.unlink(file, number, &listed.name);
             }
@@ -97,7 +97,7 @@ fn names_that_stay_are_listed_once() {
         .collect();
     let (mut volume, file, number) = with_names(512, &staying);
     let mut others = 0;
-    let listed = in_pieces(&mut volume, number, 9, |volume, _| {
+    let listed = list_in_batches(&mut volume, number, 9, |volume, _| {
         for nth in others..others + 20 {
             volume.link(file, number, &name(Kind::Plain, 1000 + nth));
         }

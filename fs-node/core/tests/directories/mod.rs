@@ -1,14 +1,14 @@
-//! Tests gfs2 directories on real volumes. `one` compares a single directory with a map of its names, `tree` compares a
-//! whole tree with a model, and `listing` checks the kernel's order of names. `gone` tests freeing a removed directory,
+//! Tests gfs2 directories on volumes in memory. `single` compares one directory with a map of its names, and `tree` a
+//! whole tree with a model. `listing` checks the kernel's order of names. `release` tests freeing a removed directory,
 //! `damage` corrupt directories, and `whiteout` the flag `RENAME_WHITEOUT`. `names` generates file names.
 //!
 //! Failing cases are saved in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
 mod damage;
-mod gone;
 mod listing;
 mod names;
-mod one;
+mod release;
+mod single;
 mod tree;
 mod whiteout;
 

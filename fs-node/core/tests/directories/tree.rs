@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use fs_core::gfs2::disk::FileType;
 use fs_core::gfs2::namespace::{self, Dentry, RenameMode, check_move, parent_of};
 use fs_core::gfs2::{Error, Progress, directory, inode};
 use glockwork_testing::effort::cases;
@@ -13,7 +14,7 @@ use super::names::{Kind, name};
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
 use crate::volume::Volume;
 
-/// An existing directory, and the number of a name ([`called`]).
+/// An existing directory, and the number of a name ([`test_name`]).
 type Place = (Index, u32);
 
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ enum Step {
 }
 
 /// Returns the `nth` test name. Some are special or invalid, and enough are long to make a directory's leaves split.
-fn called(nth: u32) -> Vec<u8> {
+fn test_name(nth: u32) -> Vec<u8> {
     match nth {
         0 => b".".to_vec(),
         1 => b"..".to_vec(),
@@ -163,12 +164,12 @@ impl Tree {
 }
 
 /// A volume, and the tree that should be on it.
-struct Both {
+struct Harness {
     volume: Volume,
     tree: Tree,
 }
 
-impl Both {
+impl Harness {
     fn dentry<'a>(&self, directory: u64, name: &'a [u8]) -> Dentry<'a> {
         Dentry {
             directory,
@@ -179,15 +180,15 @@ impl Both {
 
     fn run(&mut self, step: &Step) {
         match step {
-            Step::Create((at, name), kind) => self.create(at, &called(*name), *kind),
+            Step::Create((at, name), kind) => self.create(at, &test_name(*name), *kind),
             Step::Link((at, old), (to, new)) => {
-                self.link((at, &called(*old)), (to, &called(*new)));
+                self.link((at, &test_name(*old)), (to, &test_name(*new)));
             }
-            Step::Unlink((at, name)) => self.remove(at, &called(*name), false),
-            Step::RemoveDirectory((at, name)) => self.remove(at, &called(*name), true),
+            Step::Unlink((at, name)) => self.remove(at, &test_name(*name), false),
+            Step::RemoveDirectory((at, name)) => self.remove(at, &test_name(*name), true),
             Step::Rename((at, old), (to, new), mode) => {
-                let from = (self.tree.directory(at), &called(*old)[..]);
-                let to = (self.tree.directory(to), &called(*new)[..]);
+                let from = (self.tree.directory(at), &test_name(*old)[..]);
+                let to = (self.tree.directory(to), &test_name(*new)[..]);
                 self.rename(from, to, *mode);
             }
         }
@@ -319,8 +320,8 @@ impl Both {
             let listed = directory::list(image, &dinode).expect("a sound directory");
             let listed = listed.into_iter().map(|listed| {
                 let is_directory = self.tree.is_directory(listed.found.inum.address);
-                let says = listed.found.kind == fs_core::gfs2::disk::FileType::Directory;
-                assert_eq!(says, is_directory);
+                let entry_is_directory = listed.found.kind == FileType::Directory;
+                assert_eq!(entry_is_directory, is_directory);
                 (listed.name, listed.found.inum.address)
             });
             assert_eq!(BTreeMap::from_iter(listed), expected);
@@ -344,10 +345,10 @@ proptest! {
             links: 1,
         };
         let nodes = BTreeMap::from([(root, node)]);
-        let mut both = Both { volume, tree: Tree { nodes, root } };
+        let mut harness = Harness { volume, tree: Tree { nodes, root } };
         for step in &steps {
-            both.run(step);
+            harness.run(step);
         }
-        both.check();
+        harness.check();
     }
 }

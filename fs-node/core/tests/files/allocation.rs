@@ -9,7 +9,7 @@ use fs_core::gfs2::{Error, file, inode, namespace};
 use crate::volume::{BLOCK_SIZES, DIRECTORY, Volume};
 
 /// Counts a file's data extents.
-fn pieces(volume: &Volume, number: u64) -> usize {
+fn count_extents(volume: &Volume, number: u64) -> usize {
     let inode = volume.inode(number);
     let extents = file::extents(&volume.image, &inode, 0..1 << 20);
     let extents = extents.map(|extent| extent.expect("a sound tree"));
@@ -21,7 +21,7 @@ fn a_large_file_gets_one_extent() {
     let mut volume = Volume::make(4096);
     let number = volume.create_file("large", false);
     volume.allocate(number, 0..4000);
-    assert_eq!(pieces(&volume, number), 1);
+    assert_eq!(count_extents(&volume, number), 1);
     volume.check();
 }
 
@@ -33,7 +33,7 @@ fn a_growing_file_gets_long_extents() {
         volume.allocate(number, at..at + 16);
     }
     // Each new indirect block ends an extent, and there is one per 125 data blocks.
-    let count = pieces(&volume, number);
+    let count = count_extents(&volume, number);
     assert!(count <= 8000 / 125 + 2, "{count} pieces");
     volume.check();
 }
@@ -56,7 +56,7 @@ fn a_large_allocation_prefers_long_free_runs() {
     }
     let large = volume.create_file("large", false);
     volume.allocate(large, 0..250);
-    let count = pieces(&volume, large);
+    let count = count_extents(&volume, large);
     assert!(count <= 4, "{count} pieces");
     volume.check();
 }
@@ -101,7 +101,8 @@ fn a_full_volume_refuses_and_changes_nothing() {
             let mut is_full = true;
             for (&number, end) in files.iter().zip(&mut ends) {
                 let bytes = vec![number as u8 | 1; chunk];
-                match volume.go(number, |tx, inode| file::write(tx, inode, *end, &bytes)) {
+                match volume.run_on_inode(number, |tx, inode| file::write(tx, inode, *end, &bytes))
+                {
                     Ok(written) => {
                         *end += written as u64;
                         is_full = false;

@@ -36,7 +36,7 @@ struct Node {
 
 /// An operation on a file, with a start and a length. `Allocate` and `Punch` count in blocks, the others in bytes.
 #[derive(Clone, Copy, Debug)]
-enum Work {
+enum Operation {
     Write(u64, usize),
     Allocate(u64, u64),
     Truncate(u64),
@@ -46,7 +46,7 @@ enum Work {
 /// The blocks to zero on the volume before an operation commits, each with the byte offset to start at.
 type Zeros = Vec<(u64, usize)>;
 
-impl Work {
+impl Operation {
     fn any(random: &mut SmallRng, block_bytes: u64) -> Self {
         let byte = match random.random_range(0..4) {
             0 => random.random_range(0..block_bytes),
@@ -154,7 +154,7 @@ impl Node {
     fn operate(&mut self) -> Result<(), Error> {
         let block_bytes = self.disk.geometry().block_bytes() as u64;
         let which = self.random.random_range(0..2);
-        let work = Work::any(&mut self.random, block_bytes);
+        let work = Operation::any(&mut self.random, block_bytes);
         loop {
             let (_, mut models) = self.states.last().expect("a state").clone();
             let (changes, zeros) = self.change(which, work, &mut models[which]);
@@ -185,7 +185,7 @@ impl Node {
     }
 
     /// Builds the changes of an operation, which also updates the operation counter.
-    fn change(&self, which: usize, work: Work, model: &mut Model) -> (Changes, Zeros) {
+    fn change(&self, which: usize, work: Operation, model: &mut Model) -> (Changes, Zeros) {
         let space = Space {
             index: &self.volume.image.index,
             held: &self.volume.groups(),

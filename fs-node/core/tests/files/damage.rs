@@ -17,7 +17,7 @@ fn sparse(size: u32, height: u32) -> (Volume, u64, Vec<u64>) {
     let per_block = u64::from(size);
     let last = volume.superblock.geometry.reach(height) - 1;
     for at in [0, 1, 40, last / 2, last].map(|block| block.min(i64::MAX as u64 / per_block - 1)) {
-        let written = volume.go(number, |tx, inode| {
+        let written = volume.run_on_inode(number, |tx, inode| {
             file::write(tx, inode, at * per_block, b"data")
         });
         written.expect("room");

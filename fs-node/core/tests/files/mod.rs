@@ -4,10 +4,10 @@
 
 mod allocation;
 mod crash;
-mod cutting;
 mod damage;
 mod model;
 mod random;
+mod truncation;
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ impl Volume {
 
     /// Runs an operation as a node does: first without any resource group's glock, and then with those that the
     /// operation asks for. Fails with [`Error::NoSpace`] if it needs more space although it holds all groups.
-    fn go<T>(
+    fn run_on_inode<T>(
         &mut self,
         number: u64,
         operation: impl Fn(&mut Transaction<'_>, &mut Dinode) -> Result<T, Error>,
@@ -76,7 +76,7 @@ impl Volume {
 
     /// Allocates as many of the blocks as one transaction can, and returns the end of the allocated part.
     fn allocate_some(&mut self, number: u64, blocks: &Range<u64>) -> Result<u64, Error> {
-        let allocated = self.go(number, |tx, inode| {
+        let allocated = self.run_on_inode(number, |tx, inode| {
             file::allocate(tx, inode, blocks.clone())
         });
         Ok(allocated?.end)
@@ -92,7 +92,7 @@ impl Volume {
     fn truncate(&mut self, number: u64, size: u64) -> usize {
         let mut steps = 1;
         loop {
-            let truncated = self.go(number, |tx, inode| file::truncate(tx, inode, size));
+            let truncated = self.run_on_inode(number, |tx, inode| file::truncate(tx, inode, size));
             let truncated = truncated.expect("a truncation");
             if let Some(stale) = truncated.stale {
                 self.image.edit(stale.address)[stale.bytes].fill(0);
@@ -106,13 +106,13 @@ impl Volume {
 
     fn punch(&mut self, number: u64, blocks: &Range<u64>) {
         let punch = |volume: &mut Self| {
-            volume.go(number, |tx, inode| file::punch(tx, inode, blocks.clone()))
+            volume.run_on_inode(number, |tx, inode| file::punch(tx, inode, blocks.clone()))
         };
         while punch(self).expect("a hole") == Progress::More {}
     }
 
     fn release(&mut self, number: u64) {
-        while self.go(number, file::release).expect("a step") == Progress::More {}
+        while self.run_on_inode(number, file::release).expect("a step") == Progress::More {}
         assert_eq!(self.inode(number).blocks, 1);
     }
 }

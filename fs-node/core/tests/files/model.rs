@@ -120,11 +120,11 @@ impl Model {
         for (at, number) in found {
             let data = image.read(number, glock).expect("a block");
             for (sector, data) in data.chunks(512).enumerate() {
-                let is_its = |model: &&Self| {
+                let matches_model = |model: &&Self| {
                     let block = model.blocks.get(&at);
                     block.is_some_and(|block| block[sector * 512..][..512] == *data)
                 };
-                assert!(all.iter().any(is_its), "wrong data in block {at}");
+                assert!(all.iter().any(matches_model), "wrong data in block {at}");
             }
         }
     }

@@ -13,14 +13,14 @@ use crate::volume::Volume;
 
 /// An offset in a file.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum Offset {
     /// Near the file's start: a block index, and an offset into that block in thousandths.
     Near(u64, u64),
     /// Near the last block that a tree of this height can address, shifted by a number of blocks.
     Edge(u32, i64),
 }
 
-impl Place {
+impl Offset {
     fn byte(self, geometry: Geometry) -> u64 {
         let per_block = geometry.block_bytes() as u64;
         match self {
@@ -36,39 +36,39 @@ impl Place {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Write(Place, usize),
-    Allocate(Place, u64),
-    Truncate(Place),
-    Punch(Place, u64),
+    Write(Offset, usize),
+    Allocate(Offset, u64),
+    Truncate(Offset),
+    Punch(Offset, u64),
 }
 
-fn places() -> impl Strategy<Value = Place> {
+fn offsets() -> impl Strategy<Value = Offset> {
     prop_oneof![
-        4 => (0..4_u64, 0..1000_u64).prop_map(|(block, part)| Place::Near(block, part)),
-        4 => (0..200_u64, 0..1000_u64).prop_map(|(block, part)| Place::Near(block, part)),
-        2 => (1..=10_u32, 0..40_i64).prop_map(|(height, blocks)| Place::Edge(height, blocks - 20)),
+        4 => (0..4_u64, 0..1000_u64).prop_map(|(block, part)| Offset::Near(block, part)),
+        4 => (0..200_u64, 0..1000_u64).prop_map(|(block, part)| Offset::Near(block, part)),
+        2 => (1..=10_u32, 0..40_i64).prop_map(|(height, blocks)| Offset::Edge(height, blocks - 20)),
     ]
 }
 
 fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
     let step = prop_oneof![
-        4 => (places(), 1..20_000_usize).prop_map(|(at, length)| Step::Write(at, length)),
-        1 => (places(), 1..300_usize).prop_map(|(at, length)| Step::Write(at, length)),
-        2 => (places(), 0..300_u64).prop_map(|(at, count)| Step::Allocate(at, count)),
-        2 => places().prop_map(Step::Truncate),
-        2 => (places(), 0..100_u64).prop_map(|(at, count)| Step::Punch(at, count)),
+        4 => (offsets(), 1..20_000_usize).prop_map(|(at, length)| Step::Write(at, length)),
+        1 => (offsets(), 1..300_usize).prop_map(|(at, length)| Step::Write(at, length)),
+        2 => (offsets(), 0..300_u64).prop_map(|(at, count)| Step::Allocate(at, count)),
+        2 => offsets().prop_map(Step::Truncate),
+        2 => (offsets(), 0..100_u64).prop_map(|(at, count)| Step::Punch(at, count)),
     ];
     proptest::collection::vec((0..3_usize, step), 1..60)
 }
 
 /// A volume, and the inode number and model of each of its files.
-struct Both {
+struct Harness {
     volume: Volume,
     files: Vec<(u64, Model)>,
     seed: u8,
 }
 
-impl Both {
+impl Harness {
     fn run(&mut self, which: usize, step: &Step) {
         let geometry = self.volume.superblock.geometry;
         let per_block = geometry.block_bytes() as u64;
@@ -86,7 +86,7 @@ impl Both {
                     let (offset, rest) = (offset + done as u64, &bytes[done..]);
                     let written = self
                         .volume
-                        .go(number, |tx, inode| file::write(tx, inode, offset, rest));
+                        .run_on_inode(number, |tx, inode| file::write(tx, inode, offset, rest));
                     done += written.expect("room");
                 }
                 model.write(offset, &bytes);
@@ -99,7 +99,7 @@ impl Both {
                     let rest = at..blocks.end;
                     let allocated = self
                         .volume
-                        .go(number, |tx, inode| file::allocate(tx, inode, rest.clone()));
+                        .run_on_inode(number, |tx, inode| file::allocate(tx, inode, rest.clone()));
                     let allocated = allocated.expect("room");
                     assert!(allocated.end > at, "the allocation made no progress");
                     at = allocated.end;
@@ -146,17 +146,17 @@ proptest! {
         let geometry = volume.superblock.geometry;
         let files = [("plain", false), ("journaled", true), ("other", false)];
         let files = files.map(|(name, journaled)| (volume.create_file(name, journaled), Model::new(geometry)));
-        let mut both = Both { volume, files: files.into(), seed: 0 };
+        let mut harness = Harness { volume, files: files.into(), seed: 0 };
         for (which, step) in &steps {
-            both.run(*which, step);
-            both.check(*which);
+            harness.run(*which, step);
+            harness.check(*which);
         }
-        (0..3).for_each(|which| both.check(which));
-        both.volume.check();
-        for (number, _) in &both.files {
-            both.volume.release(*number);
+        (0..3).for_each(|which| harness.check(which));
+        harness.volume.check();
+        for (number, _) in &harness.files {
+            harness.volume.release(*number);
         }
-        both.volume.check();
-        prop_assert_eq!(both.volume.free(), free - 3);
+        harness.volume.check();
+        prop_assert_eq!(harness.volume.free(), free - 3);
     }
 }

@@ -19,13 +19,13 @@ use glockwork_testing::needs::has_gfs2_utils;
 use crate::volume::{Scratch, Volume};
 
 /// A volume in a temporary file, which is deleted on drop.
-struct Theirs {
+struct Reference {
     file: File,
     scratch: Scratch,
     superblock: Superblock,
 }
 
-impl Theirs {
+impl Reference {
     /// Runs `mkfs.gfs2` with `arguments` on a file of `mib` MiB.
     fn make(mib: u64, arguments: &str) -> Self {
         let scratch = Scratch::new();
@@ -51,7 +51,7 @@ impl Theirs {
     }
 
     /// Returns the volume's creation time.
-    fn made(&self) -> Time {
+    fn created(&self) -> Time {
         let number = self.superblock.master.address;
         let master = Dinode::decode(&self.read(number), number);
         master.expect("a directory").changed
@@ -59,7 +59,7 @@ impl Theirs {
 
     /// Translates `arguments` into our options, with the UUID and the creation time taken from this volume.
     fn options(&self, mib: u64, arguments: &str) -> Options {
-        let mut options = Options::new(Geometry::new(4096).expect("a size"), 0, self.made());
+        let mut options = Options::new(Geometry::new(4096).expect("a size"), 0, self.created());
         options.uuid = self.superblock.uuid;
         let words: Vec<&str> = arguments.split_whitespace().collect();
         for pair in words.chunks(2) {
@@ -138,18 +138,18 @@ fn expected(index: &mut usize, number: u64, ours: &Block, theirs: &Block) -> Blo
     let mut block = theirs.to_vec();
     if let Ok(inode) = Dinode::decode(theirs, number) {
         if inode.payload == 1100 && inode.is_stuffed() {
-            without_reserved(&mut block[Dinode::BYTES..], 0);
+            zero_reserved(&mut block[Dinode::BYTES..], 0);
         }
     } else if BlockHeader::decode(theirs).is_none() && theirs.iter().any(|&byte| byte != 0) {
         // The resource group index is the only file with data blocks that lack a metadata header.
-        without_reserved(&mut block, *index);
+        zero_reserved(&mut block, *index);
         *index += block.len();
     }
     block.into()
 }
 
 /// Zeroes the reserved fields of index entries, which `mkfs.gfs2` 3.5 leaves uninitialized.
-fn without_reserved(bytes: &mut [u8], start: usize) {
+fn zero_reserved(bytes: &mut [u8], start: usize) {
     for (at, byte) in bytes.iter_mut().enumerate() {
         if matches!((start + at) % IndexEntry::BYTES, 12..16 | 32..) {
             *byte = 0;
@@ -158,7 +158,7 @@ fn without_reserved(bytes: &mut [u8], start: usize) {
 }
 
 fn compare(mib: u64, arguments: &str) {
-    let theirs = Theirs::make(mib, arguments);
+    let theirs = Reference::make(mib, arguments);
     let layout = lay_out(&theirs.options(mib, arguments)).expect("a volume");
     assert_eq!(layout.superblock(), &theirs.superblock, "{arguments}");
     let mut index = 0;
@@ -224,7 +224,7 @@ fn every_file_matches_mkfs_gfs2() {
         (100, "-p lock_nolock -b 1024 -j 5 -J 8"),
         (150, "-p lock_nolock -b 512 -j 8 -J 8"),
     ] {
-        let theirs = Theirs::make(mib, arguments);
+        let theirs = Reference::make(mib, arguments);
         let layout = lay_out(&theirs.options(mib, arguments)).expect("a volume");
         let ours = Volume::new(layout.image(), layout.superblock().clone());
         ours.check();

@@ -140,7 +140,7 @@ impl Node<'_> {
         };
         let (from, to) = (dentry(name, &old), dentry(other, &new));
         let done = self.change(|tx| match (from.inode, kind) {
-            (None, _) => namespace::create(tx, root, name, &made(content)).map(drop),
+            (None, _) => namespace::create(tx, root, name, &new_inode(content)).map(drop),
             (Some(number), 0) => namespace::link(tx, number, root, other),
             (Some(_), 1) => namespace::rename(tx, &from, &to, RenameMode::Replace).map(drop),
             (Some(number), 2..4) => append(tx, number, &data),
@@ -167,16 +167,16 @@ impl Node<'_> {
             let now = look_up(&view, dentry.directory, dentry.name)?;
             let number = now.as_ref().map(|(number, _)| *number);
             self.touched.insert(dentry.name.to_vec(), now.clone());
-            let is_other = |found: &Option<(u64, Vec<u8>)>| {
+            let is_link = |found: &Option<(u64, Vec<u8>)>| {
                 number.is_some() && found.as_ref().map(|(number, _)| *number) == number
             };
-            let durable = self.durable.iter().filter(|(_, found)| is_other(found));
+            let durable = self.durable.iter().filter(|(_, found)| is_link(found));
             let others: Vec<Vec<u8>> = durable.map(|(name, _)| name.clone()).collect();
             for name in others {
                 self.durable.remove(&name);
                 self.touched.entry(name).or_insert_with(|| now.clone());
             }
-            for found in self.touched.values_mut().filter(|found| is_other(found)) {
+            for found in self.touched.values_mut().filter(|found| is_link(found)) {
                 found.clone_from(&now);
             }
             self.durable.remove(dentry.name);
@@ -208,7 +208,7 @@ impl Node<'_> {
     }
 }
 
-fn made(content: Content<'_>) -> New<'_> {
+fn new_inode(content: Content<'_>) -> New<'_> {
     New {
         content,
         permissions: 0o700,
@@ -269,14 +269,14 @@ fn compare(ours: &Volume, theirs: &Volume, journal: &Journal) {
     if head.is_clean() {
         return;
     }
-    let theirs = theirs.mended();
+    let theirs = theirs.repaired_by_fsck();
     for number in 0..ours.image.length() {
-        let is_number = [ours.system.statfs, journal.files.statfs].contains(&number);
+        let is_statfs = [ours.system.statfs, journal.files.statfs].contains(&number);
         let is_used = matches!(
             state(&ours.image, number),
             Some(BlockState::Used | BlockState::Dinode)
         );
-        if is_used && !is_number && !journal.has(number) {
+        if is_used && !is_statfs && !journal.has(number) {
             let under = GlockName::inode(number);
             let [our, their] = [ours, &theirs].map(|one| one.image.read(number, under));
             assert!(our == their, "block {number} is not as fsck.gfs2 has it");

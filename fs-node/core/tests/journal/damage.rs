@@ -8,26 +8,26 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::node::NOW;
-use super::synthetic::{self, Operation, Places, Way};
+use super::synthetic::{self, Layout, Operation, WriteMode};
 
 /// Builds a volume whose journal has metadata, data and revokes that are not yet written in place.
-fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
-    let (places, journal, image, mut state) = synthetic::make(random);
+fn dirty(random: &mut SmallRng) -> (Layout, Journal, Image) {
+    let (layout, journal, image, mut state) = synthetic::make(random);
     let head = journal::look(&image, &journal).expect("a header");
     let disk = FragileDisk::new(image);
     let mut log = Log::new(journal.clone(), &head, StatfsChange::default());
     for number in 1..5 {
-        let under = places.group();
-        let mut operation = Operation::new(places, number, state);
+        let under = layout.group();
+        let mut operation = Operation::new(layout, number, state);
         let blocks = operation.blocks(under);
-        operation.write(places.bitmap(), under, Way::Metadata);
-        for &(block, way) in blocks.iter().filter(|(block, _)| *block != places.bitmap()) {
-            operation.give_back(block, way);
+        operation.write(layout.bitmap(), under, WriteMode::Metadata);
+        for &(block, mode) in blocks.iter().filter(|(block, _)| *block != layout.bitmap()) {
+            operation.free_block(block, mode);
         }
         for nth in 0..6 {
-            let way = [Way::Metadata, Way::Data][nth as usize % 2];
-            let block = places.bitmap() + 1 + number * 6 + nth;
-            operation.write(block, under, way);
+            let mode = [WriteMode::Metadata, WriteMode::Data][nth as usize % 2];
+            let block = layout.bitmap() + 1 + number * 6 + nth;
+            operation.write(block, under, mode);
         }
         state = operation.state;
         log.add(operation.changes).expect("room");
@@ -35,16 +35,16 @@ fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
         flush.write(&disk).expect("power");
         log.flushed(flush);
     }
-    (places, journal, disk.image())
+    (layout, journal, disk.image())
 }
 
 /// Corrupts fields of some journal blocks, mostly descriptors, or of the newest header, whose checksum stays valid.
 fn damage(image: &mut Image, journal: &Journal, head: &Head, random: &mut SmallRng) {
     let length = journal.length();
-    let wild = [0, 1, length / 2, length, u32::MAX, 1 << 31];
+    let bad_values = [0, 1, length / 2, length, u32::MAX, 1 << 31];
     if random.random_bool(0.2) {
         let mut head = *head;
-        head.tail = wild[random.random_range(0..wild.len())];
+        head.tail = bad_values[random.random_range(0..bad_values.len())];
         head.sequence = [head.sequence, u64::MAX][random.random_range(0..2)];
         let (number, block) = head.block(journal);
         return image.write(number, block);
@@ -57,7 +57,7 @@ fn damage(image: &mut Image, journal: &Journal, head: &Head, random: &mut SmallR
         // Prefer descriptors. They control the replay, but other blocks outnumber them.
         if is_list || random.random_bool(0.1) {
             let at = random.random_range(0..25) * 4;
-            let value = wild[random.random_range(0..wild.len())];
+            let value = bad_values[random.random_range(0..bad_values.len())];
             block[at..at + 4].copy_from_slice(&value.to_be_bytes());
         }
     }
@@ -82,7 +82,7 @@ fn replays(disk: &FragileDisk, journal: &Journal) -> bool {
 
 pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
-    let (places, journal, sound) = dirty(&mut random);
+    let (layout, journal, sound) = dirty(&mut random);
     let head = journal::look(&sound, &journal).expect("a header");
     for _ in 0..40 {
         let mut image = sound.clone();
@@ -90,7 +90,7 @@ pub(crate) fn run(seed: u64) {
         let disk = FragileDisk::new(image);
         replays(&disk, &journal);
         // A replay must never write the superblock or anything before it.
-        for number in 0..places.all {
+        for number in 0..layout.shared_statfs {
             let under = GlockName::inode(number);
             assert_eq!(disk.read(number, under), sound.read(number, under));
         }

@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
-use super::synthetic::{self, BLOCKS, INODES, Operation, Places, State, Used, Way};
+use super::synthetic::{self, BLOCKS, INODES, Layout, Operation, State, UsedBlock, WriteMode};
 
 pub(crate) const NOW: Time = Time {
     seconds: 1,
@@ -26,7 +26,7 @@ const CRASHES: u32 = 3;
 
 pub(crate) struct Node {
     /// The layout of the test volume.
-    places: Places,
+    layout: Layout,
     random: SmallRng,
     disk: FragileDisk,
     log: Log,
@@ -68,13 +68,13 @@ impl Node {
     /// Runs one seed: the node repeatedly works, loses power and is recovered.
     pub(crate) fn run(seed: u64) {
         let mut random = SmallRng::seed_from_u64(seed);
-        let (places, journal, mut image, mut state) = synthetic::make(&mut random);
+        let (layout, journal, mut image, mut state) = synthetic::make(&mut random);
         let mut before = 0;
         for _ in 0..CRASHES {
             let head = journal::look(&image, &journal).expect("a header");
-            let local = journal::numbers(&image, places.own).expect("numbers");
+            let local = journal::numbers(&image, layout.node_statfs).expect("numbers");
             let mut node = Self {
-                places,
+                layout,
                 log: Log::new(journal.clone(), &head, local),
                 disk: FragileDisk::new(image),
                 states: VecDeque::from([(0, state)]),
@@ -93,7 +93,7 @@ impl Node {
             }
             let seed = node.random.random();
             image = node.disk.after_cut(seed);
-            image = repair(image, &journal, places.all, &mut node.random);
+            image = repair(image, &journal, layout.shared_statfs, &mut node.random);
             before = node.compare(&image);
             state = node.states[(before - node.before) as usize].1.clone();
             random = node.random;
@@ -104,13 +104,13 @@ impl Node {
     /// returns the number.
     fn compare(&self, image: &Image) -> u64 {
         let numbers = |number| journal::numbers(image, number).expect("numbers");
-        let done = -(numbers(self.places.all) + numbers(self.places.own)).free;
+        let done = -(numbers(self.layout.shared_statfs) + numbers(self.layout.node_statfs)).free;
         let done = u64::try_from(done).expect("a number of operations");
         let last = self.before + self.states.len() as u64 - 1;
         assert!((self.before..=last).contains(&done), "{done} of {last}");
         for (&number, used) in &self.states[(done - self.before) as usize].1 {
             let found = image.read(number, used.under).expect("a block");
-            used.expect(&found, number);
+            used.assert_matches(&found, number);
         }
         done
     }
@@ -125,8 +125,8 @@ impl Node {
             42..48 => self.write_back(),
             48..50 => {
                 let inode =
-                    GlockName::inode(self.places.first + self.random.random_range(0..INODES));
-                let any = [inode, self.places.group()][self.random.random_range(0..2)];
+                    GlockName::inode(self.layout.first + self.random.random_range(0..INODES));
+                let any = [inode, self.layout.group()][self.random.random_range(0..2)];
                 self.wanted.get_or_insert(any);
             }
             50..60 => self.release(),
@@ -144,24 +144,24 @@ impl Node {
 
     /// Changes an inode and some of its blocks, and may allocate and free some.
     fn operate(&mut self) {
-        let inode = self.places.first + self.random.random_range(0..INODES);
+        let inode = self.layout.first + self.random.random_range(0..INODES);
         let under = GlockName::inode(inode);
         if self.wanted == Some(under) {
             return;
         }
         let number = self.before + self.states.len() as u64;
-        let mut operation = Operation::new(self.places, number, self.current().clone());
+        let mut operation = Operation::new(self.layout, number, self.current().clone());
         let blocks = operation.blocks(under);
-        for &(number, way) in &blocks {
-            if number == inode || (way != Way::Ordered && self.random.random_bool(0.4)) {
-                operation.write(number, under, way);
+        for &(number, mode) in &blocks {
+            if number == inode || (mode != WriteMode::Ordered && self.random.random_bool(0.4)) {
+                operation.write(number, under, mode);
             }
         }
-        let group = self.places.group();
+        let group = self.layout.group();
         if self.wanted != Some(group) && self.random.random_bool(0.6) {
-            operation.write(self.places.bitmap(), group, Way::Metadata);
+            operation.write(self.layout.bitmap(), group, WriteMode::Metadata);
             for _ in 0..self.random.random_range(0..4) {
-                let all = self.places.first..self.places.first + BLOCKS;
+                let all = self.layout.first..self.layout.first + BLOCKS;
                 let free = all.filter(|at| !operation.state.contains_key(at));
                 let mut free = free.filter(|&at| !self.log.is_pending(at));
                 // Prefer the first free block, so that freed blocks are soon reused.
@@ -170,13 +170,13 @@ impl Node {
                     false => free.choose(&mut self.random),
                 };
                 if let Some(number) = free {
-                    let ways = [Way::Metadata, Way::Data, Way::Ordered];
-                    operation.write(number, under, ways[self.random.random_range(0..3)]);
+                    let modes = [WriteMode::Metadata, WriteMode::Data, WriteMode::Ordered];
+                    operation.write(number, under, modes[self.random.random_range(0..3)]);
                 }
             }
-            for &(number, way) in &blocks {
+            for &(number, mode) in &blocks {
                 if number != inode && self.random.random_bool(0.3) {
-                    operation.give_back(number, way);
+                    operation.free_block(number, mode);
                 }
             }
         }
@@ -188,7 +188,7 @@ impl Node {
         let view = View(&self.log, &self.disk);
         for (&number, used) in self.current() {
             let read = view.read(number, used.under).expect("a block");
-            used.expect(&read, number);
+            used.assert_matches(&read, number);
         }
     }
 
@@ -201,7 +201,7 @@ impl Node {
             is_pending: &|_| false,
         };
         let mut transaction = Transaction::new(&view, space, NOW);
-        let (all, own) = (self.places.all, self.places.own);
+        let (all, own) = (self.layout.shared_statfs, self.layout.node_statfs);
         let published = journal::publish_own(&mut transaction, all, own, self.log.local());
         published.expect("valid statfs files");
         let changes = transaction.finish();
@@ -234,7 +234,7 @@ impl Node {
     fn write_back(&mut self) {
         let which = match self.random.random_range(0..3) {
             0 => Which::All,
-            1 => Which::One(self.places.group()),
+            1 => Which::One(self.layout.group()),
             _ => Which::Oldest(self.random.random_range(1..10)),
         };
         let blocks = self.log.to_write_back(which);
@@ -321,32 +321,32 @@ impl Node {
 
     /// Simulates another node that holds the glock. It overwrites an inode's blocks, or frees its own blocks in the
     /// resource group and allocates some free ones. Its writes must survive any crash of this node.
-    fn other_node(&mut self, has: GlockName) {
-        let all = self.places.first..self.places.first + BLOCKS;
-        let is_group = has == self.places.group();
+    fn other_node(&mut self, glock: GlockName) {
+        let all = self.layout.first..self.layout.first + BLOCKS;
+        let is_group = glock == self.layout.group();
         if is_group {
             for (_, state) in &mut self.states {
-                state.retain(|_, used| used.way != Way::Other);
+                state.retain(|_, used| used.mode != WriteMode::Other);
             }
         }
         let current = self.current();
-        let can = |number: &u64| match current.get(number) {
-            Some(used) => used.under == has,
+        let may_write = |number: &u64| match current.get(number) {
+            Some(used) => used.under == glock,
             None => is_group,
         };
-        let numbers: Vec<u64> = all.filter(can).collect();
+        let numbers: Vec<u64> = all.filter(may_write).collect();
         let operation = 1 << 32 | self.random.random_range(0..1 << 16);
         for number in numbers {
             if self.random.random_bool(0.6) {
                 continue;
             }
-            let way = self.current().get(&number);
-            let way = way.map_or(Way::Other, |used| used.way);
-            let block = self.places.block(number, operation, way);
+            let mode = self.current().get(&number);
+            let mode = mode.map_or(WriteMode::Other, |used| used.mode);
+            let block = self.layout.block(number, operation, mode);
             self.disk.write_elsewhere(number, block.clone());
             for (_, state) in &mut self.states {
-                let (block, under) = (block.clone(), has);
-                state.insert(number, Used { block, under, way });
+                let (block, under) = (block.clone(), glock);
+                state.insert(number, UsedBlock { block, under, mode });
             }
         }
     }

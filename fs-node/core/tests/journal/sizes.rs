@@ -10,7 +10,7 @@ use fs_core::gfs2::{Blocks, Changes};
 use glock_core::GlockName;
 
 use super::node::NOW;
-use super::synthetic::{Operation, Places, State, Way, lay_out};
+use super::synthetic::{Layout, Operation, State, WriteMode, lay_out};
 
 fn flush(log: &mut Log) -> Flush {
     log.begin_flush(NOW, LogFlags::NORMAL)
@@ -18,26 +18,26 @@ fn flush(log: &mut Log) -> Flush {
 }
 
 /// Creates a log and its disk, with `blocks` file blocks of `bytes` bytes each.
-fn start(bytes: u32, blocks: u64) -> (Places, Log, FragileDisk) {
+fn start(bytes: u32, blocks: u64) -> (Layout, Log, FragileDisk) {
     let geometry = Geometry::new(bytes).expect("a block size");
-    let (places, journal, image) = lay_out(geometry, blocks, 6000, (7, 5000));
+    let (layout, journal, image) = lay_out(geometry, blocks, 6000, (7, 5000));
     let head = journal::look(&image, &journal).expect("a header");
     let log = Log::new(journal, &head, StatfsChange::default());
-    (places, log, FragileDisk::new(image))
+    (layout, log, FragileDisk::new(image))
 }
 
 #[test]
 fn flushes_with_several_descriptors_are_replayed() {
     for bytes in [512, 1024, 2048, 4096] {
-        let (places, mut log, disk) = start(bytes, 2000);
-        let under = GlockName::inode(places.first);
-        let mut operation = Operation::new(places, 0, State::new());
-        for number in places.first..places.first + 1800 {
-            let way = match number % 5 {
-                0..2 => Way::Data,
-                _ => Way::Metadata,
+        let (layout, mut log, disk) = start(bytes, 2000);
+        let under = GlockName::inode(layout.first);
+        let mut operation = Operation::new(layout, 0, State::new());
+        for number in layout.first..layout.first + 1800 {
+            let mode = match number % 5 {
+                0..2 => WriteMode::Data,
+                _ => WriteMode::Metadata,
             };
-            operation.write(number, under, way);
+            operation.write(number, under, mode);
         }
         let Operation { changes, state, .. } = operation;
         log.add(changes).expect("room");
@@ -45,10 +45,10 @@ fn flushes_with_several_descriptors_are_replayed() {
         one.write(&disk).expect("power");
         log.flushed(one);
 
-        let mut operation = Operation::new(places, 1, state);
-        for (number, way) in operation.blocks(under) {
+        let mut operation = Operation::new(layout, 1, state);
+        for (number, mode) in operation.blocks(under) {
             if number % 2 == 0 {
-                operation.give_back(number, way);
+                operation.free_block(number, mode);
             }
         }
         let Operation { changes, state, .. } = operation;
@@ -64,20 +64,20 @@ fn flushes_with_several_descriptors_are_replayed() {
             (2, 1800, 900)
         );
         let blocks: BTreeSet<u64> = replay.blocks().collect();
-        let wanted = state.keys().copied().chain([places.own]);
+        let wanted = state.keys().copied().chain([layout.node_statfs]);
         assert_eq!(blocks, wanted.collect());
         for (number, used) in state {
             let block = replay.read(&image, number).expect("a copy");
-            used.expect(&block.expect("the block is readable"), number);
+            used.assert_matches(&block.expect("the block is readable"), number);
         }
     }
 }
 
 #[test]
 fn the_newest_ordered_data_is_written_in_place() {
-    let (places, mut log, disk) = start(1024, 10);
-    let number = places.first;
-    let data = |version| places.block(number, version, Way::Ordered);
+    let (layout, mut log, disk) = start(1024, 10);
+    let number = layout.first;
+    let data = |version| layout.block(number, version, WriteMode::Ordered);
     assert!(!log.rewrite(number, &data(0)), "no write is pending");
     let changes = Changes {
         ordered: [(number, data(1))].into(),
@@ -104,8 +104,8 @@ fn the_newest_ordered_data_is_written_in_place() {
 
 #[test]
 fn data_that_waits_in_memory_has_a_limit() {
-    let (places, mut log, _) = start(4096, 10);
-    let data = places.block(places.first, 1, Way::Ordered);
+    let (layout, mut log, _) = start(4096, 10);
+    let data = layout.block(layout.first, 1, WriteMode::Ordered);
     let of = |first: u64, count| Changes {
         ordered: (first..first + count)
             .map(|at| (at, data.clone()))

@@ -24,19 +24,19 @@ pub(crate) const INODES: u64 = 6;
 
 /// The layout of the test volume.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Places {
+pub(crate) struct Layout {
     pub(crate) geometry: Geometry,
     /// The volume's statfs file.
-    pub(crate) all: u64,
-    /// The node's own statfs file.
-    pub(crate) own: u64,
+    pub(crate) shared_statfs: u64,
+    /// The statfs file in which the node collects its own changes.
+    pub(crate) node_statfs: u64,
     /// The first block for files. The inodes come first, and then the bitmap.
     pub(crate) first: u64,
 }
 
 /// How a block is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum WriteMode {
     Metadata,
     /// As journaled file data.
     Data,
@@ -48,18 +48,18 @@ pub(crate) enum Way {
 
 /// A block in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Used {
+pub(crate) struct UsedBlock {
     pub(crate) block: Block,
     pub(crate) under: GlockName,
-    pub(crate) way: Way,
+    pub(crate) mode: WriteMode,
 }
 
 /// All blocks in use, after one of the operations.
-pub(crate) type State = BTreeMap<u64, Used>;
+pub(crate) type State = BTreeMap<u64, UsedBlock>;
 
-impl Used {
+impl UsedBlock {
     /// Panics if `found` differs from the expected block, and names the operations that wrote each.
-    pub(crate) fn expect(&self, found: &Block, number: u64) {
+    pub(crate) fn assert_matches(&self, found: &Block, number: u64) {
         let writers = |block: &Block| -> BTreeSet<u64> {
             let tokens = block[BlockHeader::BYTES..].chunks_exact(8);
             let tokens = tokens.map(|token| u64::from_be_bytes(token.try_into().expect("8 bytes")));
@@ -69,13 +69,13 @@ impl Used {
             let (found, wanted) = (writers(found), writers(&self.block));
             panic!(
                 "{:?} block {number} is from {found:?}, not {wanted:?}",
-                self.way
+                self.mode
             );
         }
     }
 }
 
-impl Places {
+impl Layout {
     pub(crate) fn bitmap(&self) -> u64 {
         self.first + INODES
     }
@@ -88,13 +88,13 @@ impl Places {
     }
 
     /// Builds the contents that `operation` writes to block `number`: a repeated token made of both numbers.
-    pub(crate) fn block(&self, number: u64, operation: u64, way: Way) -> Block {
+    pub(crate) fn block(&self, number: u64, operation: u64, mode: WriteMode) -> Block {
         let token = operation << 16 | number;
         let mut block = token.to_be_bytes().repeat(self.geometry.block_bytes() / 8);
-        match way {
-            Way::Metadata => BlockHeader::encode(&mut block, BlockKind::Indirect),
+        match mode {
+            WriteMode::Metadata => BlockHeader::encode(&mut block, BlockKind::Indirect),
             // Data that starts with the magic number must survive the journal's escaping.
-            Way::Data if operation.is_multiple_of(3) => {
+            WriteMode::Data if operation.is_multiple_of(3) => {
                 block[..4].copy_from_slice(&MAGIC.to_be_bytes())
             }
             _ => {}
@@ -104,24 +104,24 @@ impl Places {
 }
 
 /// Makes a volume with a clean journal and the node's inodes.
-pub(crate) fn make(random: &mut SmallRng) -> (Places, Journal, Image, State) {
+pub(crate) fn make(random: &mut SmallRng) -> (Layout, Journal, Image, State) {
     let bytes = [512, 1024, 2048, 4096][random.random_range(0..4)];
     let geometry = Geometry::new(bytes).expect("a block size");
     let length = random.random_range(40..200);
     let newest = (random.random_range(0..1000), random.random_range(0..length));
-    let (places, journal, mut image) = lay_out(geometry, BLOCKS, length, newest);
+    let (layout, journal, mut image) = lay_out(geometry, BLOCKS, length, newest);
     let mut state = State::new();
-    for number in places.first..=places.bitmap() {
-        let under = match number == places.bitmap() {
-            true => places.group(),
+    for number in layout.first..=layout.bitmap() {
+        let under = match number == layout.bitmap() {
+            true => layout.group(),
             false => GlockName::inode(number),
         };
-        let block = places.block(number, 0, Way::Metadata);
+        let block = layout.block(number, 0, WriteMode::Metadata);
         image.write(number, Arc::clone(&block));
-        let way = Way::Metadata;
-        state.insert(number, Used { block, under, way });
+        let mode = WriteMode::Metadata;
+        state.insert(number, UsedBlock { block, under, mode });
     }
-    (places, journal, image, state)
+    (layout, journal, image, state)
 }
 
 /// Lays out a volume with `blocks` blocks for files and a journal of `length` blocks. The journal's only header has
@@ -131,24 +131,24 @@ pub(crate) fn lay_out(
     blocks: u64,
     length: u32,
     (sequence, position): (u64, u32),
-) -> (Places, Journal, Image) {
-    let all = (SUPERBLOCK_OFFSET >> geometry.block_shift()) + 1;
-    let places = Places {
+) -> (Layout, Journal, Image) {
+    let shared_statfs = (SUPERBLOCK_OFFSET >> geometry.block_shift()) + 1;
+    let layout = Layout {
         geometry,
-        all,
-        own: all + 1,
-        first: all + 2,
+        shared_statfs,
+        node_statfs: shared_statfs + 1,
+        first: shared_statfs + 2,
     };
     let files = JournalFiles {
         journal: 1,
-        statfs: places.own,
+        statfs: layout.node_statfs,
         quota: 2,
     };
-    let address = places.first + blocks;
+    let address = layout.first + blocks;
     let journal = Journal::new(files, geometry, address, length);
     let mut image = Image::new(geometry, address + u64::from(length));
-    for number in [places.all, places.own] {
-        numbers(number).encode(image.edit(number));
+    for number in [layout.shared_statfs, layout.node_statfs] {
+        statfs_inode(number).encode(image.edit(number));
     }
     let head = Head {
         session: 0,
@@ -161,11 +161,10 @@ pub(crate) fn lay_out(
     };
     let (number, block) = head.block(&journal);
     image.write(number, block);
-    (places, journal, image)
+    (layout, journal, image)
 }
 
-/// Builds the inode of a statfs file.
-fn numbers(number: u64) -> Dinode {
+fn statfs_inode(number: u64) -> Dinode {
     Dinode {
         inum: Inum {
             formal: 1,
@@ -194,7 +193,7 @@ fn numbers(number: u64) -> Dinode {
 }
 
 pub(crate) struct Operation {
-    places: Places,
+    layout: Layout,
     number: u64,
     pub(crate) state: State,
     pub(crate) changes: Changes,
@@ -202,13 +201,13 @@ pub(crate) struct Operation {
 
 impl Operation {
     /// Starts operation `number`. Each one lowers the statfs free count by 1, so that the volume counts the operations.
-    pub(crate) fn new(places: Places, number: u64, state: State) -> Self {
+    pub(crate) fn new(layout: Layout, number: u64, state: State) -> Self {
         let statfs = StatfsChange {
             free: -1,
             ..StatfsChange::default()
         };
         Self {
-            places,
+            layout,
             number,
             state,
             changes: Changes {
@@ -219,35 +218,35 @@ impl Operation {
     }
 
     /// Lists the blocks that a glock covers, each with how it is written.
-    pub(crate) fn blocks(&self, under: GlockName) -> Vec<(u64, Way)> {
+    pub(crate) fn blocks(&self, under: GlockName) -> Vec<(u64, WriteMode)> {
         let of = self.state.iter().filter(|(_, used)| used.under == under);
-        of.map(|(&number, used)| (number, used.way)).collect()
+        of.map(|(&number, used)| (number, used.mode)).collect()
     }
 
-    /// Writes block `number` under the glock `under`. `way` selects metadata, journaled data or ordered data.
-    pub(crate) fn write(&mut self, number: u64, under: GlockName, way: Way) {
-        let block = self.places.block(number, self.number, way);
-        let used = Used { block, under, way };
+    /// Writes block `number` under the glock `under`. `mode` selects metadata, journaled data or ordered data.
+    pub(crate) fn write(&mut self, number: u64, under: GlockName, mode: WriteMode) {
+        let block = self.layout.block(number, self.number, mode);
+        let used = UsedBlock { block, under, mode };
         self.state.insert(number, used.clone());
-        let Used { block, under, way } = used;
-        if way == Way::Ordered {
+        let UsedBlock { block, under, mode } = used;
+        if mode == WriteMode::Ordered {
             self.changes.ordered.insert(number, block);
             return;
         }
         let changed = Changed {
             block,
             under,
-            is_data: way == Way::Data,
+            is_data: mode == WriteMode::Data,
         };
         self.changes.blocks.insert(number, changed);
     }
 
     /// Frees block `number`, and revokes it if it was journaled.
-    pub(crate) fn give_back(&mut self, number: u64, way: Way) {
+    pub(crate) fn free_block(&mut self, number: u64, mode: WriteMode) {
         self.state.remove(&number);
         self.changes.blocks.remove(&number);
         self.changes.freed.insert(number);
-        if way != Way::Ordered {
+        if mode != WriteMode::Ordered {
             self.changes.revoked.insert(number);
         }
     }

@@ -8,15 +8,15 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::node::{NOW, repair};
-use super::synthetic::{self, Operation, Way};
+use super::synthetic::{self, Operation, WriteMode};
 
 pub(crate) fn run(seed: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
-    let (places, journal, before, state) = synthetic::make(&mut random);
-    let (under, numbers) = (places.group(), places.bitmap()..places.bitmap() + 6);
-    let mut operation = Operation::new(places, 1, state);
+    let (layout, journal, before, state) = synthetic::make(&mut random);
+    let (under, numbers) = (layout.group(), layout.bitmap()..layout.bitmap() + 6);
+    let mut operation = Operation::new(layout, 1, state);
     for number in numbers.clone() {
-        operation.write(number, under, Way::Metadata);
+        operation.write(number, under, WriteMode::Metadata);
     }
     let head = journal::look(&before, &journal).expect("a header");
     let mut log = Log::new(journal.clone(), &head, StatfsChange::default());
@@ -31,7 +31,12 @@ pub(crate) fn run(seed: u64) {
     disk.cut_after(4);
     assert!(journal::recover(&disk, &replay, NOW, LogFlags::empty()).is_err());
 
-    let after = repair(disk.after_cut(seed), &journal, places.all, &mut random);
+    let after = repair(
+        disk.after_cut(seed),
+        &journal,
+        layout.shared_statfs,
+        &mut random,
+    );
     let changed = numbers.filter(|&number| after.read(number, under) != before.read(number, under));
     assert!(matches!(changed.count(), 0 | 6), "the operation is partial");
 }

@@ -4,7 +4,7 @@
 //! new value is written to the first place with room, before the old one is removed. An inode keeps an attribute block
 //! even if it is empty.
 
-use super::place::{Wanted, add_list, clear, find_room, take_out, write};
+use super::place::{NewRecord, add_record_block, find_room, prepare_room, remove_record, write};
 use super::read::find;
 use crate::gfs2::disk::{AttributeClass, BlockHeader, Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Transaction};
@@ -40,7 +40,7 @@ pub fn set(
     mode: SetMode,
 ) -> Result<(), Error> {
     check_flags(inode)?;
-    let wanted = Wanted::new(tx.geometry(), class, name, value)?;
+    let new = NewRecord::new(tx.geometry(), class, name, value)?;
     let old = find(tx, inode, class, name)?;
     match (mode, &old) {
         (SetMode::Create, Some(_)) => return Err(Error::Exists),
@@ -48,15 +48,15 @@ pub fn set(
         _ => {}
     }
     let mut changed = inode.clone();
-    let (number, at) = match find_room(tx, &changed, wanted.length)? {
-        Some((number, record)) => (number, clear(tx, &mut changed, number, &record)?),
-        None => (add_list(tx, &mut changed)?, BlockHeader::BYTES),
+    let (number, at) = match find_room(tx, &changed, new.length)? {
+        Some((number, record)) => (number, prepare_room(tx, &mut changed, number, &record)?),
+        None => (add_record_block(tx, &mut changed)?, BlockHeader::BYTES),
     };
-    write(tx, &mut changed, number, at, &wanted)?;
+    write(tx, &mut changed, number, at, &new)?;
     if let Some(old) = old {
-        take_out(tx, &mut changed, old.place.block, old.place.record)?;
+        remove_record(tx, &mut changed, old.place.block, old.place.record)?;
     }
-    keep(tx, inode, changed)
+    save_inode(tx, inode, changed)
 }
 
 /// Removes an attribute, and writes the inode. The caller holds the inode's glock in EX.
@@ -72,8 +72,8 @@ pub fn remove(
     check_flags(inode)?;
     let old = find(tx, inode, class, name)?.ok_or(Error::NoAttribute)?;
     let mut changed = inode.clone();
-    take_out(tx, &mut changed, old.place.block, old.place.record)?;
-    keep(tx, inode, changed)
+    remove_record(tx, &mut changed, old.place.block, old.place.record)?;
+    save_inode(tx, inode, changed)
 }
 
 fn check_flags(inode: &Dinode) -> Result<(), Error> {
@@ -85,7 +85,11 @@ fn check_flags(inode: &Dinode) -> Result<(), Error> {
 }
 
 /// Writes the changed inode with a new ctime, and only then updates the caller's copy.
-fn keep(tx: &mut Transaction<'_>, inode: &mut Dinode, mut changed: Dinode) -> Result<(), Error> {
+fn save_inode(
+    tx: &mut Transaction<'_>,
+    inode: &mut Dinode,
+    mut changed: Dinode,
+) -> Result<(), Error> {
     changed.changed = tx.now();
     tx.put_inode(&changed)?;
     *inode = changed;

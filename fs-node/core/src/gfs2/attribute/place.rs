@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use glock_core::GlockName;
 
-use super::read::{lists, read};
+use super::read::{read, record_blocks};
 use super::records::{Record, VALUE_BYTES_MAX, length, records};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
 use crate::gfs2::disk::{
@@ -15,7 +15,7 @@ use crate::gfs2::limits::NAME_BYTES_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 
 /// An attribute to write, with its layout.
-pub(super) struct Wanted<'a> {
+pub(super) struct NewRecord<'a> {
     pub(super) class: AttributeClass,
     pub(super) name: &'a [u8],
     pub(super) value: &'a [u8],
@@ -25,7 +25,7 @@ pub(super) struct Wanted<'a> {
     pub(super) length: usize,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> NewRecord<'a> {
     /// Computes the layout. The value is inline if it fits into one block with the name. Otherwise pointers to its
     /// blocks follow the name, and must fit as well. A 512-byte block has room for 58 pointers beside a short name,
     /// which limits the size of a value on such a volume.
@@ -64,7 +64,7 @@ pub(super) fn find_room(
     inode: &Dinode,
     length: usize,
 ) -> Result<Option<(u64, Record)>, Error> {
-    for number in lists(tx, inode)? {
+    for number in record_blocks(tx, inode)? {
         let block = read(tx, inode, number, BlockKind::Attributes)?;
         let has_room = |record: &Record| {
             if record.is_free() {
@@ -82,7 +82,7 @@ pub(super) fn find_room(
 
 /// Prepares the space that [`find_room`] found, and returns its offset. A free record is taken whole, and a used one is
 /// split.
-pub(super) fn clear(
+pub(super) fn prepare_room(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
     number: u64,
@@ -123,7 +123,7 @@ fn allocate(tx: &mut Transaction<'_>, inode: &mut Dinode, kind: BlockKind) -> Re
 }
 
 /// Adds a block of records, filled by one free record. The second such block also adds an indirect block.
-pub(super) fn add_list(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<u64, Error> {
+pub(super) fn add_record_block(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<u64, Error> {
     let glock = GlockName::inode(inode.inum.address);
     let pointer = if inode.attributes == 0 {
         None
@@ -164,13 +164,13 @@ pub(super) fn write(
     inode: &mut Dinode,
     number: u64,
     at: usize,
-    wanted: &Wanted<'_>,
+    new: &NewRecord<'_>,
 ) -> Result<(), Error> {
     let glock = GlockName::inode(inode.inum.address);
-    let mut pointers = Vec::with_capacity(wanted.blocks);
-    if wanted.blocks > 0 {
+    let mut pointers = Vec::with_capacity(new.blocks);
+    if new.blocks > 0 {
         let room = tx.geometry().block_bytes() - BlockHeader::BYTES;
-        for part in wanted.value.chunks(room) {
+        for part in new.value.chunks(room) {
             let pointer = allocate(tx, inode, BlockKind::AttributeData)?;
             let block = tx.edit(pointer, glock)?;
             block[BlockHeader::BYTES..BlockHeader::BYTES + part.len()].copy_from_slice(part);
@@ -179,18 +179,18 @@ pub(super) fn write(
     }
     let block = tx.edit(number, glock)?;
     let header = AttributeHeader {
-        data_length: wanted.value.len() as u32,
-        name_length: wanted.name.len() as u8,
-        class: wanted.class as u8,
-        pointers: wanted.blocks as u8,
+        data_length: new.value.len() as u32,
+        name_length: new.name.len() as u8,
+        class: new.class as u8,
+        pointers: new.blocks as u8,
         ..AttributeHeader::decode(block, at)
     };
     header.encode(block, at);
     let name = at + AttributeHeader::BYTES;
-    block[name..name + wanted.name.len()].copy_from_slice(wanted.name);
+    block[name..name + new.name.len()].copy_from_slice(new.name);
     let value = Record { at, header }.value_at();
-    if wanted.blocks == 0 {
-        block[value..value + wanted.value.len()].copy_from_slice(wanted.value);
+    if new.blocks == 0 {
+        block[value..value + new.value.len()].copy_from_slice(new.value);
     }
     for (nth, pointer) in pointers.into_iter().enumerate() {
         put_u64(block, value + nth * 8, pointer);
@@ -199,7 +199,7 @@ pub(super) fn write(
 }
 
 /// Removes the record at byte `at`. Its space joins the previous record, or becomes a free record if it is the first.
-pub(super) fn take_out(
+pub(super) fn remove_record(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
     number: u64,

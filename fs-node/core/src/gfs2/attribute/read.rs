@@ -66,7 +66,7 @@ pub(super) struct RecordLocation {
 /// Lists an inode's attributes in on-disk order.
 pub fn list(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<Attribute>, Error> {
     let mut found = Vec::new();
-    for number in lists(blocks, inode)? {
+    for number in record_blocks(blocks, inode)? {
         let block = read(blocks, inode, number, BlockKind::Attributes)?;
         let all = records(&block, number)?;
         found.extend(
@@ -94,7 +94,7 @@ pub(super) fn find(
     class: AttributeClass,
     name: &[u8],
 ) -> Result<Option<Attribute>, Error> {
-    for number in lists(blocks, inode)? {
+    for number in record_blocks(blocks, inode)? {
         let block = read(blocks, inode, number, BlockKind::Attributes)?;
         let all = records(&block, number)?;
         let found = all
@@ -126,7 +126,7 @@ pub fn value(blocks: &dyn Blocks, inode: &Dinode, attribute: &Attribute) -> Resu
 }
 
 /// Returns the blocks that hold the inode's attribute records.
-pub(super) fn lists(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<u64>, Error> {
+pub(super) fn record_blocks(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<u64>, Error> {
     if inode.attributes == 0 {
         return Ok(Vec::new());
     }

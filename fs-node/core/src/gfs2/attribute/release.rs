@@ -2,7 +2,7 @@
 
 use glock_core::GlockName;
 
-use super::read::{lists, read};
+use super::read::{read, record_blocks};
 use super::records::{Record, records};
 use crate::gfs2::disk::fields::put_u64;
 use crate::gfs2::disk::{AttributeHeader, BlockHeader, BlockKind, Dinode, DinodeFlags};
@@ -21,7 +21,7 @@ pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress,
         return Ok(Progress::Done);
     }
     let mut changed = inode.clone();
-    let is_done = free_lists(tx, &mut changed)? && free_first(tx, &mut changed)?;
+    let is_done = free_record_blocks(tx, &mut changed)? && free_top_block(tx, &mut changed)?;
     tx.put_inode(&changed)?;
     *inode = changed;
     Ok(match is_done {
@@ -33,12 +33,12 @@ pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress,
 /// Frees one block, or returns false to leave it to the next transaction. That happens if `tx` has already freed a
 /// block, and is full or would need another resource group's glock.
 fn free(tx: &mut Transaction<'_>, inode: &mut Dinode, number: u64) -> Result<bool, Error> {
-    let is_begun = !tx.changes.freed.is_empty();
-    if is_begun && tx.size() >= TRANSACTION_BLOCKS_MAX {
+    let has_freed = !tx.changes.freed.is_empty();
+    if has_freed && tx.size() >= TRANSACTION_BLOCKS_MAX {
         return Ok(false);
     }
     match tx.free_journaled(number) {
-        Err(Error::Needs(_)) if is_begun => return Ok(false),
+        Err(Error::Needs(_)) if has_freed => return Ok(false),
         freed => freed?,
     }
     inode.blocks = inode.blocks.saturating_sub(1);
@@ -46,9 +46,9 @@ fn free(tx: &mut Transaction<'_>, inode: &mut Dinode, number: u64) -> Result<boo
 }
 
 /// Frees all attribute blocks except the one that the inode points to. Returns false if some remain.
-fn free_lists(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
+fn free_record_blocks(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
     let is_indirect = inode.flags.contains(DinodeFlags::EA_INDIRECT);
-    for (nth, number) in lists(tx, inode)?.into_iter().enumerate().rev() {
+    for (nth, number) in record_blocks(tx, inode)?.into_iter().enumerate().rev() {
         let block = read(tx, inode, number, BlockKind::Attributes)?;
         for record in records(&block, number)?.into_iter().rev() {
             if !free_value(tx, inode, number, record, &block)? {
@@ -68,7 +68,7 @@ fn free_lists(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Erro
 }
 
 /// Frees the block that the inode points to. Returns false if the next transaction must do it.
-fn free_first(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
+fn free_top_block(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
     if !free(tx, inode, inode.attributes)? {
         return Ok(false);
     }

@@ -1,11 +1,11 @@
 //! Adds, removes and replaces the entries of a gfs2 directory. They are stored in the block of the dinode (the on-disk
-//! inode), or in leaf blocks that a hash table points to. A `Page` is either kind of block.
+//! inode), or in leaf blocks that a hash table points to. An `EntryBlock` is either kind of block.
 
 use glock_core::GlockName;
 
 use super::grow::make_room;
-use super::read::{Page, each_page, find, of_entry};
-use super::records::{fill, has_room, put, records, take_out};
+use super::read::{EntryBlock, each_block, entry_target, find};
+use super::records::{fill, has_room, put, records, remove_record};
 use super::{Found, check_name, look_up};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Entry, FileType, Inum, Leaf};
 use crate::gfs2::{Corrupt, Error, Transaction};
@@ -48,14 +48,14 @@ pub(in crate::gfs2) fn add(
     // This takes fewer than forty rounds. Each round that finds no room creates the hash table, adds a bit to the
     // depth of the leaf or the table, or chains an empty leaf, in which any name fits.
     let page = loop {
-        match page_with_room(tx, &changed, entry.hash, name.len())? {
+        match block_with_room(tx, &changed, entry.hash, name.len())? {
             Some(page) => break page,
             None => make_room(tx, &mut changed, entry.hash)?,
         }
     };
     let block = tx.edit(page.number, GlockName::inode(changed.inum.address))?;
     put(block, page.number, page.start, entry, name)?;
-    count(tx, &changed, &page, 1)?;
+    adjust_leaf_count(tx, &changed, &page, 1)?;
     touch(tx, &mut changed)?;
     *directory = changed;
     Ok(())
@@ -77,9 +77,9 @@ pub fn remove(
     let own = changed.inum.address;
     let fewer = changed.entries.checked_sub(1);
     changed.entries = fewer.ok_or_else(|| Corrupt::field(own, "di_entries", 0))?;
-    let found = of_entry(&all[place].entry, page.number)?;
-    take_out(tx.edit(page.number, GlockName::inode(own))?, &all, place);
-    count(tx, &changed, &page, -1)?;
+    let found = entry_target(&all[place].entry, page.number)?;
+    remove_record(tx.edit(page.number, GlockName::inode(own))?, &all, place);
+    adjust_leaf_count(tx, &changed, &page, -1)?;
     touch(tx, &mut changed)?;
     *directory = changed;
     Ok(found)
@@ -97,7 +97,7 @@ pub fn replace(
 ) -> Result<Found, Error> {
     let (page, all, place) = find(tx, directory, name)?.ok_or(Error::NotFound)?;
     let record = all[place];
-    let found = of_entry(&record.entry, page.number)?;
+    let found = entry_target(&record.entry, page.number)?;
     let entry = Entry {
         length: record.entry.length,
         ..entry_of(inode, name)?
@@ -123,14 +123,14 @@ fn entry_of(inode: &Dinode, name: &[u8]) -> Result<Entry, Error> {
 }
 
 /// Finds the first block for this hash that has room for a name of `name` bytes.
-fn page_with_room(
+fn block_with_room(
     tx: &Transaction<'_>,
     directory: &Dinode,
     hash: u32,
     name: usize,
-) -> Result<Option<Page>, Error> {
+) -> Result<Option<EntryBlock>, Error> {
     let mut found = None;
-    each_page(tx, directory, hash, |page| {
+    each_block(tx, directory, hash, |page| {
         let all = records(&page.block, page.number, page.start..page.block.len())?;
         if has_room(&all, name) {
             found = Some(page.clone());
@@ -141,10 +141,10 @@ fn page_with_room(
 }
 
 /// Adds `more` to a leaf's entry count, and updates its timestamp. Does nothing if the directory has no leaves.
-fn count(
+fn adjust_leaf_count(
     tx: &mut Transaction<'_>,
     directory: &Dinode,
-    page: &Page,
+    page: &EntryBlock,
     more: i16,
 ) -> Result<(), Error> {
     if !directory.flags.contains(DinodeFlags::EXHASH) {

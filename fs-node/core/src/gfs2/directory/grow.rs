@@ -24,7 +24,7 @@ pub(super) fn make_room(
     hash: u32,
 ) -> Result<(), Error> {
     if !directory.flags.contains(DinodeFlags::EXHASH) {
-        return hashed(tx, directory);
+        return create_hash_table(tx, directory);
     }
     let number = leaf_at(tx, directory, index_of(directory, hash))?;
     let block = tx.read(number, GlockName::inode(directory.inum.address))?;
@@ -39,7 +39,7 @@ pub(super) fn make_room(
 }
 
 /// Moves the entries from the dinode's block into a new leaf, and replaces them with the smallest hash table.
-fn hashed(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
+fn create_hash_table(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
     let own = directory.inum.address;
     let glock = GlockName::inode(own);
     let block = tx.read_kind(own, glock, BlockKind::Dinode)?;
@@ -75,18 +75,18 @@ fn split(
     let block = tx.read(number, glock)?;
     let all = records(&block, number, Leaf::BYTES..block.len())?;
     let bit = 1 << (u32::BITS - 1 - u32::from(leaf.depth));
-    let (stay, go): (Vec<_>, Vec<_>) = entries(&block, &all)
+    let (staying, moving): (Vec<_>, Vec<_>) = entries(&block, &all)
         .into_iter()
         .partition(|(entry, _)| entry.hash & bit != 0);
     leaf.depth += 1;
-    let new = new_leaf(tx, directory, leaf.depth, 1, &go)?;
+    let new = new_leaf(tx, directory, leaf.depth, 1, &moving)?;
     let half = 1 << (directory.depth - leaf.depth);
     let start = index_of(directory, hash) & !(2 * half - 1);
     redirect(tx, directory, start..start + half, number, new)?;
-    leaf.entries = stay.len() as u16;
+    leaf.entries = staying.len() as u16;
     let block = tx.edit(number, glock)?;
     leaf.encode(block);
-    fill(block, Leaf::BYTES, &stay);
+    fill(block, Leaf::BYTES, &staying);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use crc::{CRC_32_ISCSI, Crc};
 use glock_core::GlockName;
 
 use super::Found;
-use super::read::{each_page, of_entry};
+use super::read::{each_block, entry_target};
 use super::table::{index_of, leaf_at};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Leaf};
 use crate::gfs2::{Blocks, Corrupt, Error};
@@ -170,8 +170,8 @@ fn gather(
     let mut last: Option<Key> = None;
     if cookie.after != 0 {
         each_name(blocks, directory, cookie.position, |key, _, _| {
-            let is_it = key.0 == cookie.position && second_hash(&key.2) == cookie.after;
-            if is_it && last.as_ref().is_none_or(|last| *last < key) {
+            let is_last_returned = key.0 == cookie.position && second_hash(&key.2) == cookie.after;
+            if is_last_returned && last.as_ref().is_none_or(|last| *last < key) {
                 last = Some(key);
             }
         })?;
@@ -192,15 +192,15 @@ fn each_name(
     blocks: &dyn Blocks,
     directory: &Dinode,
     position: u32,
-    mut look: impl FnMut(Key, Found, u32),
+    mut visit: impl FnMut(Key, Found, u32),
 ) -> Result<(), Error> {
-    each_page(blocks, directory, position << 1, |page| {
+    each_block(blocks, directory, position << 1, |page| {
         let all = page.records(position << 1)?;
         for record in all.iter().filter(|record| !record.is_free()) {
             let name = record.name(&page.block).to_vec();
             let hash = record.entry.hash;
-            let found = of_entry(&record.entry, page.number)?;
-            look((hash >> 1, name.len(), name), found, hash);
+            let found = entry_target(&record.entry, page.number)?;
+            visit((hash >> 1, name.len(), name), found, hash);
         }
         Ok(true)
     })

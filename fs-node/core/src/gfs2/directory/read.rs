@@ -39,14 +39,14 @@ impl Found {
 
 /// A block that holds entries: the directory's dinode or a leaf.
 #[derive(Clone)]
-pub(super) struct Page {
+pub(super) struct EntryBlock {
     pub(super) number: u64,
     pub(super) block: Block,
     /// The byte offset of its first entry.
     pub(super) start: usize,
 }
 
-impl Page {
+impl EntryBlock {
     /// Returns the block's records, and checks their count against the dinode or the leaf's header. In a leaf, also
     /// checks that the first entry's hash has the same leading bits as `hash`, by which the caller found the leaf.
     pub(super) fn records(&self, hash: u32) -> Result<Vec<Record>, Corrupt> {
@@ -100,7 +100,7 @@ pub fn look_up(
     let Some((page, all, place)) = find(blocks, directory, name)? else {
         return Ok(None);
     };
-    Ok(Some(of_entry(&all[place].entry, page.number)?))
+    Ok(Some(entry_target(&all[place].entry, page.number)?))
 }
 
 /// Finds the entry `name`. Returns its block, all records of that block, and the entry's index among them.
@@ -108,10 +108,10 @@ pub(super) fn find(
     blocks: &dyn Blocks,
     directory: &Dinode,
     name: &[u8],
-) -> Result<Option<(Page, Vec<Record>, usize)>, Error> {
+) -> Result<Option<(EntryBlock, Vec<Record>, usize)>, Error> {
     let hash = name_hash(name);
     let mut found = None;
-    each_page(blocks, directory, hash, |page| {
+    each_block(blocks, directory, hash, |page| {
         let all = page.records(hash)?;
         let place = all.iter().position(|record| {
             !record.is_free() && record.entry.hash == hash && record.name(&page.block) == name
@@ -122,13 +122,13 @@ pub(super) fn find(
     Ok(found)
 }
 
-/// Calls `look` for each block that can hold a name with this hash, until it returns false. That is either the dinode's
-/// block or a chain of leaves.
-pub(super) fn each_page(
+/// Calls `visit` for each block that can hold a name with this hash, until it returns false. That is either the
+/// dinode's block or a chain of leaves.
+pub(super) fn each_block(
     blocks: &dyn Blocks,
     directory: &Dinode,
     hash: u32,
-    mut look: impl FnMut(&Page) -> Result<bool, Error>,
+    mut visit: impl FnMut(&EntryBlock) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     if !directory.is_directory() {
         return Err(Error::NotDirectory);
@@ -136,12 +136,12 @@ pub(super) fn each_page(
     let own = directory.inum.address;
     let glock = GlockName::inode(own);
     if !directory.flags.contains(DinodeFlags::EXHASH) {
-        let page = Page {
+        let page = EntryBlock {
             number: own,
             block: blocks.read_kind(own, glock, BlockKind::Dinode)?,
             start: Dinode::BYTES,
         };
-        return look(&page).map(drop);
+        return visit(&page).map(drop);
     }
     let mut next = leaf_at(blocks, directory, index_of(directory, hash))?;
     let mut from = own;
@@ -159,12 +159,12 @@ pub(super) fn each_page(
             return Err(Corrupt::pointer(from, next).into());
         }
         let (leaf, block) = read_leaf(blocks, directory, next)?;
-        let page = Page {
+        let page = EntryBlock {
             number: next,
             block,
             start: Leaf::BYTES,
         };
-        if !look(&page)? || leaf.next == 0 {
+        if !visit(&page)? || leaf.next == 0 {
             return Ok(());
         }
         (from, next) = (next, leaf.next);
@@ -172,7 +172,7 @@ pub(super) fn each_page(
     Err(Corrupt::new(from, Flaw::Loop).into())
 }
 
-pub(super) fn of_entry(entry: &Entry, number: u64) -> Result<Found, Corrupt> {
+pub(super) fn entry_target(entry: &Entry, number: u64) -> Result<Found, Corrupt> {
     let kind = entry.file_type();
     Ok(Found {
         inum: entry.inum,

@@ -119,7 +119,7 @@ pub(super) fn put(
 
 /// Removes the record at index `place` of `all`, the block's records, by extending the previous record over it. The
 /// first record has no predecessor, and is marked as free instead.
-pub(super) fn take_out(block: &mut [u8], all: &[Record], place: usize) {
+pub(super) fn remove_record(block: &mut [u8], all: &[Record], place: usize) {
     let record = &all[place];
     match place.checked_sub(1) {
         Some(before) => {
@@ -209,7 +209,7 @@ mod tests {
         let mut block = full();
         let all = records(&block, 1, START..512).expect("sound");
         assert!(!has_room(&all, 1));
-        take_out(&mut block, &all, 3);
+        remove_record(&mut block, &all, 3);
         let all = records(&block, 1, START..512).expect("sound");
         assert_eq!(all.len(), 7);
         assert!(has_room(&all, 8) && has_room(&all, 32) && !has_room(&all, 33));
@@ -221,7 +221,7 @@ mod tests {
     fn a_removed_first_entry_stays_as_a_free_record() {
         let mut block = full();
         let all = records(&block, 1, START..512).expect("sound");
-        take_out(&mut block, &all, 0);
+        remove_record(&mut block, &all, 0);
         let all = records(&block, 1, START..512).expect("sound");
         assert!(all.len() == 8 && all[0].is_free());
         put(&mut block, 1, START, entry(9), b"first").expect("room");
@@ -234,7 +234,7 @@ mod tests {
         let mut block = full();
         for place in [1, 2, 3] {
             let all = records(&block, 1, START..512).expect("sound");
-            take_out(&mut block, &all, place);
+            remove_record(&mut block, &all, place);
         }
         let name = [b'n'; 100];
         put(&mut block, 1, START, entry(9), &name).expect("room");

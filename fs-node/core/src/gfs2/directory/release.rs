@@ -28,12 +28,12 @@ impl Step {
         directory: &mut Dinode,
         number: u64,
     ) -> Result<bool, Error> {
-        let is_begun = self.left < TRANSACTION_BLOCKS_MAX;
-        if self.left == 0 || is_begun && tx.size() >= TRANSACTION_BLOCKS_MAX {
+        let has_freed = self.left < TRANSACTION_BLOCKS_MAX;
+        if self.left == 0 || has_freed && tx.size() >= TRANSACTION_BLOCKS_MAX {
             return Ok(false);
         }
         match tx.free_journaled(number) {
-            Err(Error::Needs(_)) if is_begun => return Ok(false),
+            Err(Error::Needs(_)) if has_freed => return Ok(false),
             freed => freed?,
         }
         self.left -= 1;
@@ -62,24 +62,24 @@ pub fn release(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<Progr
     };
     if changed.is_directory() {
         if !free_leaves(tx, &mut changed, &mut step)? {
-            return keep(tx, directory, changed, Progress::More);
+            return save_inode(tx, directory, changed, Progress::More);
         }
         changed.mode = FileType::Regular.mode();
     }
     if !changed.is_stuffed() {
         let (own, height) = (changed.inum.address, changed.height);
         if !free_tree(tx, &mut changed, &mut step, own, height)? {
-            return keep(tx, directory, changed, Progress::More);
+            return save_inode(tx, directory, changed, Progress::More);
         }
     }
     changed.flags.remove(DinodeFlags::EXHASH);
     changed.height = 0;
     changed.depth = 0;
     changed.size = 0;
-    keep(tx, directory, changed, Progress::Done)
+    save_inode(tx, directory, changed, Progress::Done)
 }
 
-fn keep(
+fn save_inode(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
     changed: Dinode,

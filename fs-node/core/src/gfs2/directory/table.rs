@@ -51,7 +51,7 @@ pub(super) fn redirect(
     let glock = GlockName::inode(directory.inum.address);
     let mut index = range.start;
     while index < range.end {
-        let (number, at) = place(tx, directory, index)?;
+        let (number, at) = locate(tx, directory, index)?;
         let block = tx.edit(number, glock)?;
         let count = (range.end - index).min(((block.len() - at) / 8) as u32);
         for nth in 0..count as usize {
@@ -68,7 +68,7 @@ pub(super) fn redirect(
 
 /// Returns the block and byte offset of the pointer at `index`. The following pointers come directly after it, up to
 /// the end of the block or of the table.
-fn place(blocks: &dyn Blocks, directory: &Dinode, index: u32) -> Result<(u64, usize), Error> {
+fn locate(blocks: &dyn Blocks, directory: &Dinode, index: u32) -> Result<(u64, usize), Error> {
     let own = directory.inum.address;
     if directory.is_stuffed() {
         return Ok((own, Dinode::BYTES + index as usize * 8));
@@ -103,7 +103,7 @@ pub(super) fn double(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result
 fn data_block(tx: &mut Transaction<'_>, directory: &mut Dinode, index: u64) -> Result<u64, Error> {
     let geometry = tx.geometry();
     while index >= geometry.reach(directory.height.into()) {
-        raise(tx, directory)?;
+        increase_height(tx, directory)?;
     }
     let glock = GlockName::inode(directory.inum.address);
     let per_block = geometry.indirect_pointers() as u64;
@@ -131,7 +131,7 @@ fn data_block(tx: &mut Transaction<'_>, directory: &mut Dinode, index: u64) -> R
 }
 
 /// Increases the tree's height by one. This erases a stuffed table, so the caller must read it first and rewrite it.
-fn raise(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
+fn increase_height(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
     let own = directory.inum.address;
     let glock = GlockName::inode(own);
     let mut top = 0;

@@ -8,8 +8,8 @@ use core::ops::Range;
 
 use glock_core::GlockName;
 
-use super::unstuff::move_out;
-use super::{BYTES_MAX, Extent, blocks_of, check, extents};
+use super::unstuff::unstuff_data;
+use super::{BYTES_MAX, Extent, blocks_of, check_changeable, extents};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
@@ -42,7 +42,7 @@ pub fn allocate(
     inode: &mut Dinode,
     blocks: Range<u64>,
 ) -> Result<Allocated, Error> {
-    check(inode)?;
+    check_changeable(inode)?;
     let mut changed = inode.clone();
     let allocated = fill(tx, &mut changed, blocks)?;
     tx.put_inode(&changed)?;
@@ -60,40 +60,40 @@ pub(super) fn fill(
         return Err(Error::TooLarge);
     }
     if inode.is_stuffed() {
-        move_out(tx, inode)?;
+        unstuff_data(tx, inode)?;
     }
-    let mut filling = Filling {
+    let mut allocation = Allocation {
         tx,
         inode,
         new: Vec::new(),
     };
     let mut at = blocks.start;
     while at < blocks.end {
-        let Some((hole, goal)) = filling.next_hole(at..blocks.end)? else {
+        let Some((hole, goal)) = allocation.next_hole(at..blocks.end)? else {
             at = blocks.end;
             break;
         };
         at = hole.start;
-        let filled = filling.fill(hole, goal)?;
+        let filled = allocation.fill(hole, goal)?;
         if filled == at {
             break;
         }
         at = filled;
     }
     Ok(Allocated {
-        new: filling.new,
+        new: allocation.new,
         end: at.max(blocks.start),
     })
 }
 
 /// An allocation under way.
-struct Filling<'t, 'a> {
+struct Allocation<'t, 'a> {
     tx: &'t mut Transaction<'a>,
     inode: &'t mut Dinode,
     new: Vec<Extent>,
 }
 
-impl Filling<'_, '_> {
+impl Allocation<'_, '_> {
     /// Finds the first hole in `blocks`, and the volume address near which to allocate its data.
     fn next_hole(&self, blocks: Range<u64>) -> Result<Option<(Range<u64>, u64)>, Error> {
         let mut goal = self.inode.goal_data;
@@ -132,18 +132,18 @@ impl Filling<'_, '_> {
             run => run?,
         };
         while !run.is_empty() {
-            let is_begun = !self.new.is_empty();
-            if is_begun && self.tx.size() >= TRANSACTION_BLOCKS_MAX {
+            let has_allocated = !self.new.is_empty();
+            if has_allocated && self.tx.size() >= TRANSACTION_BLOCKS_MAX {
                 break;
             }
-            let (number, byte) = match self.slot(at, run.end - 1) {
+            let (number, byte) = match self.pointer_slot(at, run.end - 1) {
                 // The data took the space needed for indirect blocks, so give one block back.
                 Err(Error::Needs(_)) if run.end - run.start > 1 => {
                     run.end -= 1;
-                    self.tx.untake(run.end..run.end + 1)?;
+                    self.tx.deallocate_unused(run.end..run.end + 1)?;
                     continue;
                 }
-                Err(Error::Needs(_)) if is_begun => break,
+                Err(Error::Needs(_)) if has_allocated => break,
                 slot => slot?,
             };
             let glock = GlockName::inode(self.inode.inum.address);
@@ -162,7 +162,7 @@ impl Filling<'_, '_> {
             run.start += count;
             at += count;
         }
-        self.tx.untake(run)?;
+        self.tx.deallocate_unused(run)?;
         Ok(at)
     }
 
@@ -183,10 +183,10 @@ impl Filling<'_, '_> {
 
     /// Returns the block and byte offset of the pointer to data block `at`, and creates missing indirect blocks near
     /// `goal`. If space runs out, only the tree's height may have changed.
-    fn slot(&mut self, at: u64, goal: u64) -> Result<(u64, usize), Error> {
+    fn pointer_slot(&mut self, at: u64, goal: u64) -> Result<(u64, usize), Error> {
         let geometry = self.tx.geometry();
         while at >= geometry.reach(self.inode.height.into()) {
-            self.raise(goal)?;
+            self.increase_height(goal)?;
         }
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);
@@ -205,7 +205,7 @@ impl Filling<'_, '_> {
             if pointer == 0 {
                 // All lower levels are missing too, and each needs one block.
                 if spare.is_empty() {
-                    spare = self.take(goal, level)?;
+                    spare = self.allocate_indirect(goal, level)?;
                 }
                 pointer = spare.pop().expect("one spare block per level");
                 self.tx.create(pointer, glock, BlockKind::Indirect);
@@ -219,14 +219,14 @@ impl Filling<'_, '_> {
     }
 
     /// Increases the tree's height by one, and moves the dinode's pointers, if it has any, into a new indirect block.
-    fn raise(&mut self, goal: u64) -> Result<(), Error> {
+    fn increase_height(&mut self, goal: u64) -> Result<(), Error> {
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);
         let block = self.tx.read_kind(own, glock, BlockKind::Dinode)?;
         let pointers = &block[Dinode::BYTES..];
         // An empty tree grows without a new block.
         if pointers.iter().any(|&byte| byte != 0) {
-            let top = self.take(goal, 1)?[0];
+            let top = self.allocate_indirect(goal, 1)?[0];
             // The pointers fit, since an indirect block holds more than an inode's block.
             let indirect = self.tx.create(top, glock, BlockKind::Indirect);
             indirect[BlockHeader::BYTES..][..pointers.len()].copy_from_slice(pointers);
@@ -239,14 +239,14 @@ impl Filling<'_, '_> {
     }
 
     /// Allocates exactly `count` indirect blocks, or none. Returns them in reverse order, for `pop`.
-    fn take(&mut self, goal: u64, count: u32) -> Result<Vec<u64>, Error> {
+    fn allocate_indirect(&mut self, goal: u64, count: u32) -> Result<Vec<u64>, Error> {
         let mut taken: Vec<u64> = Vec::new();
         while taken.len() < count as usize {
             match self.tx.allocate(goal, count - taken.len() as u32) {
                 Ok(run) => taken.extend(run),
                 Err(error) => {
                     for number in taken {
-                        self.tx.untake(number..number + 1)?;
+                        self.tx.deallocate_unused(number..number + 1)?;
                     }
                     return Err(error);
                 }

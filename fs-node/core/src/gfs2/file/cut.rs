@@ -29,7 +29,7 @@ pub(super) fn cut(
     let Some(level) = u32::from(inode.height).checked_sub(1) else {
         return Ok(Progress::Done);
     };
-    let root = Node {
+    let root = PointerBlock {
         number: inode.inum.address,
         first: 0,
         level,
@@ -41,13 +41,13 @@ pub(super) fn cut(
         freed: 0,
     };
     Ok(match cutting.strip(&root)? {
-        Stripped::Gone | Stripped::Whole => Progress::Done,
-        Stripped::Partly => Progress::More,
+        Stripped::Freed | Stripped::Kept => Progress::Done,
+        Stripped::Unfinished => Progress::More,
     })
 }
 
 /// A block of pointers: the dinode or an indirect block.
-struct Node {
+struct PointerBlock {
     number: u64,
     /// The index in the file of the first data block that it covers.
     first: u64,
@@ -59,11 +59,11 @@ struct Node {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stripped {
     /// The indirect block became empty and was freed.
-    Gone,
+    Freed,
     /// Its part of the range is freed. The block itself stays, because it has other pointers or is the dinode.
-    Whole,
+    Kept,
     /// The step ended early, and the next one must visit the block again.
-    Partly,
+    Unfinished,
 }
 
 /// The state of one step.
@@ -77,7 +77,7 @@ struct Cutting<'t, 'a> {
 impl Cutting<'_, '_> {
     /// Frees the part of the range that `node` covers, and then `node` itself if it is an empty indirect block. The
     /// tree's height bounds the recursion.
-    fn strip(&mut self, node: &Node) -> Result<Stripped, Error> {
+    fn strip(&mut self, node: &PointerBlock) -> Result<Stripped, Error> {
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);
         let (kind, start) = match node.number == own {
@@ -97,7 +97,7 @@ impl Cutting<'_, '_> {
         if is_empty && node.number != own {
             let number = node.number..node.number.saturating_add(1);
             if self.free(number, true)? {
-                return Ok(Stripped::Gone);
+                return Ok(Stripped::Freed);
             }
         }
         if pointers != before {
@@ -107,13 +107,13 @@ impl Cutting<'_, '_> {
             }
         }
         Ok(match is_done && (!is_empty || node.number == own) {
-            true => Stripped::Whole,
-            false => Stripped::Partly,
+            true => Stripped::Kept,
+            false => Stripped::Unfinished,
         })
     }
 
     /// Returns the indices of the pointers in `node` that cover any part of the range to free.
-    fn within(&self, node: &Node, pointers: &[u64]) -> Range<usize> {
+    fn within(&self, node: &PointerBlock, pointers: &[u64]) -> Range<usize> {
         let per_block = self.tx.geometry().indirect_pointers() as u64;
         let span = per_block.saturating_pow(node.level);
         let start = self.blocks.start.saturating_sub(node.first) / span;
@@ -123,7 +123,7 @@ impl Cutting<'_, '_> {
     }
 
     /// Frees the data blocks in the range, and zeroes their `pointers`. Returns false if the step ended early.
-    fn strip_data(&mut self, node: &Node, pointers: &mut [u64]) -> Result<bool, Error> {
+    fn strip_data(&mut self, node: &PointerBlock, pointers: &mut [u64]) -> Result<bool, Error> {
         let is_journaled = self.inode.flags.contains(DinodeFlags::JDATA);
         let within = self.within(node, pointers);
         let mut rest = &mut pointers[within];
@@ -145,7 +145,7 @@ impl Cutting<'_, '_> {
 
     /// Strips the indirect blocks that overlap the range, and zeroes the `pointers` to those that it frees. Returns
     /// false if the step ended early.
-    fn strip_nodes(&mut self, node: &Node, pointers: &mut [u64]) -> Result<bool, Error> {
+    fn strip_nodes(&mut self, node: &PointerBlock, pointers: &mut [u64]) -> Result<bool, Error> {
         let per_block = self.tx.geometry().indirect_pointers() as u64;
         let span = per_block.saturating_pow(node.level);
         for index in self.within(node, pointers) {
@@ -154,21 +154,21 @@ impl Cutting<'_, '_> {
                 continue;
             }
             self.check(node, number)?;
-            let below = Node {
+            let below = PointerBlock {
                 number,
                 first: node.first.saturating_add(span.saturating_mul(index as u64)),
                 level: node.level - 1,
             };
             match self.strip(&below)? {
-                Stripped::Gone => pointers[index] = 0,
-                Stripped::Whole => (),
-                Stripped::Partly => return Ok(false),
+                Stripped::Freed => pointers[index] = 0,
+                Stripped::Kept => (),
+                Stripped::Unfinished => return Ok(false),
             }
         }
         Ok(true)
     }
 
-    fn check(&self, node: &Node, pointer: u64) -> Result<(), Error> {
+    fn check(&self, node: &PointerBlock, pointer: u64) -> Result<(), Error> {
         match self.tx.contains(pointer) {
             true => Ok(()),
             false => Err(Corrupt::pointer(node.number, pointer).into()),
@@ -178,9 +178,9 @@ impl Cutting<'_, '_> {
     /// Frees contiguous blocks. Returns false, and leaves them to the next step, if this step has already freed
     /// something and is now full or lacks their resource group's glock.
     fn free(&mut self, blocks: Range<u64>, is_journaled: bool) -> Result<bool, Error> {
-        let is_begun = self.freed > 0;
+        let has_freed = self.freed > 0;
         let is_full = self.tx.size() >= TRANSACTION_BLOCKS_MAX || self.freed >= FREED_MAX;
-        if is_begun && is_full {
+        if has_freed && is_full {
             return Ok(false);
         }
         let count = blocks.end - blocks.start;
@@ -189,7 +189,7 @@ impl Cutting<'_, '_> {
             false => self.tx.free(blocks),
         };
         match freed {
-            Err(Error::Needs(_)) if is_begun => return Ok(false),
+            Err(Error::Needs(_)) if has_freed => return Ok(false),
             freed => freed?,
         }
         self.freed += count;

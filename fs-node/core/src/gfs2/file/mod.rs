@@ -35,7 +35,7 @@ const fn blocks_of(geometry: Geometry, bytes: u64) -> u64 {
 }
 
 /// Checks that the inode's data may be changed.
-fn check(inode: &Dinode) -> Result<(), Error> {
+fn check_changeable(inode: &Dinode) -> Result<(), Error> {
     if inode.is_directory() {
         return Err(Error::IsDirectory);
     }

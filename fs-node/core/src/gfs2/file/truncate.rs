@@ -10,8 +10,8 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::cut::cut;
-use super::unstuff::move_out;
-use super::{BYTES_MAX, blocks_of, check, extent, touch};
+use super::unstuff::unstuff_data;
+use super::{BYTES_MAX, blocks_of, check_changeable, extent, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 
@@ -59,7 +59,7 @@ pub fn truncate(
         stale: None,
     };
     if size < changed.size {
-        truncated.stale = end_at(tx, &mut changed, size)?;
+        truncated.stale = shrink(tx, &mut changed, size)?;
     }
     if changed.flags.contains(DinodeFlags::TRUNCATING) {
         truncated.progress = free_past_end(tx, &mut changed)?;
@@ -75,7 +75,7 @@ pub fn truncate(
 
 /// Reduces the file's size, and marks a file that is not stuffed as truncating. Zeroes the rest of the last block, or
 /// returns those bytes for the caller to zero.
-fn end_at(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Option<Stale>, Error> {
+fn shrink(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Option<Stale>, Error> {
     let own = inode.inum.address;
     inode.size = size;
     if inode.is_stuffed() {
@@ -126,7 +126,7 @@ fn free_past_end(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progres
 fn grow(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<(), Error> {
     if inode.is_stuffed() {
         if size > tx.geometry().stuffed_bytes() as u64 {
-            move_out(tx, inode)?;
+            unstuff_data(tx, inode)?;
         } else {
             let own = inode.inum.address;
             let block = tx.edit(own, GlockName::inode(own))?;
@@ -148,7 +148,7 @@ pub fn punch(
     inode: &mut Dinode,
     blocks: Range<u64>,
 ) -> Result<Progress, Error> {
-    check(inode)?;
+    check_changeable(inode)?;
     if blocks.is_empty() {
         return Ok(Progress::Done);
     }

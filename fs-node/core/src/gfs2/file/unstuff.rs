@@ -3,7 +3,7 @@
 
 use glock_core::GlockName;
 
-use super::check;
+use super::check_changeable;
 use crate::gfs2::disk::fields::put_u64;
 use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Transaction};
@@ -15,19 +15,22 @@ use crate::gfs2::{Blocks, Error, Transaction};
 /// [`super::super::Need::Space`], [`super::super::Need::Truncation`]; [`Error::IsDirectory`], [`Error::Corrupt`],
 /// [`Error::Io`].
 pub fn unstuff(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Option<u64>, Error> {
-    check(inode)?;
+    check_changeable(inode)?;
     if !inode.is_stuffed() {
         return Ok(None);
     }
     let mut changed = inode.clone();
-    let address = move_out(tx, &mut changed)?;
+    let address = unstuff_data(tx, &mut changed)?;
     tx.put_inode(&changed)?;
     *inode = changed;
     Ok(address)
 }
 
 /// Works like [`unstuff`], but requires a stuffed inode and leaves writing it to the caller.
-pub(super) fn move_out(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Option<u64>, Error> {
+pub(super) fn unstuff_data(
+    tx: &mut Transaction<'_>,
+    inode: &mut Dinode,
+) -> Result<Option<u64>, Error> {
     let own = inode.inum.address;
     let glock = GlockName::inode(own);
     let block = tx.read_kind(own, glock, BlockKind::Dinode)?;

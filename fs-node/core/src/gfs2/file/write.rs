@@ -7,7 +7,7 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::allocate::fill;
-use super::{BYTES_MAX, Extent, blocks_of, check, extents, touch};
+use super::{BYTES_MAX, Extent, blocks_of, check_changeable, extents, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Need, Transaction};
@@ -27,7 +27,7 @@ pub fn write(
     offset: u64,
     bytes: &[u8],
 ) -> Result<usize, Error> {
-    check(inode)?;
+    check_changeable(inode)?;
     if bytes.is_empty() {
         return Ok(0);
     }
@@ -68,7 +68,7 @@ fn write_blocks(
     let is_journaled = inode.flags.contains(DinodeFlags::JDATA);
     if !is_journaled {
         // Zero the new blocks, so that their old contents are never exposed.
-        for number in allocated.new.iter().flat_map(places) {
+        for number in allocated.new.iter().flat_map(addresses) {
             tx.write_ordered(number, alloc::vec![0; per_block as usize]);
         }
     }
@@ -77,7 +77,7 @@ fn write_blocks(
     let mut done = 0;
     for (at, number) in extents
         .iter()
-        .flat_map(|one| one.blocks.clone().zip(places(one)))
+        .flat_map(|extent| extent.blocks.clone().zip(addresses(extent)))
     {
         if is_journaled && done > 0 && tx.size() >= TRANSACTION_BLOCKS_MAX {
             break;
@@ -86,9 +86,9 @@ fn write_blocks(
         let skip = (offset + done as u64 - first) as usize;
         let part = (per_block as usize - skip).min(bytes.len() - done);
         // Bytes past the end of the file must read as zeros, whatever the block contains.
-        let is_file = inode.size.saturating_sub(first).min(per_block) as usize;
+        let valid_bytes = inode.size.saturating_sub(first).min(per_block) as usize;
         let write = |block: &mut [u8]| {
-            block[is_file..].fill(0);
+            block[valid_bytes..].fill(0);
             block[skip..skip + part].copy_from_slice(&bytes[done..done + part]);
         };
         let glock = GlockName::inode(inode.inum.address);
@@ -105,7 +105,7 @@ fn write_blocks(
 }
 
 /// Returns an extent's blocks on the volume: an empty range for a hole.
-fn places(extent: &Extent) -> Range<u64> {
+fn addresses(extent: &Extent) -> Range<u64> {
     let first = extent.address.unwrap_or(0);
     first..extent.address.map_or(0, |first| first + extent.length())
 }

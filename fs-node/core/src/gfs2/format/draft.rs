@@ -19,7 +19,7 @@ pub(super) struct Draft {
     /// No section before this one has a free block.
     first: usize,
     /// The blocks written so far, by address.
-    pub(super) kept: BTreeMap<u64, Vec<u8>>,
+    pub(super) stored: BTreeMap<u64, Vec<u8>>,
     /// The number of inodes created so far.
     inodes: u64,
 }
@@ -31,7 +31,7 @@ impl Draft {
             now,
             sections,
             first: 0,
-            kept: BTreeMap::new(),
+            stored: BTreeMap::new(),
             inodes: 0,
         }
     }
@@ -113,7 +113,7 @@ impl Draft {
         let address = self.take()?;
         let section = &mut self.sections[self.first];
         section.dinodes.push(section.taken - 1);
-        self.kept.insert(address, self.zeros());
+        self.stored.insert(address, self.zeros());
         Ok(self.inode(address, kind, permissions))
     }
 
@@ -123,7 +123,7 @@ impl Draft {
 
     /// Returns block `number` for modification. Panics if it was never written.
     pub(super) fn edit(&mut self, number: u64) -> &mut [u8] {
-        self.kept
+        self.stored
             .get_mut(&number)
             .expect("a block that was written")
     }
@@ -150,7 +150,7 @@ impl Draft {
         let number = self.allocate(inode)?;
         let mut block = self.zeros();
         BlockHeader::encode(&mut block, kind);
-        self.kept.insert(number, block);
+        self.stored.insert(number, block);
         Ok(number)
     }
 
@@ -210,7 +210,7 @@ impl Draft {
                 start = BlockHeader::BYTES;
             }
             block[start..start + part.len()].copy_from_slice(part);
-            self.kept.insert(number, block);
+            self.stored.insert(number, block);
         }
         Ok(())
     }

@@ -54,13 +54,13 @@ impl Alignment {
 }
 
 /// Resource groups placed back to back, from the first aligned block after the superblock.
-struct Row<'a> {
+struct GroupList<'a> {
     options: &'a Options,
     next: u64,
     sections: Vec<Section>,
 }
 
-impl Row<'_> {
+impl GroupList<'_> {
     fn append(&mut self, count: u32, length: u32) -> Result<(), FormatError> {
         for _ in 0..count {
             let end = self.next + u64::from(length);
@@ -83,20 +83,20 @@ pub(super) fn place(options: &Options, journal: u32) -> Result<Vec<Section>, For
     let Stripe { unit, width } = options.stripe.unwrap_or(Stripe { unit: 0, width: 0 });
     let alignment = Alignment { unit, width };
     let superblock = SUPERBLOCK_OFFSET >> geometry.block_shift();
-    let mut row = Row {
+    let mut list = GroupList {
         options,
         next: (superblock + 1).next_multiple_of(u64::from(unit).max(1)),
         sections: Vec::new(),
     };
     let data = journal.next_multiple_of(4);
     let length = alignment.length(data + bitmap_length(geometry, data));
-    row.append(options.journals, length)?;
-    for (count, length) in share(options, &alignment, options.blocks - row.next)? {
-        row.append(count, length)?;
+    list.append(options.journals, length)?;
+    for (count, length) in divide(options, &alignment, options.blocks - list.next)? {
+        list.append(count, length)?;
     }
-    let last = row.sections.last_mut();
+    let last = list.sections.last_mut();
     last.expect("a volume has a journal").skip = 0;
-    Ok(row.sections)
+    Ok(list.sections)
 }
 
 /// Divides `space` blocks into resource groups (`lgfs2_rgrps_plan`), and returns two pairs of a count and a length in
@@ -105,7 +105,7 @@ pub(super) fn place(options: &Options, journal: u32) -> Result<Vec<Section>, For
 /// Uses as many groups of the target length as fit, if that leaves at most a stripe's width unused. Otherwise adds one
 /// group, and shortens the groups until together they take less than `space`: all by the same number of steps, and the
 /// last ones by one step more. A step is a stripe's width, or one block if there are no stripes.
-fn share(
+fn divide(
     options: &Options,
     alignment: &Alignment,
     space: u64,

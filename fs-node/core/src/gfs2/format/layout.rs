@@ -24,7 +24,7 @@ pub struct Layout {
     sections: Vec<Section>,
     journals: Vec<Journal>,
     /// The blocks that cannot be computed from their address.
-    kept: BTreeMap<u64, Block>,
+    stored: BTreeMap<u64, Block>,
 }
 
 /// Decides where each structure of a new volume goes.
@@ -49,13 +49,13 @@ pub fn lay_out(options: &Options) -> Result<Layout, FormatError> {
         let shape = shape.clone();
         journals.push(Journal { shape, inode });
     }
-    let tops = draft.system(options, &journals)?;
+    let directories = draft.system(options, &journals)?;
     Ok(Layout {
         superblock: Superblock {
             format: options.format,
             geometry,
-            master: tops.master,
-            root: tops.root,
+            master: directories.master,
+            root: directories.root,
             lock_protocol: options.lock_protocol.clone(),
             lock_table: options.lock_table.clone(),
             uuid: options.uuid,
@@ -63,8 +63,8 @@ pub fn lay_out(options: &Options) -> Result<Layout, FormatError> {
         length: options.blocks,
         sections: draft.sections,
         journals,
-        kept: draft
-            .kept
+        stored: draft
+            .stored
             .into_iter()
             .map(|(number, block)| (number, block.into()))
             .collect(),
@@ -149,13 +149,13 @@ impl Layout {
             return journal.block(data);
         }
         let number = entry.data_start + u64::from(data);
-        self.kept
+        self.stored
             .get(&number)
             .map_or_else(|| self.quota_change(), Block::clone)
     }
 
     /// Builds an empty block of a quota change file. Outside the journals, these are the only allocated blocks that are
-    /// not in `kept`.
+    /// not in `stored`.
     fn quota_change(&self) -> Block {
         let mut block = alloc::vec![0; self.superblock.geometry.block_bytes()];
         BlockHeader::encode(&mut block, BlockKind::QuotaChange);

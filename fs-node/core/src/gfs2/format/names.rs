@@ -35,7 +35,7 @@ impl Name {
 }
 
 /// Entries whose hashes share the leading `depth` bits.
-struct Group<'a> {
+struct Bucket<'a> {
     depth: u16,
     entries: Vec<(Entry, &'a str)>,
 }
@@ -79,23 +79,24 @@ impl Draft {
         directory: &mut Dinode,
         entries: Vec<(Entry, &str)>,
     ) -> Result<(), FormatError> {
-        let mut groups = Vec::new();
+        let mut buckets = Vec::new();
         split(
-            Group { depth: 0, entries },
+            Bucket { depth: 0, entries },
             self.geometry.leaf_bytes(),
-            &mut groups,
+            &mut buckets,
         );
         let least = self.geometry.hash_pointers_min().trailing_zeros() as u16;
-        let depth = groups.iter().map(|group| group.depth).fold(least, u16::max);
+        let depths = buckets.iter().map(|bucket| bucket.depth);
+        let depth = depths.fold(least, u16::max);
         directory.flags |= DinodeFlags::EXHASH;
         directory.payload = 0;
         directory.depth = depth;
         let mut table = Vec::with_capacity(8 << depth);
-        for group in groups {
+        for bucket in buckets {
             let number = self.metadata(directory, BlockKind::Leaf)?;
             let leaf = Leaf {
-                depth: group.depth,
-                entries: group.entries.len() as u16,
+                depth: bucket.depth,
+                entries: bucket.entries.len() as u16,
                 next: 0,
                 directory: directory.inum.address,
                 distance: 1,
@@ -103,8 +104,8 @@ impl Draft {
             };
             let block = self.edit(number);
             leaf.encode(block);
-            fill(block, Leaf::BYTES, &group.entries);
-            for _ in 0..1 << (depth - group.depth) {
+            fill(block, Leaf::BYTES, &bucket.entries);
+            for _ in 0..1 << (depth - bucket.depth) {
                 table.extend_from_slice(&number.to_be_bytes());
             }
         }
@@ -119,23 +120,23 @@ fn bytes(entries: &[(Entry, &str)]) -> usize {
         .sum()
 }
 
-/// Splits a group by successive bits of the hash until each part fits into `room` bytes. Appends the parts in the order
-/// of the hash table.
-fn split<'a>(group: Group<'a>, room: usize, parts: &mut Vec<Group<'a>>) {
-    if bytes(&group.entries) <= room {
-        parts.push(group);
+/// Splits a bucket by successive bits of the hash until each part fits into `room` bytes. Appends the parts in the
+/// order of the hash table.
+fn split<'a>(bucket: Bucket<'a>, room: usize, parts: &mut Vec<Bucket<'a>>) {
+    if bytes(&bucket.entries) <= room {
+        parts.push(bucket);
         return;
     }
     // The formatter chooses these names, at most three per journal, and their hashes never collide that much.
-    assert!(group.depth < HASH_DEPTH_MAX, "too many hashes collide");
-    let bit = 1 << (u32::BITS - 1 - u32::from(group.depth));
-    let (ones, zeros) = group
+    assert!(bucket.depth < HASH_DEPTH_MAX, "too many hashes collide");
+    let bit = 1 << (u32::BITS - 1 - u32::from(bucket.depth));
+    let (ones, zeros) = bucket
         .entries
         .into_iter()
         .partition(|(entry, _)| entry.hash & bit != 0);
-    let depth = group.depth + 1;
+    let depth = bucket.depth + 1;
     for entries in [zeros, ones] {
-        split(Group { depth, entries }, room, parts);
+        split(Bucket { depth, entries }, room, parts);
     }
 }
 

@@ -17,7 +17,7 @@ const PAYLOAD_INDEX: u32 = 1100;
 const PAYLOAD_QUOTA: u32 = 1500;
 
 /// The two top directories: the master directory of the system files, and the root that users see as `/`.
-pub(super) struct Tops {
+pub(super) struct TopDirectories {
     pub(super) master: Inum,
     pub(super) root: Inum,
 }
@@ -28,7 +28,7 @@ impl Draft {
         &mut self,
         options: &Options,
         journals: &[Journal],
-    ) -> Result<Tops, FormatError> {
+    ) -> Result<TopDirectories, FormatError> {
         let mut master = self.create(FileType::Directory, 0o755)?;
         let top = master.inum;
         let mut journal_index = self.create(FileType::Directory, 0o700)?;
@@ -56,7 +56,7 @@ impl Draft {
         let mut numbers = [0; StatfsChange::BYTES];
         self.numbers().encode(&mut numbers, 0);
         self.finish(statfs, &numbers)?;
-        Ok(Tops {
+        Ok(TopDirectories {
             master: top,
             root: root.inum,
         })

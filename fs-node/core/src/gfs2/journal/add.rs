@@ -104,8 +104,8 @@ pub fn publish(
 ) -> Result<[Inum; 2], Error> {
     let number = system.journals.len();
     let mut master = inode(tx, master)?;
-    let (old_index, index) = renew(tx, &mut master, b"jindex", system.journal_index)?;
-    let (old_nodes, nodes) = renew(tx, &mut master, b"per_node", system.per_node)?;
+    let (old_index, index) = replace_directory(tx, &mut master, b"jindex", system.journal_index)?;
+    let (old_nodes, nodes) = replace_directory(tx, &mut master, b"per_node", system.per_node)?;
     namespace::link_unnamed(tx, journal, index, format!("journal{number}").as_bytes())?;
     let create = |tx: &mut Transaction<'_>, name: &str| {
         namespace::create(tx, nodes, format!("{name}{number}").as_bytes(), &FILE)
@@ -131,7 +131,7 @@ pub fn publish(
 
 /// Replaces the master's directory `name`, which is in block `old`, by a copy. Returns the original, and the copy's
 /// block.
-fn renew(
+fn replace_directory(
     tx: &mut Transaction<'_>,
     master: &mut Dinode,
     name: &[u8],

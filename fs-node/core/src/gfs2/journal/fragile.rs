@@ -1,4 +1,4 @@
-//! A simulated disk that loses power, for crash tests.
+//! A simulated disk that loses power, for crash tests of the gfs2 journal.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -23,13 +23,13 @@ pub struct FragileDisk {
 #[derive(Clone, Debug)]
 struct State {
     /// The contents that reads see.
-    seen: Image,
+    visible: Image,
     /// The contents that survive a power cut for certain.
     durable: Image,
     /// The writes since the last flush.
     written: Vec<(u64, Block)>,
     /// The number of writes and flushes until the power cut, if one is scheduled.
-    left: Option<u64>,
+    steps_left: Option<u64>,
 }
 
 impl FragileDisk {
@@ -37,10 +37,10 @@ impl FragileDisk {
     #[must_use]
     pub fn new(image: Image) -> Self {
         let state = State {
-            seen: image.clone(),
+            visible: image.clone(),
             durable: image,
             written: Vec::new(),
-            left: None,
+            steps_left: None,
         };
         Self {
             state: RefCell::new(state),
@@ -49,19 +49,19 @@ impl FragileDisk {
 
     /// Cuts the power after `steps` more writes and flushes. Later ones fail with [`Error::Io`].
     pub fn cut_after(&self, steps: u64) {
-        self.state.borrow_mut().left = Some(steps);
+        self.state.borrow_mut().steps_left = Some(steps);
     }
 
     /// Returns the contents that reads see, including unflushed writes.
     #[must_use]
     pub fn image(&self) -> Image {
-        self.state.borrow().seen.clone()
+        self.state.borrow().visible.clone()
     }
 
     /// Simulates another node's write, which is durable at once.
     pub fn write_elsewhere(&self, number: u64, block: Block) {
         let mut state = self.state.borrow_mut();
-        state.seen.write(number, Arc::clone(&block));
+        state.visible.write(number, Arc::clone(&block));
         state.durable.write(number, block);
     }
 
@@ -71,15 +71,15 @@ impl FragileDisk {
         let state = self.state.borrow();
         let mut image = state.durable.clone();
         let mut random = Random(seed);
-        // Each write survives with a chance of `arriving` in 8, so some crashes lose all writes and some lose none.
-        let arriving = random.below(9);
+        // Each write survives with a chance of `odds` in 8, so some crashes lose all writes and some lose none.
+        let odds = random.below(9);
         let mut written = state.written.clone();
         while !written.is_empty() {
             // The disk's cache reorders writes, so an earlier one may overwrite a later one.
             let any = random.below(written.len() as u64) as usize;
             let next = if random.below(4) == 0 { any } else { 0 };
             let (number, block) = written.remove(next);
-            if random.below(8) >= arriving {
+            if random.below(8) >= odds {
                 continue;
             }
             let is_torn = random.below(8) == 0;
@@ -95,25 +95,25 @@ impl FragileDisk {
 
     fn step(&self, block: u64) -> Result<core::cell::RefMut<'_, State>, Error> {
         let mut state = self.state.borrow_mut();
-        if state.left == Some(0) {
+        if state.steps_left == Some(0) {
             return Err(Error::Io { block });
         }
-        state.left = state.left.map(|left| left - 1);
+        state.steps_left = state.steps_left.map(|steps| steps - 1);
         Ok(state)
     }
 }
 
 impl Blocks for FragileDisk {
     fn geometry(&self) -> Geometry {
-        self.state.borrow().seen.geometry()
+        self.state.borrow().visible.geometry()
     }
 
     fn contains(&self, number: u64) -> bool {
-        self.state.borrow().seen.contains(number)
+        self.state.borrow().visible.contains(number)
     }
 
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {
-        self.state.borrow().seen.read(number, under)
+        self.state.borrow().visible.read(number, under)
     }
 }
 
@@ -126,7 +126,7 @@ impl Store for FragileDisk {
 
     fn write(&self, number: u64, block: Block) -> Result<(), Error> {
         let mut state = self.step(number)?;
-        state.seen.write(number, Arc::clone(&block));
+        state.visible.write(number, Arc::clone(&block));
         state.written.push((number, block));
         Ok(())
     }

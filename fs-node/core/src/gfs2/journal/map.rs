@@ -20,7 +20,7 @@ pub struct Journal {
     length: u32,
     runs: Vec<Run>,
     /// Each run's first volume address and its length in blocks, sorted by address.
-    taken: Vec<(u64, u32)>,
+    extents: Vec<(u64, u32)>,
 }
 
 /// Consecutive blocks of the volume, which hold the journal from `position` up to the next run's position.
@@ -73,16 +73,16 @@ impl Journal {
     fn of_runs(files: JournalFiles, geometry: Geometry, length: u32, runs: Vec<Run>) -> Self {
         let ends = runs.iter().skip(1).map(|run| run.position);
         let ends = ends.chain([length]);
-        let taken = runs.iter().zip(ends);
-        let taken = taken.map(|(run, end)| (run.address, end - run.position));
-        let mut taken: Vec<(u64, u32)> = taken.collect();
-        taken.sort_unstable();
+        let extents = runs.iter().zip(ends);
+        let extents = extents.map(|(run, end)| (run.address, end - run.position));
+        let mut extents: Vec<(u64, u32)> = extents.collect();
+        extents.sort_unstable();
         Self {
             files,
             geometry,
             length,
             runs,
-            taken,
+            extents,
         }
     }
 
@@ -112,8 +112,8 @@ impl Journal {
     /// Checks whether the volume's block `number` belongs to the journal.
     #[must_use]
     pub fn has(&self, number: u64) -> bool {
-        let after = self.taken.partition_point(|&(first, _)| first <= number);
-        let run = after.checked_sub(1).map(|before| self.taken[before]);
+        let after = self.extents.partition_point(|&(first, _)| first <= number);
+        let run = after.checked_sub(1).map(|before| self.extents[before]);
         run.is_some_and(|(first, count)| number - first < u64::from(count))
     }
 

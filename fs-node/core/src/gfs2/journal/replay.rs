@@ -96,7 +96,7 @@ pub fn replay(
                 }
                 match descriptor.kind {
                     DescriptorKind::Revoke => replay.revoke(blocks, position, descriptor)?,
-                    _ => replay.take(&block, position, descriptor, length)?,
+                    _ => replay.add_copies(&block, position, descriptor, length)?,
                 }
                 descriptor.length
             }
@@ -159,7 +159,7 @@ impl Replay {
     }
 
     /// Records the copies that follow a descriptor.
-    fn take(
+    fn add_copies(
         &mut self,
         block: &[u8],
         position: u32,

@@ -3,7 +3,7 @@
 
 use glock_core::GlockName;
 
-use super::dentry::{check_absent, check_arrival};
+use super::dentry::{check_absent, check_may_add};
 use crate::gfs2::disk::{
     BlockKind, Dinode, DinodeFlags, FileType, Inum, PAYLOAD_DIRECTORY, name_hash,
 };
@@ -85,7 +85,7 @@ pub fn create(
     let mut parent = super::dentry::parent(tx, parent)?;
     check_absent(tx, &parent, name)?;
     let is_directory = new.content == Content::Directory;
-    check_arrival(&parent, is_directory)?;
+    check_may_add(&parent, is_directory)?;
     if let Content::Link(target) = new.content {
         check_target(tx, target)?;
     }
@@ -118,7 +118,7 @@ pub fn create_unnamed(
     new: &New<'_>,
 ) -> Result<Dinode, Error> {
     let parent = super::dentry::parent(tx, parent)?;
-    check_arrival(&parent, false)?;
+    check_may_add(&parent, false)?;
     if new.content != Content::Regular {
         return Err(Error::Invalid);
     }

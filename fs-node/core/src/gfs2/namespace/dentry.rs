@@ -71,7 +71,7 @@ pub(super) fn check_absent(
 }
 
 /// Checks that `parent` may gain an entry.
-pub(super) fn check_arrival(parent: &Dinode, is_directory: bool) -> Result<(), Error> {
+pub(super) fn check_may_add(parent: &Dinode, is_directory: bool) -> Result<(), Error> {
     if parent.links == 0 {
         return Err(Error::NotFound);
     }
@@ -89,7 +89,7 @@ pub(super) fn check_arrival(parent: &Dinode, is_directory: bool) -> Result<(), E
 }
 
 /// Checks that a name of `inode` may be removed from `parent`.
-pub(super) fn check_departure(parent: &Dinode, inode: &Dinode) -> Result<(), Error> {
+pub(super) fn check_may_remove(parent: &Dinode, inode: &Dinode) -> Result<(), Error> {
     let fixed = DinodeFlags::IMMUTABLE | DinodeFlags::APPEND_ONLY;
     if (parent.flags | inode.flags).intersects(fixed) {
         Err(Error::NotPermitted)

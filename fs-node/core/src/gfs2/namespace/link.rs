@@ -1,6 +1,6 @@
 //! Adding and removing the names of a gfs2 inode: link, unlink and rmdir. An inode is identified by its block number.
 
-use super::dentry::{Dentry, check_absent, check_arrival, check_departure};
+use super::dentry::{Dentry, check_absent, check_may_add, check_may_remove};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use crate::gfs2::{Corrupt, Error, Transaction, directory, system};
 
@@ -32,7 +32,7 @@ fn add_link(
 ) -> Result<(), Error> {
     let mut parent = super::dentry::parent(tx, parent)?;
     check_absent(tx, &parent, name)?;
-    check_arrival(&parent, false)?;
+    check_may_add(&parent, false)?;
     let mut inode = system::inode(tx, number)?;
     let fixed = DinodeFlags::IMMUTABLE | DinodeFlags::APPEND_ONLY;
     if inode.is_directory() || inode.flags.intersects(fixed) {
@@ -60,7 +60,7 @@ pub fn unlink(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result<Option<In
     }
     let mut parent = super::dentry::parent(tx, dentry.directory)?;
     let inode = dentry.inode(tx, &parent)?.ok_or(Error::NotFound)?;
-    check_departure(&parent, &inode)?;
+    check_may_remove(&parent, &inode)?;
     if inode.is_directory() {
         return Err(Error::IsDirectory);
     }
@@ -80,7 +80,7 @@ pub fn remove_directory(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result
     }
     let mut parent = super::dentry::parent(tx, dentry.directory)?;
     let inode = dentry.inode(tx, &parent)?.ok_or(Error::NotFound)?;
-    check_departure(&parent, &inode)?;
+    check_may_remove(&parent, &inode)?;
     if !inode.is_directory() {
         return Err(Error::NotDirectory);
     }

@@ -1,7 +1,7 @@
 //! Renaming and exchanging directory entries on a gfs2 volume, as `renameat2` does. A glock is a cluster lock.
 
 use super::create::{Content, New, create};
-use super::dentry::{Dentry, check_arrival, check_departure};
+use super::dentry::{Dentry, check_may_add, check_may_remove};
 use super::link::{check_empty, drop_link};
 use crate::gfs2::disk::{Dinode, Inum};
 use crate::gfs2::{Error, Transaction, directory, system};
@@ -64,20 +64,20 @@ pub fn rename(
     {
         return Ok(None);
     }
-    check_departure(&old, &inode)?;
+    check_may_remove(&old, &inode)?;
     match target {
         None => {
             if old.inum != new.inum {
-                check_arrival(&new, inode.is_directory())?;
+                check_may_add(&new, inode.is_directory())?;
             }
             move_to(tx, from, to, inode, None)
         }
         Some(target) if mode == RenameMode::Exchange => {
-            check_departure(&new, &target)?;
+            check_may_remove(&new, &target)?;
             exchange(tx, from, to, inode, target).map(|()| None)
         }
         Some(target) => {
-            check_departure(&new, &target)?;
+            check_may_remove(&new, &target)?;
             match (inode.is_directory(), target.is_directory()) {
                 (true, false) => return Err(Error::NotDirectory),
                 (false, true) => return Err(Error::IsDirectory),
@@ -104,7 +104,7 @@ pub fn rename_with_whiteout(
     if mode == RenameMode::Exchange {
         return Err(Error::Invalid);
     }
-    let gone = rename(tx, from, to, mode)?;
+    let unlinked = rename(tx, from, to, mode)?;
     let old = system::inode(tx, from.directory)?;
     // The old name stays if both names refer to the same inode.
     if from.inode(tx, &old)?.is_none() {
@@ -116,7 +116,7 @@ pub fn rename_with_whiteout(
         };
         create(tx, from.directory, from.name, &whiteout)?;
     }
-    Ok(gone)
+    Ok(unlinked)
 }
 
 /// Moves the entry. Rereads each directory before changing it, because the two may be the same.
@@ -130,12 +130,12 @@ fn move_to(
     let is_directory = i32::from(inode.is_directory());
     let mut old = system::inode(tx, from.directory)?;
     directory::remove(tx, &mut old, from.name)?;
-    count_children(tx, &mut old, -is_directory)?;
+    adjust_links(tx, &mut old, -is_directory)?;
     let mut new = system::inode(tx, to.directory)?;
-    let gone = match target {
+    let unlinked = match target {
         None => {
             directory::add(tx, &mut new, to.name, &inode)?;
-            count_children(tx, &mut new, is_directory)?;
+            adjust_links(tx, &mut new, is_directory)?;
             None
         }
         // Only a directory can replace a directory, so the new parent's link count is unchanged.
@@ -144,12 +144,12 @@ fn move_to(
             drop_link(tx, target)?
         }
     };
-    arrive(tx, &mut inode, &old, &new)?;
-    Ok(gone)
+    update_moved(tx, &mut inode, &old, &new)?;
+    Ok(unlinked)
 }
 
 /// Updates a moved inode's ctime and, if it is a directory with a new parent, its `..`.
-fn arrive(
+fn update_moved(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
     old: &Dinode,
@@ -172,16 +172,16 @@ fn exchange(
     let more = i32::from(other.is_directory()) - i32::from(one.is_directory());
     let mut old = system::inode(tx, from.directory)?;
     directory::replace(tx, &mut old, from.name, &other)?;
-    count_children(tx, &mut old, more)?;
+    adjust_links(tx, &mut old, more)?;
     let mut new = system::inode(tx, to.directory)?;
     directory::replace(tx, &mut new, to.name, &one)?;
-    count_children(tx, &mut new, -more)?;
-    arrive(tx, &mut one, &old, &new)?;
-    arrive(tx, &mut other, &new, &old)
+    adjust_links(tx, &mut new, -more)?;
+    update_moved(tx, &mut one, &old, &new)?;
+    update_moved(tx, &mut other, &new, &old)
 }
 
 /// Adjusts a directory's link count, which includes one link per subdirectory.
-fn count_children(tx: &mut Transaction<'_>, parent: &mut Dinode, more: i32) -> Result<(), Error> {
+fn adjust_links(tx: &mut Transaction<'_>, parent: &mut Dinode, more: i32) -> Result<(), Error> {
     let links = parent.links.checked_add_signed(more);
     parent.links = links.ok_or(Error::TooManyLinks)?;
     tx.put_inode(parent)

@@ -90,7 +90,7 @@ impl Pending {
                     id: found.id,
                     is_group: !found.user,
                 };
-                let place = ChangeSlot {
+                let slot = ChangeSlot {
                     at,
                     change: found.change,
                 };
@@ -102,7 +102,7 @@ impl Pending {
                     });
                     continue;
                 }
-                pending.changes.insert(id, place);
+                pending.changes.insert(id, slot);
                 pending.free.extend(pending.unused..at);
                 pending.unused = at + 1;
             }
@@ -133,12 +133,12 @@ impl Pending {
     /// Returns the unpublished change for `id`, in blocks.
     #[must_use]
     pub fn change(&self, id: QuotaId) -> i64 {
-        self.changes.get(&id).map_or(0, |place| place.change)
+        self.changes.get(&id).map_or(0, |slot| slot.change)
     }
 
     /// Lists all unpublished changes.
     pub fn changes(&self) -> impl Iterator<Item = (QuotaId, i64)> {
-        self.changes.iter().map(|(&id, place)| (id, place.change))
+        self.changes.iter().map(|(&id, slot)| (id, slot.change))
     }
 
     /// Adds changes both in memory and in the transaction. The caller must commit it, or `self` no longer matches the
@@ -153,20 +153,20 @@ impl Pending {
         more: &BTreeMap<QuotaId, i64>,
     ) -> Result<(), Error> {
         let new = more.keys().filter(|&id| !self.changes.contains_key(id));
-        let places = self.blocks.len() * self.per_block;
-        if new.count() > self.free.len() + places - self.unused {
+        let slots = self.blocks.len() * self.per_block;
+        if new.count() > self.free.len() + slots - self.unused {
             return Err(Error::NoSpace);
         }
         for (&id, &more) in more {
-            let place = match self.changes.get(&id) {
-                Some(&place) => place,
+            let slot = match self.changes.get(&id) {
+                Some(&slot) => slot,
                 None => ChangeSlot {
-                    at: self.take(),
+                    at: self.allocate_slot(),
                     change: 0,
                 },
             };
-            let change = place.change.wrapping_add(more);
-            let number = self.blocks[place.at / self.per_block];
+            let change = slot.change.wrapping_add(more);
+            let number = self.blocks[slot.at / self.per_block];
             let block = transaction.edit(number, GlockName::inode(self.file))?;
             let now = match change {
                 0 => QuotaChange::default(),
@@ -176,18 +176,18 @@ impl Pending {
                     id: id.id,
                 },
             };
-            now.encode(block, offset(place.at % self.per_block));
+            now.encode(block, offset(slot.at % self.per_block));
             if change == 0 {
                 self.changes.remove(&id);
-                self.free.insert(place.at);
+                self.free.insert(slot.at);
             } else {
-                self.changes.insert(id, ChangeSlot { change, ..place });
+                self.changes.insert(id, ChangeSlot { change, ..slot });
             }
         }
         Ok(())
     }
 
-    fn take(&mut self) -> usize {
+    fn allocate_slot(&mut self) -> usize {
         self.free.pop_first().unwrap_or_else(|| {
             self.unused += 1;
             self.unused - 1

@@ -15,7 +15,7 @@ const PIECE_BYTES: u64 = (QuotaRecord::BYTES as u64) << 14;
 pub fn record(blocks: &dyn Blocks, all: u64, id: QuotaId) -> Result<QuotaRecord, Error> {
     let mut bytes = [0; QuotaRecord::BYTES];
     // Bytes past the end of the file are not read, and stay zero.
-    file::read(blocks, &inode(blocks, all)?, place(id), &mut bytes)?;
+    file::read(blocks, &inode(blocks, all)?, offset_of(id), &mut bytes)?;
     Ok(QuotaRecord::decode(&bytes))
 }
 
@@ -110,11 +110,11 @@ pub fn set_record(
 ) -> Result<(), Error> {
     let mut dinode = inode(transaction, all)?;
     let mut bytes = [0; QuotaRecord::BYTES];
-    file::read(transaction, &dinode, place(id), &mut bytes)?;
+    file::read(transaction, &dinode, offset_of(id), &mut bytes)?;
     record.encode(&mut bytes);
     let mut done = 0;
     while done < bytes.len() {
-        let offset = place(id) + done as u64;
+        let offset = offset_of(id) + done as u64;
         done += file::write(transaction, &mut dinode, offset, &bytes[done..])?;
     }
     Ok(())
@@ -141,6 +141,6 @@ pub fn publish(
     Ok(now)
 }
 
-const fn place(id: QuotaId) -> u64 {
+const fn offset_of(id: QuotaId) -> u64 {
     id.index() * QuotaRecord::BYTES as u64
 }

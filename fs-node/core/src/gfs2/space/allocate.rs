@@ -25,14 +25,14 @@ impl Transaction<'_> {
     /// If `count` is 0.
     pub fn allocate(&mut self, goal: u64, count: u32) -> Result<Range<u64>, Error> {
         assert!(count > 0, "an allocation of 0 blocks");
-        let (range, _) = self.take(goal, count, BlockState::Used)?;
+        let (range, _) = self.allocate_as(goal, count, BlockState::Used)?;
         Ok(range)
     }
 
     /// Allocates a block for an inode. Fails like [`Self::allocate`].
     pub fn allocate_dinode(&mut self, goal: u64) -> Result<NewDinode, Error> {
         let goal = self.inode_goal.take().unwrap_or(goal);
-        let (range, generation) = self.take(goal, 1, BlockState::Dinode)?;
+        let (range, generation) = self.allocate_as(goal, 1, BlockState::Dinode)?;
         self.new_inodes.insert(range.start);
         Ok(NewDinode {
             address: range.start,
@@ -40,7 +40,7 @@ impl Transaction<'_> {
         })
     }
 
-    fn take(
+    fn allocate_as(
         &mut self,
         goal: u64,
         count: u32,
@@ -50,14 +50,14 @@ impl Transaction<'_> {
         let near = index.group_of(goal).filter(|group| held.contains(group));
         let others = held.iter().copied().filter(|&group| Some(group) != near);
         for group in near.into_iter().chain(others) {
-            if let Some(found) = self.take_from(group, goal, count, state)? {
+            if let Some(found) = self.allocate_in_group(group, goal, count, state)? {
                 return Ok(found);
             }
         }
         Err(Error::Needs(Need::Space { blocks: 1 }))
     }
 
-    fn take_from(
+    fn allocate_in_group(
         &mut self,
         at: usize,
         goal: u64,
@@ -76,7 +76,7 @@ impl Transaction<'_> {
         let blocks = run.end - run.start;
         let start = group.data_start + u64::from(run.start);
         let range = start..start + u64::from(blocks);
-        self.restate(range.clone(), BlockState::Free, state)?;
+        self.change_state(range.clone(), BlockState::Free, state)?;
         let Some(free) = header.free.checked_sub(blocks) else {
             return Err(Corrupt::field(group.address, "rg_free", header.free.into()).into());
         };

@@ -85,17 +85,18 @@ impl Part {
     /// Returns the state of the group's data block `offset`. Panics if this part does not cover it.
     #[must_use]
     pub fn state(&self, block: &[u8], offset: u32) -> BlockState {
-        let (byte, shift) = self.place(offset);
+        let (byte, shift) = self.locate(offset);
         BlockState::of_bits(block[byte] >> shift)
     }
 
     /// Sets the state of the group's data block `offset`. Panics if this part does not cover it.
     pub fn set(&self, block: &mut [u8], offset: u32, state: BlockState) {
-        let (byte, shift) = self.place(offset);
+        let (byte, shift) = self.locate(offset);
         block[byte] = block[byte] & !(3 << shift) | (state as u8) << shift;
     }
 
-    fn place(&self, offset: u32) -> (usize, u32) {
+    /// Returns the byte offset in the bitmap's block, and the bit shift, of the group's data block `offset`.
+    fn locate(&self, offset: u32) -> (usize, u32) {
         assert!(self.blocks.contains(&offset), "a block of another part");
         let at = offset - self.blocks.start;
         (
@@ -108,9 +109,9 @@ impl Part {
     pub fn fill(&self, block: &mut [u8], within: Range<u32>, state: BlockState) {
         let mut offset = within.start;
         while offset < within.end {
-            let (byte, shift) = self.place(offset);
+            let (byte, shift) = self.locate(offset);
             if shift == 0 && within.end - offset >= PER_BYTE {
-                block[byte] = four(state);
+                block[byte] = uniform_byte(state);
                 offset += PER_BYTE;
             } else {
                 self.set(block, offset, state);
@@ -122,23 +123,23 @@ impl Part {
     /// Finds the first block of `within` in this state.
     #[must_use]
     pub fn find(&self, block: &[u8], within: Range<u32>, state: BlockState) -> Option<u32> {
-        self.look(block, within, |byte| !differing(byte, state) & EACH)
+        self.find_match(block, within, |byte| !differing(byte, state) & LOW_BITS)
     }
 
     /// Finds the first block of `within` in any other state.
     #[must_use]
     pub fn find_other(&self, block: &[u8], within: Range<u32>, state: BlockState) -> Option<u32> {
-        self.look(block, within, |byte| differing(byte, state))
+        self.find_match(block, within, |byte| differing(byte, state))
     }
 
     /// Finds the first matching block of `within`. For a bitmap byte, `hits` sets the low bit of each matching block.
-    fn look(&self, block: &[u8], within: Range<u32>, hits: impl Fn(u8) -> u8) -> Option<u32> {
+    fn find_match(&self, block: &[u8], within: Range<u32>, hits: impl Fn(u8) -> u8) -> Option<u32> {
         let end = within.end.min(self.blocks.end);
         let start = within.start.max(self.blocks.start);
         if start >= end {
             return None;
         }
-        let (first, shift) = self.place(start);
+        let (first, shift) = self.locate(start);
         let in_first = hits(block[first]) >> shift;
         let found = if in_first == 0 {
             let rest = &block[first + 1..self.bytes.end];
@@ -153,17 +154,17 @@ impl Part {
 }
 
 /// The low bit of each of a byte's four blocks.
-const EACH: u8 = 0x55;
+const LOW_BITS: u8 = 0x55;
 
 /// Returns the byte for four blocks in this state.
-const fn four(state: BlockState) -> u8 {
-    state as u8 * EACH
+const fn uniform_byte(state: BlockState) -> u8 {
+    state as u8 * LOW_BITS
 }
 
 /// Returns a mask with the low bit set for each block of `byte` that is not in `state`.
 const fn differing(byte: u8, state: BlockState) -> u8 {
-    let bits = byte ^ four(state);
-    (bits | bits >> 1) & EACH
+    let bits = byte ^ uniform_byte(state);
+    (bits | bits >> 1) & LOW_BITS
 }
 
 #[cfg(test)]

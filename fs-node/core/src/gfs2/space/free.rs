@@ -18,7 +18,7 @@ impl Transaction<'_> {
         if blocks.is_empty() {
             return Ok(());
         }
-        self.give_back(blocks.clone(), BlockState::Used)?;
+        self.free_in_bitmap(blocks.clone(), BlockState::Used)?;
         if !self.changes.ordered.is_empty() {
             blocks.for_each(|number| drop(self.changes.ordered.remove(&number)));
         }
@@ -41,8 +41,8 @@ impl Transaction<'_> {
         if blocks.is_empty() {
             return Ok(());
         }
-        self.give_back(blocks.clone(), BlockState::Used)?;
-        blocks.for_each(|number| self.forget(number));
+        self.free_in_bitmap(blocks.clone(), BlockState::Used)?;
+        blocks.for_each(|number| self.revoke(number));
         Ok(())
     }
 
@@ -51,8 +51,8 @@ impl Transaction<'_> {
     /// # Errors
     /// As [`Self::free`].
     pub fn free_dinode(&mut self, number: u64) -> Result<(), Error> {
-        let at = self.give_back(number..number.saturating_add(1), BlockState::Unlinked)?;
-        self.forget(number);
+        let at = self.free_in_bitmap(number..number.saturating_add(1), BlockState::Unlinked)?;
+        self.revoke(number);
         if !self.new_inodes.remove(&number) {
             self.freed_inodes.push(number);
         }
@@ -67,12 +67,12 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// As [`Self::free`].
-    pub(in crate::gfs2) fn untake(&mut self, blocks: Range<u64>) -> Result<(), Error> {
+    pub(in crate::gfs2) fn deallocate_unused(&mut self, blocks: Range<u64>) -> Result<(), Error> {
         if blocks.is_empty() {
             return Ok(());
         }
         let count = (blocks.end - blocks.start) as u32;
-        let at = self.restate(blocks, BlockState::Used, BlockState::Free)?;
+        let at = self.change_state(blocks, BlockState::Used, BlockState::Free)?;
         let mut header = self.group(at)?;
         header.free = header.free.saturating_add(count);
         self.changes.statfs.free += i64::from(count);
@@ -86,7 +86,7 @@ impl Transaction<'_> {
     /// As [`Self::free`].
     pub fn mark_unlinked(&mut self, number: u64) -> Result<(), Error> {
         let inode = number..number.saturating_add(1);
-        self.restate(inode, BlockState::Dinode, BlockState::Unlinked)?;
+        self.change_state(inode, BlockState::Dinode, BlockState::Unlinked)?;
         Ok(())
     }
 
@@ -96,18 +96,18 @@ impl Transaction<'_> {
     /// As [`Self::free`].
     pub fn mark_linked(&mut self, number: u64) -> Result<(), Error> {
         let inode = number..number.saturating_add(1);
-        self.restate(inode, BlockState::Unlinked, BlockState::Dinode)?;
+        self.change_state(inode, BlockState::Unlinked, BlockState::Dinode)?;
         Ok(())
     }
 
-    fn forget(&mut self, number: u64) {
+    fn revoke(&mut self, number: u64) {
         self.changes.blocks.remove(&number);
         self.changes.revoked.insert(number);
     }
 
-    /// Frees blocks of one resource group that are in state `was`, and returns the group's index.
-    fn give_back(&mut self, blocks: Range<u64>, was: BlockState) -> Result<usize, Error> {
-        let at = self.restate(blocks.clone(), was, BlockState::Free)?;
+    /// Frees blocks of one resource group that are in state `from`, and returns the group's index.
+    fn free_in_bitmap(&mut self, blocks: Range<u64>, from: BlockState) -> Result<usize, Error> {
+        let at = self.change_state(blocks.clone(), from, BlockState::Free)?;
         let count = (blocks.end - blocks.start) as u32;
         let mut header = self.group(at)?;
         header.free = header.free.saturating_add(count);
@@ -119,13 +119,13 @@ impl Transaction<'_> {
         Ok(at)
     }
 
-    /// Changes blocks of one resource group from state `was` to `is` in the bitmap, and returns the group's index. If
+    /// Changes blocks of one resource group from state `from` to `to` in the bitmap, and returns the group's index. If
     /// the caller does not hold the group's glock, this fails before it changes anything.
-    pub(super) fn restate(
+    pub(super) fn change_state(
         &mut self,
         blocks: Range<u64>,
-        was: BlockState,
-        is: BlockState,
+        from: BlockState,
+        to: BlockState,
     ) -> Result<usize, Error> {
         let at = self.group_held(&blocks)?;
         let group = self.space.index.groups()[at];
@@ -138,12 +138,12 @@ impl Transaction<'_> {
             let within = offset..end.min(part.blocks.end).max(offset + 1);
             let bits = self.edit(part.block, glock)?;
             BlockHeader::expect(bits, part.block, group.kind_of(part.block))?;
-            if let Some(other) = part.find_other(bits, within.clone(), was) {
+            if let Some(other) = part.find_other(bits, within.clone(), from) {
                 let block = group.data_start + u64::from(other);
                 return Err(Corrupt::new(block, Flaw::Bitmap).into());
             }
             offset = within.end;
-            part.fill(bits, within, is);
+            part.fill(bits, within, to);
         }
         Ok(at)
     }

@@ -87,7 +87,7 @@ impl<'t, 'a> Search<'t, 'a> {
     }
 
     /// Loads the bitmap block that covers the group's data block `offset`.
-    fn turn_to(&mut self, offset: u32) -> Result<(), Error> {
+    fn load_part(&mut self, offset: u32) -> Result<(), Error> {
         if !self.part.blocks.contains(&offset) {
             let part = Bitmap::new(self.group, self.tx.geometry()).part_of(offset);
             let glock = self.tx.space.index.glock(self.at);
@@ -108,7 +108,7 @@ impl<'t, 'a> Search<'t, 'a> {
         let last = first.saturating_add(count).min(self.group.data_blocks);
         let mut end = first;
         while end < last {
-            self.turn_to(end)?;
+            self.load_part(end)?;
             let here = end..last.min(self.part.blocks.end).max(end + 1);
             let used = self
                 .part
@@ -135,7 +135,7 @@ impl<'t, 'a> Search<'t, 'a> {
         let mut best = 0..0;
         let mut offset = within.start;
         while offset < within.end {
-            self.turn_to(offset)?;
+            self.load_part(offset)?;
             let here = offset..within.end.min(self.part.blocks.end).max(offset + 1);
             let Some(first) = self.part.find(&self.bits, here.clone(), BlockState::Free) else {
                 offset = here.end;

@@ -62,12 +62,12 @@ fn state(image: &mut Image, number: u64) -> BlockState {
 #[derive(Clone, Debug)]
 enum Step {
     /// Allocates up to `count` blocks near block `goal`, while only the resource group `held` is locked.
-    Take {
+    Allocate {
         goal: u64,
         count: u32,
         held: usize,
     },
-    TakeDinode {
+    AllocateDinode {
         goal: u64,
     },
     Free {
@@ -86,8 +86,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let counts = prop_oneof![Just(1), 2..20_u32, 20..3000_u32];
     let step = prop_oneof![
         5 => (goals.clone(), counts, 0..GROUPS as usize)
-            .prop_map(|(goal, count, held)| Step::Take { goal, count, held }),
-        1 => goals.prop_map(|goal| Step::TakeDinode { goal }),
+            .prop_map(|(goal, count, held)| Step::Allocate { goal, count, held }),
+        1 => goals.prop_map(|goal| Step::AllocateDinode { goal }),
         4 => (any::<Pick>(), any::<bool>())
             .prop_map(|(taken, journaled)| Step::Free { taken, journaled }),
         1 => any::<Pick>().prop_map(|taken| Step::FreeDinode { taken }),
@@ -97,7 +97,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// The volume under test, and the model of it.
-struct Both {
+struct Harness {
     image: Image,
     /// The allocated runs, other than inodes.
     taken: Vec<core::ops::Range<u64>>,
@@ -107,7 +107,7 @@ struct Both {
     statfs: StatfsChange,
 }
 
-impl Both {
+impl Harness {
     fn run<T>(
         &mut self,
         held: &[usize],
@@ -136,7 +136,7 @@ impl Both {
     fn step(&mut self, step: &Step) {
         let all = [0, 1, 2];
         match *step {
-            Step::Take { goal, count, held } => {
+            Step::Allocate { goal, count, held } => {
                 let taken = self.run(&[held], |tx| tx.allocate(goal, count));
                 let group = self.image.index.groups()[held];
                 let mut data = group.data_start..group.data_start + u64::from(DATA);
@@ -161,7 +161,7 @@ impl Both {
                 }
                 self.taken.push(taken);
             }
-            Step::TakeDinode { goal } => {
+            Step::AllocateDinode { goal } => {
                 if let Ok(dinode) = self.run(&all, |tx| tx.allocate_dinode(goal)) {
                     assert!(self.is_free(dinode.address) && dinode.generation > 0);
                     self.dinodes.push(dinode.address);
@@ -237,7 +237,7 @@ proptest! {
 
     #[test]
     fn no_block_is_allocated_twice(steps in steps()) {
-        let mut both = Both {
+        let mut harness = Harness {
             image: volume(),
             taken: Vec::new(),
             dinodes: Vec::new(),
@@ -245,9 +245,9 @@ proptest! {
             statfs: StatfsChange::default(),
         };
         for step in &steps {
-            both.step(step);
+            harness.step(step);
         }
-        both.check();
+        harness.check();
     }
 }
 
@@ -268,7 +268,8 @@ fn an_empty_group_is_one_run() {
         tx.allocate(0, 1),
         Err(Error::Needs(Need::Space { blocks: 1 }))
     );
-    tx.untake(all.end - 1..all.end).expect("an allocated block");
+    tx.deallocate_unused(all.end - 1..all.end)
+        .expect("an allocated block");
     assert_eq!(tx.allocate(0, 5), Ok(all.end - 1..all.end));
     tx.free(start..start + 1).expect("an allocated block");
     // A freed block cannot be reused until the transaction commits.

@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::Owned;
+use super::ByGlock;
 use crate::gfs2::disk::BlockHeader;
 use crate::gfs2::{Block, Changed};
 
@@ -16,7 +16,7 @@ pub(super) fn goes_as_data(changed: &Changed) -> bool {
 /// The merged changes of complete operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Batch {
-    pub(super) blocks: Owned<Changed>,
+    pub(super) blocks: ByGlock<Changed>,
     /// How many of `blocks` are journaled as data.
     data: usize,
     /// Data that is written in place before the commit.

@@ -63,8 +63,8 @@ impl Log {
         assert!(self.flushing.is_none(), "another flush is under way");
         let (_, tail) = self.oldest().unwrap_or((self.sequence, self.head));
         // The header itself takes a block.
-        let gains = self.journal.distance(self.tail, tail) > 1;
-        gains.then(|| self.begin(now, flags))
+        let frees_space = self.journal.distance(self.tail, tail) > 1;
+        frees_space.then(|| self.begin(now, flags))
     }
 
     /// Starts a flush whose header marks the journal as owned by this session and not clean.
@@ -98,7 +98,7 @@ impl Log {
         // this flush is durable, since the tail moves only then.
         let changed = batch.blocks.iter().map(|(number, ..)| number);
         for number in changed.chain(batch.freed.iter().copied()) {
-            self.settle(number);
+            self.drop_committed(number);
         }
         let first = self.head;
         let (oldest, mut tail) = self.oldest().unwrap_or((self.sequence, first));
@@ -182,8 +182,8 @@ impl Log {
             self.flushes.insert(flush.sequence, flushed);
         }
         self.tail = tail;
-        let counting = self.flushes.split_off(&oldest);
-        for (sequence, flushed) in mem::replace(&mut self.flushes, counting) {
+        let still_needed = self.flushes.split_off(&oldest);
+        for (sequence, flushed) in mem::replace(&mut self.flushes, still_needed) {
             for number in flushed.blocks {
                 if self.copies.get(number) == Some(&sequence) {
                     self.copies.remove(number);

@@ -20,11 +20,11 @@
 //! The log's owner does the I/O, in the order that [`Flush::write`] shows.
 
 mod batch;
+mod by_glock;
 mod flush;
 pub mod invariants;
-mod owned;
-mod place;
 mod release;
+mod write_back;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -33,11 +33,11 @@ use super::{Head, Journal, layout};
 use crate::gfs2::disk::StatfsChange;
 use crate::gfs2::{Block, Changes};
 use batch::{Batch, Flushing, goes_as_data};
-use owned::Owned;
+use by_glock::ByGlock;
 
 pub use flush::Flush;
-pub use place::{Which, WriteBack};
 pub use release::Release;
+pub use write_back::{Which, WriteBack};
 
 /// Journal blocks reserved for three log headers: one moves the tail, one marks the journal clean, one ends a replay.
 const RESERVE: u32 = 3;
@@ -63,13 +63,13 @@ pub struct Log {
     batch: Batch,
     flushing: Option<Flushing>,
     /// Blocks that are in the journal and not yet written in place.
-    committed: Owned<Committed>,
+    committed: ByGlock<Committed>,
     /// Blocks under write-back, each with the number of its flush.
-    writing: Owned<u64>,
+    writing: ByGlock<u64>,
     /// Blocks that were freed during their write-back.
     stale: BTreeSet<u64>,
     /// Blocks that a replay would restore, each with the number of the last flush that has a copy.
-    copies: Owned<u64>,
+    copies: ByGlock<u64>,
     /// The flushes from the tail on that hold copies, by sequence number.
     flushes: BTreeMap<u64, Flushed>,
 }
@@ -152,10 +152,10 @@ impl Log {
             local,
             batch: Batch::default(),
             flushing: None,
-            committed: Owned::default(),
-            writing: Owned::default(),
+            committed: ByGlock::default(),
+            writing: ByGlock::default(),
             stale: BTreeSet::new(),
-            copies: Owned::default(),
+            copies: ByGlock::default(),
             flushes: BTreeMap::new(),
         }
     }

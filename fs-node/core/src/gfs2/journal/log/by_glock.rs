@@ -7,12 +7,12 @@ use glock_core::GlockName;
 
 /// Maps block numbers to values, and records the glock that covers each block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Owned<T> {
+pub(super) struct ByGlock<T> {
     blocks: BTreeMap<u64, (GlockName, T)>,
     owners: BTreeSet<(GlockName, u64)>,
 }
 
-impl<T> Default for Owned<T> {
+impl<T> Default for ByGlock<T> {
     fn default() -> Self {
         Self {
             blocks: BTreeMap::new(),
@@ -21,7 +21,7 @@ impl<T> Default for Owned<T> {
     }
 }
 
-impl<T> Owned<T> {
+impl<T> ByGlock<T> {
     pub(super) fn is_empty(&self) -> bool {
         self.blocks.is_empty()
     }
@@ -65,7 +65,7 @@ impl<T> Owned<T> {
     }
 }
 
-impl<T> IntoIterator for Owned<T> {
+impl<T> IntoIterator for ByGlock<T> {
     type Item = (u64, (GlockName, T));
     type IntoIter = alloc::collections::btree_map::IntoIter<u64, (GlockName, T)>;
 

@@ -49,7 +49,7 @@ fn fsck_repairs_a_half_freed_directory() {
     loop {
         let mut dinode = volume.inode(number);
         let step = volume.run(|tx| directory::release(tx, &mut dinode));
-        volume.mended().check();
+        volume.repaired_by_fsck().check();
         if step.expect("a step") == Progress::Done {
             break;
         }

@@ -14,14 +14,14 @@ use crate::volume::{Volume, dentry};
 /// An operation on `count` generated names of one kind (short, long, colliding), from number `first` on.
 #[derive(Clone, Debug)]
 struct Step {
-    what: What,
+    action: Action,
     kind: Kind,
     first: u32,
     count: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum Action {
     Add,
     Remove,
     /// Makes the names refer to the other file.
@@ -29,15 +29,15 @@ enum What {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let what = prop_oneof![
-        4 => Just(What::Add),
-        2 => Just(What::Remove),
-        1 => Just(What::Replace),
+    let action = prop_oneof![
+        4 => Just(Action::Add),
+        2 => Just(Action::Remove),
+        1 => Just(Action::Replace),
     ];
     let kind = proptest::sample::select(&KINDS[..]);
-    let step = (what, kind, 0..200_u32, 1..150_u32);
-    let step = step.prop_map(|(what, kind, first, count)| Step {
-        what,
+    let step = (action, kind, 0..200_u32, 1..150_u32);
+    let step = step.prop_map(|(action, kind, first, count)| Step {
+        action,
         kind,
         first,
         count,
@@ -46,7 +46,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// A directory with hard links to two files. Each file also has a name in the root, so it is never freed.
-struct One {
+struct Harness {
     volume: Volume,
     files: [u64; 2],
     spare: u64,
@@ -54,7 +54,7 @@ struct One {
     expected: BTreeMap<Vec<u8>, u64>,
 }
 
-impl One {
+impl Harness {
     fn new(mut volume: Volume) -> Self {
         let root = volume.root();
         let files = [b"one", b"two"].map(|name| volume.create(root, name, &FILE).inum.address);
@@ -73,20 +73,20 @@ impl One {
         for nth in step.first..step.first + step.count {
             let name = name(step.kind, nth);
             let known = self.expected.get(&name).copied();
-            match (step.what, known) {
-                (What::Add, None) => self.add(name, self.files[nth as usize % 2]),
-                (What::Remove, Some(file)) => {
+            match (step.action, known) {
+                (Action::Add, None) => self.add(name, self.files[nth as usize % 2]),
+                (Action::Remove, Some(file)) => {
                     self.volume.unlink(file, self.directory, &name);
                     self.expected.remove(&name);
                 }
-                (What::Replace, Some(file)) => self.replace(name, file),
-                (What::Add, Some(file)) => {
+                (Action::Replace, Some(file)) => self.replace(name, file),
+                (Action::Add, Some(file)) => {
                     let again = self
                         .volume
                         .run(|tx| namespace::link(tx, file, self.directory, &name));
                     assert_eq!(again, Err(fs_core::gfs2::Error::Exists));
                 }
-                (What::Remove | What::Replace, None) => {
+                (Action::Remove | Action::Replace, None) => {
                     let inode = inode(&self.volume.image, self.directory).expect("a directory");
                     let found = directory::look_up(&self.volume.image, &inode, &name);
                     assert_eq!(found, Ok(None), "{name:?}");
@@ -142,11 +142,11 @@ proptest! {
     #[test]
     fn random_directory_operations_match_a_map(size in proptest::sample::select(&BLOCK_SIZES[..]), steps in steps()) {
         let volume = Volume::make(size);
-        let mut one = One::new(volume);
+        let mut harness = Harness::new(volume);
         for step in &steps {
-            one.run(step);
+            harness.run(step);
         }
-        one.check();
+        harness.check();
     }
 }
 
@@ -155,18 +155,18 @@ proptest! {
 #[test]
 fn an_insert_changes_few_blocks() {
     for (size, volume) in Volume::of_each_size() {
-        let mut one = One::new(volume);
+        let mut harness = Harness::new(volume);
         let count = if is_long() { 100_000 } else { 2_000 };
-        let max = directory::blocks_per_insert_max(one.volume.superblock.geometry);
+        let max = directory::blocks_per_insert_max(harness.volume.superblock.geometry);
         let mut large = 0;
         for nth in 0..count {
-            one.add(name(Kind::Plain, nth), one.files[0]);
+            harness.add(name(Kind::Plain, nth), harness.files[0]);
             // The extra blocks are the file's inode, and the bitmap and header of up to two resource groups.
-            assert!(one.volume.last_size <= max + 5);
-            large += u32::from(one.volume.last_size > 3);
+            assert!(harness.volume.last_size <= max + 5);
+            large += u32::from(harness.volume.last_size > 3);
         }
         assert!(large < count / 4, "{large} of {count} at {size}");
-        one.check();
+        harness.check();
     }
 }
 
@@ -175,17 +175,17 @@ fn an_insert_changes_few_blocks() {
 #[test]
 fn equal_hashes_end_in_a_chain() {
     for (_, volume) in Volume::of_each_size() {
-        let mut one = One::new(volume);
-        let max = directory::blocks_per_insert_max(one.volume.superblock.geometry);
+        let mut harness = Harness::new(volume);
+        let max = directory::blocks_per_insert_max(harness.volume.superblock.geometry);
         let mut largest = 0;
         for nth in 0..200 {
-            one.add(name(Kind::SameHash, nth), one.files[0]);
-            largest = largest.max(one.volume.last_size);
+            harness.add(name(Kind::SameHash, nth), harness.files[0]);
+            largest = largest.max(harness.volume.last_size);
         }
         assert!(largest <= max + 5, "{largest}, not {max}");
         assert!(largest + 40 > max, "the bound {max} is far above {largest}");
-        let inode = inode(&one.volume.image, one.directory).expect("a directory");
+        let inode = inode(&harness.volume.image, harness.directory).expect("a directory");
         assert_eq!(inode.depth, 17);
-        one.check();
+        harness.check();
     }
 }

@@ -50,12 +50,13 @@ impl Log {
 
     /// Lists the selected blocks that are neither being written nor freed.
     fn waiting(&self, which: Which) -> Vec<u64> {
-        let can = |number: &u64| self.writing.get(*number).is_none() && !self.is_pending(*number);
+        let is_writable =
+            |number: &u64| self.writing.get(*number).is_none() && !self.is_pending(*number);
         match which {
-            Which::One(under) => self.committed.of(under).filter(can).collect(),
+            Which::One(under) => self.committed.of(under).filter(is_writable).collect(),
             Which::All => {
                 let all = self.committed.iter().map(|(number, ..)| number);
-                all.filter(can).collect()
+                all.filter(is_writable).collect()
             }
             Which::Oldest(count) => {
                 let copies = self.flushes.iter().flat_map(|(&sequence, flushed)| {
@@ -67,7 +68,7 @@ impl Log {
                     committed.is_some_and(|committed| committed.sequence == sequence)
                 });
                 let committed = committed.map(|(number, _)| number);
-                committed.filter(can).take(count).collect()
+                committed.filter(is_writable).take(count).collect()
             }
         }
     }
@@ -82,7 +83,7 @@ impl Log {
             self.stale.remove(&number);
             let committed = self.committed.get(number);
             if committed.is_some_and(|committed| committed.sequence == sequence) {
-                self.settle(number);
+                self.drop_committed(number);
             }
         }
     }
@@ -96,7 +97,7 @@ impl Log {
     }
 
     /// Drops a block's committed version, which no longer needs a write-back.
-    pub(super) fn settle(&mut self, number: u64) {
+    pub(super) fn drop_committed(&mut self, number: u64) {
         if let Some(committed) = self.committed.remove(number) {
             let flushed = self.flushes.get_mut(&committed.sequence);
             flushed.expect("a committed block's flush is listed").left -= 1;

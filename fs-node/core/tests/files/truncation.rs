@@ -9,7 +9,7 @@ use fs_core::gfs2::{Error, Need, Progress, file};
 use crate::volume::Volume;
 
 /// Creates a file of 512-byte blocks that is too large to truncate in one transaction.
-fn large(is_journaled: bool) -> (Volume, u64) {
+fn large_file(is_journaled: bool) -> (Volume, u64) {
     let mut volume = Volume::make(512);
     let number = volume.create_file("large", is_journaled);
     // Journaled blocks also need revokes, so fewer of them fill a transaction.
@@ -26,10 +26,10 @@ fn large(is_journaled: bool) -> (Volume, u64) {
 #[test]
 fn every_transaction_of_a_truncation_leaves_a_consistent_volume() {
     for is_journaled in [false, true] {
-        let (mut volume, number) = large(is_journaled);
+        let (mut volume, number) = large_file(is_journaled);
         let mut steps = 0;
         loop {
-            let step = volume.go(number, |tx, inode| file::truncate(tx, inode, 1000));
+            let step = volume.run_on_inode(number, |tx, inode| file::truncate(tx, inode, 1000));
             let step = step.expect("a step");
             steps += 1;
             assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 16);
@@ -37,17 +37,17 @@ fn every_transaction_of_a_truncation_leaves_a_consistent_volume() {
             assert_eq!(step.stale.is_some(), steps == 1 && !is_journaled);
             let inode = volume.inode(number);
             assert_eq!(inode.size, 1000);
-            let is_cut = inode.flags.contains(DinodeFlags::TRUNCATING);
-            assert_eq!(is_cut, step.progress == Progress::More);
-            if steps < 4 || !is_cut {
+            let is_truncating = inode.flags.contains(DinodeFlags::TRUNCATING);
+            assert_eq!(is_truncating, step.progress == Progress::More);
+            if steps < 4 || !is_truncating {
                 volume.check();
             }
-            if !is_cut {
+            if !is_truncating {
                 // Two data blocks remain, and one block on each level of the tree.
                 assert_eq!(inode.blocks, 2 + u64::from(inode.height));
                 break;
             }
-            let written = volume.go(number, |tx, inode| file::write(tx, inode, 0, b"x"));
+            let written = volume.run_on_inode(number, |tx, inode| file::write(tx, inode, 0, b"x"));
             assert_eq!(written, Err(Error::Needs(Need::Truncation(number))));
         }
         assert!(steps > 1);
@@ -57,8 +57,8 @@ fn every_transaction_of_a_truncation_leaves_a_consistent_volume() {
 /// Growing a file first finishes an interrupted truncation.
 #[test]
 fn truncated_data_does_not_reappear_when_the_file_grows() {
-    let (mut volume, number) = large(false);
-    let step = volume.go(number, |tx, inode| file::truncate(tx, inode, 512));
+    let (mut volume, number) = large_file(false);
+    let step = volume.run_on_inode(number, |tx, inode| file::truncate(tx, inode, 512));
     assert_eq!(step.expect("a step").progress, Progress::More);
     volume.truncate(number, 40 << 20);
     let inode = volume.inode(number);
@@ -96,7 +96,7 @@ fn a_file_in_several_groups_is_truncated_in_steps() {
 fn truncation_zeroes_pending_data_of_its_own_transaction() {
     let mut volume = Volume::make(1024);
     let number = volume.create_file("short", false);
-    let truncated = volume.go(number, |tx, inode| {
+    let truncated = volume.run_on_inode(number, |tx, inode| {
         file::write(tx, inode, 0, &[7; 3000])?;
         file::truncate(tx, inode, 1500)
     });
