@@ -34,7 +34,7 @@ const HEADER: &str =
     "# fs-node add has written this file. You may change OPTIONS; fs-node mount --help lists them.";
 
 /// A systemd drop-in that orders the mount at boot and shutdown.
-const ORDER: &str = "\
+const ORDER_DROP_IN: &str = "\
 # fs-node add has written this file. Services that follow remote-fs.target start after the mount, and stop before it.
 [Unit]
 Before=remote-fs.target
@@ -48,7 +48,7 @@ ExecStartPre=/bin/sh -c 'until [ -e \"$$VOLUME\" ]; do sleep 1; done'
 /// While the volume is not mounted, programs must not write into the bare mount point, so `add` makes that immutable.
 /// If it cannot, this addition to the drop-in covers the directory with an empty, read-only tmpfs. That is only a
 /// fallback, because the directory then looks as if the volume were mounted.
-const COVER: &str = "\
+const TMPFS_COVER: &str = "\
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
 ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs -o ro,mode=755 cover \"$$DIRECTORY\"'
 ";
@@ -128,34 +128,35 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
         leaving.close().await;
         process::exit(EXIT_INTERRUPTED.into());
     });
-    let turn = runtime.block_on(async {
-        let turn = take_turn(&client).await?;
-        anyhow::Ok((turn, inspect::overview(&servers).await?))
+    let locked = runtime.block_on(async {
+        let guard = lock_setup(&client).await?;
+        anyhow::Ok((guard, inspect::overview(&servers).await?))
     });
-    let added = turn.and_then(|(_turn, overview)| add_in_turn(args, &client, &cluster, &overview));
+    let added =
+        locked.and_then(|(_guard, overview)| add_locked(args, &client, &cluster, &overview));
     runtime.block_on(client.close());
     added
 }
 
 /// Takes the cluster's lock for `add`. Without it, two hosts could make the volume at once, or choose different fences.
-async fn take_turn(client: &Client) -> Result<dlm_locks::Guard> {
+async fn lock_setup(client: &Client) -> Result<dlm_locks::Guard> {
     let lockspace = client.lockspace(LOCKSPACE).await?;
-    let mut turn = pin!(lockspace.lock("add", Mode::Ex).into_future());
-    if let Ok(turn) = timeout(EXPLAIN_EVERY, &mut turn).await {
-        return Ok(turn?);
+    let mut request = pin!(lockspace.lock("add", Mode::Ex).into_future());
+    if let Ok(guard) = timeout(EXPLAIN_EVERY, &mut request).await {
+        return Ok(guard?);
     }
     offline::warn("waiting for another fs-node add; dlm graph shows where it runs");
-    Ok(turn.await?)
+    Ok(request.await?)
 }
 
-/// Prepares the volume, writes the unit's files, and starts the mount. The caller holds the lock from `take_turn`.
-fn add_in_turn(
+/// Prepares the volume, writes the unit's files, and starts the mount. The caller holds the lock from `lock_setup`.
+fn add_locked(
     args: &AddArgs,
     client: &Client,
     cluster: &ClusterArgs,
     overview: &Overview,
 ) -> Result<ExitCode> {
-    let volume = lasting_name(&args.volume)?;
+    let volume = stable_name(&args.volume)?;
     let unit = Unit::of(resolve(&args.directory)?);
     let head = format!(
         "{HEADER}\nVOLUME='{}'\nDIRECTORY='{}'\n",
@@ -186,9 +187,9 @@ fn add_in_turn(
     put(&settings, &text, Readers::All)?;
     // Only a directory without a mount can be made immutable, and a repeated `add` finds the volume mounted.
     if !order.exists() {
-        let mut text = ORDER.to_owned();
-        if is_mounted || seal(&unit.directory, true).is_err() {
-            text += COVER;
+        let mut text = ORDER_DROP_IN.to_owned();
+        if is_mounted || set_immutable(&unit.directory, true).is_err() {
+            text += TMPFS_COVER;
         }
         put(&order, &text, Readers::All)?;
     }
@@ -197,7 +198,7 @@ fn add_in_turn(
     if start(&unit).is_err() {
         let why = unit.last_log_line();
         if old.is_none() {
-            take_down(&unit)?;
+            remove_unit(&unit)?;
         }
         bail!("the mount has not started: {why}");
     }
@@ -289,7 +290,7 @@ fn prepare_volume(
     overview: &Overview,
 ) -> Result<Vec<String>> {
     let (path, mut fence) = (&args.volume, args.fence);
-    let no_choice = |why: &dyn std::fmt::Display| {
+    let no_fence_error = |why: &dyn std::fmt::Display| {
         anyhow!(
             "{}: the disk cannot fence a dead host, because {why}; add --fence manual, and that host's files wait \
              until it has rebooted or you confirm that it is off, or --fence lease, and a host that was only paused \
@@ -300,7 +301,7 @@ fn prepare_volume(
     let needs_disk = fence.is_none() && !overview.has_fence_command;
     if args.create && Device::find(path, Access::Read).is_err() {
         if needs_disk && let Err(why) = SharedDisk::find(path) {
-            return Err(no_choice(&why));
+            return Err(no_fence_error(&why));
         }
         create(path, args.journals, client)?;
     }
@@ -332,7 +333,7 @@ fn prepare_volume(
     } else if fence.is_none() && !is_reserved {
         match offline::try_reservations(path, cluster)? {
             Ok(()) => is_reserved = true,
-            Err(why) if needs_disk => return Err(no_choice(&why)),
+            Err(why) if needs_disk => return Err(no_fence_error(&why)),
             Err(_) => {}
         }
     }
@@ -382,7 +383,7 @@ fn create(path: &Path, journals: usize, client: &Client) -> Result<()> {
 }
 
 /// Returns a name for the device that is stable across reboots, if it has one.
-fn lasting_name(given: &Path) -> Result<PathBuf> {
+fn stable_name(given: &Path) -> Result<PathBuf> {
     let shown = given.display();
     let real = fs::canonicalize(given)
         .map_err(|error| anyhow!("{shown}: {error}; name the shared disk"))?;
@@ -450,10 +451,10 @@ fn check_empty(path: &Path) -> Result<()> {
 }
 
 /// Makes the directory beneath the mount immutable, or undoes that. Not even root can then write there by mistake.
-fn seal(path: &Path, is_sealed: bool) -> io::Result<()> {
+fn set_immutable(path: &Path, is_immutable: bool) -> io::Result<()> {
     let directory = File::open(path)?;
     let mut flags = ioctl_getflags(&directory)?;
-    flags.set(IFlags::IMMUTABLE, is_sealed);
+    flags.set(IFlags::IMMUTABLE, is_immutable);
     ioctl_setflags(&directory, flags)?;
     directory.sync_all()
 }
@@ -461,7 +462,7 @@ fn seal(path: &Path, is_sealed: bool) -> io::Result<()> {
 /// Starts the unit, and prints what it waits for, such as a free journal.
 fn start(unit: &Unit) -> io::Result<()> {
     let (name, (started, result)) = (unit.name(), mpsc::channel());
-    let mut said = unit.last_log_line();
+    let mut printed = unit.last_log_line();
     thread::spawn(move || started.send(systemctl(&["start", &name])));
     loop {
         match result.recv_timeout(EXPLAIN_EVERY) {
@@ -469,16 +470,16 @@ fn start(unit: &Unit) -> io::Result<()> {
             ended => return ended.map_err(io::Error::other)?,
         }
         let line = unit.last_log_line();
-        if line != said {
+        if line != printed {
             offline::warn(&line);
-            said = line;
+            printed = line;
         }
     }
 }
 
 pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
     check_machine()?;
-    let mut units = added();
+    let mut units = added_units();
     if let Some(given) = &args.directory {
         let wanted = resolve(given)?;
         units.retain(|unit| unit.directory == wanted);
@@ -495,7 +496,7 @@ pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
             unmounted
                 .map_err(|error| anyhow!("{}", error.to_string().replace(", or add --lazy", "")))?;
         }
-        take_down(&unit)?;
+        remove_unit(&unit)?;
         print_report(&format!(
             "{} is unmounted for good. The volume keeps its files.\n",
             unit.directory.display()
@@ -505,7 +506,7 @@ pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
 }
 
 /// Lists the mount points that `add` has set up.
-fn added() -> Vec<Unit> {
+fn added_units() -> Vec<Unit> {
     let files = fs::read_dir(machine::DIRECTORY)
         .into_iter()
         .flatten()
@@ -519,14 +520,14 @@ fn added() -> Vec<Unit> {
     units.collect()
 }
 
-fn take_down(unit: &Unit) -> Result<()> {
+fn remove_unit(unit: &Unit) -> Result<()> {
     systemctl(&["disable", "--now", &unit.name()])?;
-    if fs::read_to_string(unit.order()).is_ok_and(|text| text.contains(COVER)) {
+    if fs::read_to_string(unit.order()).is_ok_and(|text| text.contains(TMPFS_COVER)) {
         // The covering tmpfs is missing if the unit has not started in this boot.
         let _ = rustix::mount::unmount(&unit.directory, UnmountFlags::DETACH);
     }
     // Ignore errors: there may be no immutable flag and no failed state, and a leftover one is harmless.
-    let _ = seal(&unit.directory, false);
+    let _ = set_immutable(&unit.directory, false);
     let _ = systemctl(&["reset-failed", &unit.name()]);
     machine::delete(&unit.order())?;
     let _ = fs::remove_dir(unit.order().with_file_name(""));

@@ -86,7 +86,7 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     let (name, servers) = (args.name.clone(), args.endpoints.clone());
     NodeConfig {
         policy: args.policy,
-        ..any_node(name, &args.volume, servers, &args.node)
+        ..common_node(name, &args.volume, servers, &args.node)
     }
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
 pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
     let default = || Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address");
     let servers = args.endpoints.clone().unwrap_or_else(default);
-    any_node(mount_name(args), &args.volume, servers, &args.node)
+    common_node(mount_name(args), &args.volume, servers, &args.node)
 }
 
 /// Builds the settings of a node without lock servers, which lives only as long as a command.
@@ -141,7 +141,7 @@ pub(crate) fn mount_options(args: &NodeArgs, switches: &[Switch]) -> MountOption
     options
 }
 
-fn any_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -> NodeConfig {
+fn common_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -> NodeConfig {
     NodeConfig {
         name,
         servers,

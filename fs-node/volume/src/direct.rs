@@ -107,7 +107,7 @@ impl DirectFile {
 /// Returns the unit of direct I/O on a regular file: a page if its filesystem does not say.
 fn sector_of_image(file: &File) -> usize {
     match statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) {
-        Ok(said) if said.stx_dio_offset_align > 0 => said.stx_dio_offset_align as usize,
+        Ok(status) if status.stx_dio_offset_align > 0 => status.stx_dio_offset_align as usize,
         _ => PAGE_BYTES,
     }
 }

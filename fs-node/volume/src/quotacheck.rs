@@ -41,14 +41,14 @@ impl Quotacheck {
     pub fn run(&self, out: &mut dyn Write) -> Result<(), ReportError> {
         let quotas = if self.dry_run {
             let overlay = Overlay::new(Device::find(&self.image, Access::Read)?)?;
-            sound(&overlay, overlay.system(), overlay.index())
+            read_undamaged(&overlay, overlay.system(), overlay.index())
                 .map_err(|source| overlay.device().error(source))?
         } else {
             let device = Device::find(&self.image, Access::Write)?;
             replay(&device, now())?;
             let device = device.with_index()?;
             let system = device.system()?;
-            let quotas = sound(&device, &system, device.index());
+            let quotas = read_undamaged(&device, &system, device.index());
             let quotas = quotas.map_err(|source| device.error(source))?;
             correct(&device, &system, &quotas)?;
             quotas
@@ -73,7 +73,7 @@ impl Quotacheck {
 }
 
 /// Reads all quotas. Fails if an inode is damaged, because its owner is then unknown.
-fn sound(
+fn read_undamaged(
     blocks: &dyn Blocks,
     system: &System,
     index: &Index,

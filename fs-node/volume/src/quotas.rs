@@ -32,8 +32,8 @@ pub(crate) fn read(
     index: &Index,
 ) -> Result<(BTreeMap<QuotaId, Quota>, Vec<Corrupt>), Error> {
     let mut quotas: BTreeMap<QuotaId, Quota> = BTreeMap::new();
-    for said in quota::records(blocks, system.quota, 0)? {
-        let (id, record) = said?;
+    for entry in quota::records(blocks, system.quota, 0)? {
+        let (id, record) = entry?;
         quotas.entry(id).or_default().record = record;
     }
     for files in &system.journals {
@@ -92,19 +92,19 @@ impl Document {
         let is_over = |limit: Option<u64>| {
             limit.is_some_and(|limit| self.bytes > limit.try_into().unwrap_or(i64::MAX))
         };
-        let mut says = Vec::new();
+        let mut remarks = Vec::new();
         if is_over(self.bytes_max) {
-            says.push("over its limit".to_owned());
+            remarks.push("over its limit".to_owned());
         }
         if self.bytes_said != self.bytes {
-            says.push(format!("its quota says {}", signed(self.bytes_said)));
+            remarks.push(format!("its quota says {}", signed(self.bytes_said)));
         }
         [
             format!("{} {}", self.of, self.id),
             signed(self.bytes),
             limit(self.bytes_warn),
             limit(self.bytes_max),
-            says.join("; "),
+            remarks.join("; "),
         ]
     }
 }

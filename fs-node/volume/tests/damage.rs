@@ -158,7 +158,7 @@ fn view<'a>(volume: &'a Damaged<'_>, superblock: &'a Superblock) -> View<'a> {
 }
 
 /// Inspects one part, and checks that the output is well-formed despite any damage.
-fn look(volume: &Damaged<'_>, superblock: &Superblock, part: Option<&Part>, json: bool) {
+fn inspect_part(volume: &Damaged<'_>, superblock: &Superblock, part: Option<&Part>, json: bool) {
     volume.reads.set(0);
     let mut out = Vec::new();
     let done = view(volume, superblock).show(part, json, &mut out);
@@ -171,12 +171,12 @@ fn look(volume: &Damaged<'_>, superblock: &Superblock, part: Option<&Part>, json
 }
 
 /// A volume with its journals replayed in memory.
-struct Through<'a> {
+struct Replayed<'a> {
     volume: &'a Damaged<'a>,
     replays: Vec<Replay>,
 }
 
-impl<'a> Through<'a> {
+impl<'a> Replayed<'a> {
     fn new(volume: &'a Damaged<'a>, superblock: &Superblock) -> Result<Self, Error> {
         let system = System::find(volume, superblock)?;
         let replays = system.journals.into_iter().map(|files| {
@@ -189,7 +189,7 @@ impl<'a> Through<'a> {
     }
 }
 
-impl Blocks for Through<'_> {
+impl Blocks for Replayed<'_> {
     fn geometry(&self) -> Geometry {
         self.volume.geometry
     }
@@ -211,17 +211,17 @@ impl Blocks for Through<'_> {
 /// Replays the journals in memory, and inspects the result.
 fn replay(volume: &Damaged<'_>, superblock: &Superblock) {
     volume.reads.set(0);
-    let Ok(through) = Through::new(volume, superblock) else {
+    let Ok(replayed) = Replayed::new(volume, superblock) else {
         return;
     };
-    for replay in &through.replays {
+    for replay in &replayed.replays {
         for number in replay.blocks() {
             let _ = replay.read(volume, number);
         }
     }
     volume.reads.set(0);
     let view = View {
-        blocks: &through,
+        blocks: &replayed,
         ..view(volume, superblock)
     };
     let _ = view.show(
@@ -283,19 +283,19 @@ impl Recorded {
         }
         // Inspect the intact volume first, to learn which blocks are read. Only those are worth damaging.
         volume.metadata();
-        let look_at_all = |volume: &Damaged<'_>| {
+        let inspect_all = |volume: &Damaged<'_>| {
             for part in &parts {
-                look(volume, &superblock, part.as_ref(), json);
+                inspect_part(volume, &superblock, part.as_ref(), json);
             }
         };
-        look_at_all(&volume);
+        inspect_all(&volume);
         let known = volume.metadata();
         for _ in 0..random.random_range(1..6) {
             let number = *known.choose(random).expect("a block was read");
             volume.damage(number, &known, random);
         }
         volume.read_index(&superblock);
-        look_at_all(&volume);
+        inspect_all(&volume);
         if kind == 0 {
             replay(&volume, &superblock);
         }
@@ -307,7 +307,7 @@ impl Recorded {
                 },
                 Part::Extents { inode },
             ] {
-                look(&volume, &superblock, Some(&part), json);
+                inspect_part(&volume, &superblock, Some(&part), json);
             }
             read(&volume, number, random);
         }
@@ -363,7 +363,7 @@ fn inspecting_a_damaged_image_file_terminates() {
     for seed in seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(25) {
         let random = &mut SmallRng::seed_from_u64(seed);
         let mut damaged = Damaged::new(&volume.image, &volume.superblock);
-        let _ = Through::new(&damaged, &volume.superblock).expect("journals");
+        let _ = Replayed::new(&damaged, &volume.superblock).expect("journals");
         let mut known = damaged.metadata();
         known.push(SUPERBLOCK_OFFSET >> damaged.geometry.block_shift());
         for _ in 0..random.random_range(1..6) {

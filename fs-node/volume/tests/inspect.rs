@@ -54,7 +54,7 @@ fn sum(groups: &Value, keys: &[&str]) -> u64 {
 
 /// Checks that every line of `tree --json` equals the kernel's listing, including order, times and checksums, and that
 /// the summary and the bitmaps agree with the kernel's `statfs`.
-fn shows_what_the_kernel_shows(volume: &str, state: &str) {
+fn compare_with_kernel(volume: &str, state: &str) {
     let expected = recorded::expected_text(volume);
     let (_directory, image) = unpacked(volume);
     let tree = Part::Tree { no_content: false };
@@ -84,14 +84,14 @@ fn shows_what_the_kernel_shows(volume: &str, state: &str) {
 #[test]
 fn a_clean_volume_is_shown_as_the_kernel_shows_it() {
     for volume in recorded::CLEAN {
-        shows_what_the_kernel_shows(volume, "clean");
+        compare_with_kernel(volume, "clean");
     }
 }
 
 #[test]
 fn a_dirty_volume_is_shown_as_the_kernel_shows_it_after_its_replay() {
     for volume in sample(recorded::DIRTY) {
-        shows_what_the_kernel_shows(volume, "dirty");
+        compare_with_kernel(volume, "dirty");
     }
 }
 
@@ -257,8 +257,8 @@ fn an_unknown_volume_format_is_refused_with_the_reason() {
 fn a_damaged_inode_does_not_hide_other_files() {
     let volume = "c1024_1802";
     let expected = recorded::expected_text(volume);
-    let is_it = |line: &&str| line.contains("\"path\": \"flags/sync\"");
-    let line = entries(&expected).find(is_it).expect("a file");
+    let is_victim = |line: &&str| line.contains("\"path\": \"flags/sync\"");
+    let line = entries(&expected).find(is_victim).expect("a file");
     let entry: Value = serde_json::from_str(line.trim_end_matches(',')).expect("JSON");
     let number = entry["ino"].as_u64().expect("a number");
     let (_directory, image) = unpacked(volume);

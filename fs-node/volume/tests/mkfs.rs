@@ -26,7 +26,7 @@ fn mkfs(device: &Path, arguments: &str) -> Result<String, MkfsError> {
 }
 
 /// Asserts that `fsck.gfs2`, if it is installed, finds no fault in the volume.
-fn sound(volume: &Path) {
+fn assert_passes_fsck(volume: &Path) {
     if let Some((code, complaints)) = gfs2_utils::verdict(volume) {
         assert_eq!((code, complaints.as_str()), (0, ""));
     }
@@ -57,7 +57,7 @@ uuid          1b4e28ba-2fa1-11d2-883f-b9a761bde3fb
     );
     assert_eq!(text.expect("a volume"), expected);
     assert_eq!(path.metadata().expect("a file").len(), 64 << 20);
-    sound(&path);
+    assert_passes_fsck(&path);
 
     let device = Device::open(&path, Access::Read).expect("a volume");
     let report = replay::look(&device).expect("journals");
@@ -86,7 +86,7 @@ fn an_existing_volume_is_overwritten_only_on_request() {
     let device = Device::open(&path, Access::Read).expect("a volume");
     assert_ne!(device.superblock().uuid[..], [0; 16]);
     assert_eq!(device.superblock().lock_protocol, "lock_dlm");
-    sound(&path);
+    assert_passes_fsck(&path);
 }
 
 #[test]

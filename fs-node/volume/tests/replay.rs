@@ -82,8 +82,8 @@ fn replays_as_the_kernel(volume: &str) {
     let dirty = dirty.filter(|journal| journal.state == JournalState::Replayed);
     let counts = dirty.map(|one| (u64::from(one.found), u64::from(one.found - one.revoked)));
     assert_eq!(counts.collect::<Vec<_>>(), logged(&expected), "{volume}");
-    for (dry, wet) in dry.journals.iter().zip(&report.journals) {
-        assert_eq!((dry.sequence, dry.blocks), (wet.sequence, wet.blocks));
+    for (dry, real) in dry.journals.iter().zip(&report.journals) {
+        assert_eq!((dry.sequence, dry.blocks), (real.sequence, real.blocks));
     }
 
     let after = std::fs::read(&path).expect("the volume");

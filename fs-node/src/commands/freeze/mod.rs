@@ -34,10 +34,10 @@ const FREEZER: &str = "freezer";
 const HELD: [u8; 1] = [1];
 
 /// How long the freezer waits for the servers once the freeze is over, or has failed.
-const ASKING_MAX: Duration = Duration::from_secs(5);
+const SERVER_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The advice that ends the message of a broken freeze.
-const DISTRUST: &str = "do not trust a copy that was taken meanwhile";
+const COPY_WARNING: &str = "do not trust a copy that was taken meanwhile";
 
 /// A session with the lock servers of a volume.
 struct Session {
@@ -58,7 +58,7 @@ enum End {
 }
 
 /// The time limit, and the signals that end a freeze.
-struct Bounds {
+struct StopConditions {
     seconds: u32,
     until: Instant,
     signals: [unix::Signal; 3],
@@ -81,7 +81,7 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
     let mut child = None;
     let end = hold(&session, args, &before, caller, &mut child).await;
     // This thaws the nodes.
-    let _ = timeout(ASKING_MAX, session.client.close()).await;
+    let _ = timeout(SERVER_WAIT_MAX, session.client.close()).await;
     let code = match end.unwrap_or_else(End::Failed) {
         End::Done(status) => {
             let code = status.code().or_else(|| Some(128 + status.signal()?));
@@ -90,7 +90,7 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
         End::Thaw if child.is_none() => ExitCode::SUCCESS,
         End::Thaw => {
             Stderr::line(format_args!(
-                "fs-node: the volume was thawed before the command had ended; {DISTRUST}"
+                "fs-node: the volume was thawed before the command had ended; {COPY_WARNING}"
             ));
             ExitCode::FAILURE
         }
@@ -114,10 +114,10 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
     };
     if let Some(mut child) = child {
         // Killing a tool halfway through a snapshot may leave the device suspended.
-        let mut bounds = Bounds::new(0)?;
+        let mut stop = StopConditions::new(0)?;
         tokio::select! {
             _ = child.wait() => {}
-            () = bounds.signalled() => {}
+            () = stop.signalled() => {}
         }
     }
     Ok(code)
@@ -131,11 +131,11 @@ async fn hold(
     caller: Option<Caller>,
     child: &mut Option<Child>,
 ) -> anyhow::Result<End> {
-    let mut bounds = Bounds::new(args.timeout)?;
+    let mut stop = StopConditions::new(args.timeout)?;
     let (mut guards, mut next) = (Vec::new(), Step::Gather);
     let mut freezer = tokio::select! {
         frozen = session.freeze(args.timeout, &mut guards, &mut next) => frozen?,
-        end = bounds.reached() => return match end {
+        end = stop.reached() => return match end {
             End::Failed(_) => Err(session.explain_delay(next, args.timeout).await),
             end => Ok(end),
         },
@@ -159,21 +159,21 @@ async fn hold(
     let end = tokio::select! {
         // Ctrl-C reaches the command too.
         biased;
-        end = bounds.reached() => return Ok(end),
+        end = stop.reached() => return Ok(end),
         status = ended => End::Done(status?),
         asked = freezer.blocked() => match asked {
             Some(_) => End::Thaw,
-            None => bail!("the freeze has ended early, because its session was lost; {DISTRUST}"),
+            None => bail!("the freeze has ended early, because its session was lost; {COPY_WARNING}"),
         },
     };
     ensure!(
         frozen.again().await? == frozen,
-        "a node has written to it during the freeze; {DISTRUST}"
+        "a node has written to it during the freeze; {COPY_WARNING}"
     );
     // Release the nodes first, so that the next freeze finds them thawed.
     drop(guards);
     if matches!(end, End::Thaw) {
-        let _ = timeout(ASKING_MAX, freezer.unlock_storing(HELD)).await;
+        let _ = timeout(SERVER_WAIT_MAX, freezer.unlock_storing(HELD)).await;
     }
     Ok(end)
 }
@@ -181,11 +181,11 @@ async fn hold(
 /// Ends a freeze, and fails unless it has held until now.
 pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
     let session = Session::join(args, lockspace_of(args)?).await?;
-    let asking = async {
+    let request = async {
         match session.nodes.try_lock(FREEZER, Mode::Pr).await {
             Err(LockError::TryFailed) => {}
             Ok(_) => bail!(
-                "it is not frozen; if it was, the freeze has timed out or was interrupted, so {DISTRUST}"
+                "it is not frozen; if it was, the freeze has timed out or was interrupted, so {COPY_WARNING}"
             ),
             Err(error) => return Err(error.into()),
         }
@@ -195,16 +195,16 @@ pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
             value.is_some_and(|value| value.valid().is_some_and(|it| it.starts_with(&HELD)));
         ensure!(
             has_held,
-            "it is thawed, but the freeze has not held until now; {DISTRUST}"
+            "it is thawed, but the freeze has not held until now; {COPY_WARNING}"
         );
         Ok(ExitCode::SUCCESS)
     };
-    let mut bounds = Bounds::new(0)?;
+    let mut stop = StopConditions::new(0)?;
     let thawed = tokio::select! {
-        thawed = asking => thawed,
-        () = bounds.signalled() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        thawed = request => thawed,
+        () = stop.signalled() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
-    let _ = timeout(ASKING_MAX, session.client.close()).await;
+    let _ = timeout(SERVER_WAIT_MAX, session.client.close()).await;
     thawed.map_err(|error| anyhow!("{}: {error}", args.volume.display()))
 }
 
@@ -271,9 +271,9 @@ impl Session {
         guards.push(limit);
         for step in Step::ALL {
             *next = step;
-            let asking = self.nodes.lock(step.resource(), Mode::Ex);
+            let request = self.nodes.lock(step.resource(), Mode::Ex);
             tokio::select! {
-                granted = asking => guards.push(granted?),
+                granted = request => guards.push(granted?),
                 Some(_) = freezer.blocked() => bail!("it was thawed before all nodes had frozen"),
             }
         }
@@ -285,7 +285,7 @@ impl Session {
         let is_step =
             |one: &inspect::Resource| one.object.name.as_bytes() == step.resource().as_bytes();
         let searching = inspect::search(&self.servers, self.nodes.name(), is_step);
-        let found = timeout(ASKING_MAX, searching)
+        let found = timeout(SERVER_WAIT_MAX, searching)
             .await
             .ok()
             .and_then(Result::ok);
@@ -304,7 +304,7 @@ impl Session {
 
     /// Explains why the owner of a journal has not frozen.
     async fn explain_dirty(&self, mark: &Mark) -> anyhow::Error {
-        let status = timeout(ASKING_MAX, inspect::cluster(&self.servers)).await;
+        let status = timeout(SERVER_WAIT_MAX, inspect::cluster(&self.servers)).await;
         let mut sessions = status
             .into_iter()
             .flatten()
@@ -330,7 +330,7 @@ impl Session {
     }
 }
 
-impl Bounds {
+impl StopConditions {
     fn new(seconds: u32) -> std::io::Result<Self> {
         Ok(Self {
             seconds,
@@ -357,7 +357,7 @@ impl Bounds {
         tokio::select! {
             () = self.signalled() => End::Signal,
             () = sleep_until(until) => End::Failed(anyhow!(
-                "it has thawed at the time limit of {seconds} s; {DISTRUST}, and give a longer --timeout"
+                "it has thawed at the time limit of {seconds} s; {COPY_WARNING}, and give a longer --timeout"
             )),
         }
     }

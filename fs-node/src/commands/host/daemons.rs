@@ -33,8 +33,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 const QUIET_MAX: Duration = Duration::from_secs(2);
 /// How long a daemon that was just killed may look alive, because it has not got a processor yet.
 const DYING_MAX: Duration = Duration::from_secs(2);
-/// The polling interval.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// This process's record.
 #[derive(Clone, Copy)]
@@ -142,7 +141,7 @@ impl Daemon {
             if has_ended || since.elapsed() >= limit {
                 return has_ended;
             }
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         };
         ends_within(QUIET_MAX) || {
             let directory = self.get(Field::Directory).unwrap_or_default();
@@ -198,7 +197,7 @@ pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
             Some(daemon) if daemon.is_killed || since.elapsed() >= DYING_MAX => {
                 return daemon.is_killed;
             }
-            Some(_) => sleep(10 * LOOK),
+            Some(_) => sleep(10 * POLL_INTERVAL),
             // The kernel may answer stat from its cache.
             None => {
                 return matches!(

@@ -31,13 +31,13 @@ use crate::commands::cli::ClusterArgs;
 use crate::commands::config;
 
 /// How long a command that only reads waits for the lock servers.
-const GLANCE_MAX: Duration = Duration::from_secs(2);
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How often a command that writes checks its lease.
 const LEASE_POLL: Duration = Duration::from_millis(50);
 
 /// The servers to query about a volume, and how to recognize its users.
-pub(super) struct Inquiry {
+pub(super) struct UserQuery {
     path: PathBuf,
     servers: Servers,
     lockspace: String,
@@ -56,7 +56,7 @@ pub(crate) struct Reservation {
     runtime: Runtime,
 }
 
-impl Inquiry {
+impl UserQuery {
     /// Returns `None` if no query is needed: the check is off, `path` has no volume, or nothing points to a cluster.
     pub(super) fn new(path: &Path, args: &ClusterArgs) -> anyhow::Result<Option<Self>> {
         let Some(device) = find_volume(path).filter(|_| !args.no_cluster_check) else {
@@ -88,9 +88,9 @@ impl Inquiry {
     }
 
     /// Describes the volume's users, if the servers reply quickly.
-    pub(super) fn glance(self) -> Option<String> {
-        let asking = async { timeout(GLANCE_MAX, self.users(None)).await };
-        let users = self.runtime.block_on(asking);
+    pub(super) fn describe_users(self) -> Option<String> {
+        let query = async { timeout(QUERY_WAIT_MAX, self.users(None)).await };
+        let users = self.runtime.block_on(query);
         self.runtime.shutdown_background();
         users.ok()?.ok()?
     }
@@ -110,10 +110,10 @@ impl Inquiry {
             let what = format!(
                 "continuing without knowing whether another machine has it mounted: {error}"
             );
-            warn(about(&self.path, what));
+            warn(path_error(&self.path, what));
             return Ok(None);
         }
-        reached.map_err(|error| self.unknown(&error.into()))?;
+        reached.map_err(|error| self.query_error(&error.into()))?;
         let client = self.join()?;
         let timer = LeaseTimer::start(&client)?;
         let permit = Some(timer.permit()?);
@@ -124,8 +124,8 @@ impl Inquiry {
                 sleep(LEASE_POLL).await;
             }
             let why = match watched.lease() {
-                Ok(_) => about(&path, "the lock servers do not renew its session"),
-                Err(lost) => about(&path, lost),
+                Ok(_) => path_error(&path, "the lock servers do not renew its session"),
+                Err(lost) => path_error(&path, lost),
             };
             let _ = writeln!(
                 io::stderr(),
@@ -147,7 +147,7 @@ impl Inquiry {
         let client = self
             .runtime
             .block_on(Client::connect(ConnectOptions { servers, name }));
-        let client = client.map_err(|error| self.unknown(&error.into()))?;
+        let client = client.map_err(|error| self.query_error(&error.into()))?;
         let Some(users) = self
             .runtime
             .block_on(self.users(Some(client.id())))
@@ -156,19 +156,19 @@ impl Inquiry {
             return Ok(client);
         };
         self.runtime.block_on(client.close());
-        let who = users.map_err(|error| self.unknown(&error))?;
+        let who = users.map_err(|error| self.query_error(&error))?;
         let advice = match is_copy(&self.path, &self.servers, &self.lockspace) {
             Ok(true) => {
                 "their beats go to another device, so this is a copy: add --no-cluster-check"
             }
             _ => "stop them first (a node that crashed counts until it is fenced)",
         };
-        Err(about(&self.path, format!("{who}; {advice}")))
+        Err(path_error(&self.path, format!("{who}; {advice}")))
     }
 
-    fn unknown(&self, error: &anyhow::Error) -> anyhow::Error {
+    fn query_error(&self, error: &anyhow::Error) -> anyhow::Error {
         let advice = "if you know that it is not mounted, add --no-cluster-check";
-        about(
+        path_error(
             &self.path,
             format!("the lock servers cannot say who has it mounted ({error}); {advice}"),
         )
@@ -227,8 +227,8 @@ pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result
         return Ok(());
     };
     let is_frozen = heads(&device).any(|(head, _)| head.flags.contains(LogFlags::FREEZE));
-    let is_told_to_ask = args.endpoints.is_some() && !args.no_cluster_check;
-    if !is_told_to_ask && !is_frozen && owned_journals(&device).is_empty() {
+    let has_endpoints = args.endpoints.is_some() && !args.no_cluster_check;
+    if !has_endpoints && !is_frozen && owned_journals(&device).is_empty() {
         return Ok(());
     }
     drop(device);
@@ -245,7 +245,7 @@ pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result
             "{}: {owner} has it mounted; unmount it there first",
             path.display()
         ),
-        Err(why) if why.kind() == io::ErrorKind::ResourceBusy => Err(about(path, why)),
+        Err(why) if why.kind() == io::ErrorKind::ResourceBusy => Err(path_error(path, why)),
         // The command itself reports a device that cannot be opened.
         Ok(None) | Err(_) => Ok(()),
     }
@@ -309,7 +309,7 @@ impl Drop for Reservation {
     }
 }
 
-pub(super) fn about(path: &Path, what: impl Display) -> anyhow::Error {
+pub(super) fn path_error(path: &Path, what: impl Display) -> anyhow::Error {
     anyhow::anyhow!("{}: {what}", path.display())
 }
 

@@ -18,7 +18,7 @@ use glockwork_volume::replay::Replay;
 use glockwork_volume::{Usage, Use};
 
 pub(crate) use self::cluster::warn;
-use self::cluster::{Inquiry, Reservation, about, refuse_if_owned};
+use self::cluster::{Reservation, UserQuery, path_error, refuse_if_owned};
 use crate::commands::cli::{ClusterArgs, Offline, ReservationsArgs};
 use crate::commands::host::daemons::await_unmounted;
 
@@ -61,9 +61,9 @@ pub(crate) fn reservations(
             (_, true) => reservations::turn_off,
             _ => reservations::clear,
         };
-        change(path).map_err(|error| about(path, error))?;
+        change(path).map_err(|error| path_error(path, error))?;
     }
-    reservations::show(path, &mut stdout().lock()).map_err(|error| about(path, error))?;
+    reservations::show(path, &mut stdout().lock()).map_err(|error| path_error(path, error))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn try_reservations(
     }
     let _reserved = keep_nodes_out(path, cluster)?;
     match reservations::try_on(path) {
-        Err(error) if !reservations::is_unsupported(&error) => Err(about(path, error)),
+        Err(error) if !reservations::is_unsupported(&error) => Err(path_error(path, error)),
         result => Ok(result),
     }
 }
@@ -88,7 +88,7 @@ pub(crate) fn keep_for_demo(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<(Usage, Option<Reservation>)> {
     await_unmounted(path);
-    let usage = Usage::begin(path, Use::Demo).map_err(|error| about(path, error))?;
+    let usage = Usage::begin(path, Use::Demo).map_err(|error| path_error(path, error))?;
     Ok((usage, reserve_in_cluster(path, cluster, false)?))
 }
 
@@ -99,9 +99,9 @@ pub(crate) fn keep_for_alone(
 ) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, true)?;
-    reservations::take_if_on(path).map_err(|error| about(path, error))?;
+    reservations::take_if_on(path).map_err(|error| path_error(path, error))?;
     let risk = "--alone takes no locks; if another machine mounts the volume at the same time, the two destroy it";
-    warn(about(path, risk));
+    warn(path_error(path, risk));
     Ok(reserved)
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn keep_for_growth(
     let reserved = refuse_if_used_here(path).and_then(|()| reserve_in_cluster(path, cluster, true));
     let advice = "to keep it mounted, run this with the directory of one of its mounts";
     let reserved = reserved.map_err(|error| anyhow::anyhow!("{error}; {advice}"))?;
-    reservations::take_if_on(path).map_err(|error| about(path, error))?;
+    reservations::take_if_on(path).map_err(|error| path_error(path, error))?;
     reserved
         .iter()
         .try_for_each(Reservation::defer_first_signal)?;
@@ -123,7 +123,7 @@ pub(crate) fn keep_for_growth(
 /// Fails if `fs-node demo` is using the volume, so that no other node mounts it.
 pub(crate) fn refuse_during_demo(path: &Path) -> anyhow::Result<()> {
     match Usage::find(path) {
-        Ok(Some(Use::Demo)) => Err(about(path, Use::Demo.refusal())),
+        Ok(Some(Use::Demo)) => Err(path_error(path, Use::Demo.refusal())),
         _ => Ok(()),
     }
 }
@@ -143,7 +143,7 @@ fn reserve_unless(
 /// Works like [`keep_nodes_out`], and also fences former nodes if the volume uses persistent reservations.
 fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     let reserved = keep_nodes_out(path, cluster)?;
-    reservations::take_if_on(path).map_err(|error| about(path, error))?;
+    reservations::take_if_on(path).map_err(|error| path_error(path, error))?;
     Ok(reserved)
 }
 
@@ -162,7 +162,7 @@ fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<R
 fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
     await_unmounted(path);
     if let Ok(Some(_)) = Usage::find(path) {
-        Usage::begin(path, Use::Write).map_err(|error| about(path, error))?;
+        Usage::begin(path, Use::Write).map_err(|error| path_error(path, error))?;
     }
     Ok(())
 }
@@ -175,7 +175,7 @@ fn reserve_in_cluster(
     cluster: &ClusterArgs,
     is_strict: bool,
 ) -> anyhow::Result<Option<Reservation>> {
-    let reserved = Inquiry::new(path, cluster)?.map(|inquiry| inquiry.reserve(is_strict));
+    let reserved = UserQuery::new(path, cluster)?.map(|query| query.reserve(is_strict));
     let reserved = reserved.transpose()?.flatten();
     refuse_if_owned(path, cluster)?;
     Ok(reserved)
@@ -188,13 +188,13 @@ pub(crate) fn warn_if_used(path: &Path, cluster: &ClusterArgs) {
             Some("another command is writing it, or has mounted it without lock servers".to_owned())
         }
         Ok(Some(_)) => Some("a node has it mounted".to_owned()),
-        _ => Inquiry::new(path, cluster)
+        _ => UserQuery::new(path, cluster)
             .ok()
             .flatten()
-            .and_then(Inquiry::glance),
+            .and_then(UserQuery::describe_users),
     };
     if let Some(who) = who {
-        warn(about(
+        warn(path_error(
             path,
             format!("{who}, so what follows may be out of date or look damaged"),
         ));

@@ -14,7 +14,7 @@ use fs_node::store::reservations::{
 use fs_node::store::{DeviceFile, live_owner};
 use glockwork_volume::{Access, Device, Usage, Use};
 
-use super::cluster::{about, warn};
+use super::cluster::{path_error, warn};
 
 /// Prints the setting, the reservation and the keys.
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
@@ -25,7 +25,7 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     if let Err(error) = repair_in_passing(path) {
         let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because it cannot be \
                    stored again";
-        warn(about(path, format!("{why}: {error}")));
+        warn(path_error(path, format!("{why}: {error}")));
     }
     let found = paths(path).and_then(|paths| {
         let state = reservations::state(&paths).map_err(to_error)?;
@@ -60,7 +60,7 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
 
 /// Gives this machine the only key, and sets the volume to use reservations.
 pub(super) fn turn_on(path: &Path) -> io::Result<()> {
-    try_on(path).map_err(refusal)
+    try_on(path).map_err(add_advice)
 }
 
 /// Works like [`turn_on`], but keeps the error's kind for [`is_unsupported`].
@@ -71,7 +71,9 @@ pub(super) fn try_on(path: &Path) -> io::Result<()> {
     refuse_if_mounted(path)?;
     let was_on = is_set(path)?;
     let taken = reservations::take(&paths, own).and_then(|()| reservations::try_fence(&paths, own));
-    let taken = taken.map_err(to_error).and_then(|()| check_lasting(&paths));
+    let taken = taken
+        .map_err(to_error)
+        .and_then(|()| check_keys_persist(&paths));
     if taken.as_ref().is_err_and(is_unsupported) && !was_on {
         // The setting stays off, so other machines will register no keys. Remove ours, or it would block their writes.
         reservations::unregister(&paths, own);
@@ -95,7 +97,7 @@ pub(super) fn turn_off(path: &Path) -> io::Result<()> {
 /// Drops all keys and the reservation. The device need not have a volume.
 pub(super) fn clear(path: &Path) -> io::Result<()> {
     let _usage = Usage::begin(path, Use::Write)?;
-    drop_keys(path).map_err(refusal)
+    drop_keys(path).map_err(add_advice)
 }
 
 /// Fences all other machines if the volume uses reservations. The volume must have no live node.
@@ -123,7 +125,7 @@ pub(super) fn keep_setting(
     Ok(())
 }
 
-fn check_lasting(paths: &Paths) -> io::Result<()> {
+fn check_keys_persist(paths: &Paths) -> io::Result<()> {
     let why = "it does not keep its keys through a power cut (PTPL)";
     let lasts = paths.keeps_keys()?.then_some(());
     lasts.ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, why))
@@ -172,7 +174,7 @@ fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-fn refusal(error: io::Error) -> io::Error {
+fn add_advice(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::Unsupported => io::Error::other(format!(
             "it cannot be reserved, because {error}; use a whole SCSI or NVMe disk that can, or a fence command"

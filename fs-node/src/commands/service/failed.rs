@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::member::{Member, ServiceConfig};
-use super::mounted::{Mounted, show_state};
+use super::mounted::{Mounted, report_state};
 
 /// How often a failed mount tries to report its failure to the cluster, and to join again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// How long a rejoin waits for the lock servers or a journal: practically forever.
-const PATIENCE: Duration = Duration::from_secs(u32::MAX as u64);
+const REJOIN_WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 struct Failed<'a> {
     config: &'a ServiceConfig,
@@ -63,7 +63,7 @@ pub(super) async fn stay(
     let may_rejoin = tokio::select! {
         _ = &mut ending => false,
         () = failed.await_rejoin() => true,
-        never = failed.report(&mut reporter) => match never {},
+        never = failed.announce_failure(&mut reporter) => match never {},
     };
     if let Some(reporter) = reporter {
         reporter.close().await;
@@ -79,29 +79,29 @@ pub(super) async fn stay(
 
 impl Failed<'_> {
     /// Shows the mount's state to the operator. `until` completes the sentence "it answers EIO until ...".
-    fn show(&self, until: &str) {
+    fn report_until(&self, until: &str) {
         let mount = self.config.mount.as_ref();
         let at = mount.map(|mount| mount.directory.display().to_string());
         let (lockspace, why, at) = (self.node.lockspace(), self.why, at.unwrap_or_default());
         let line = format!("fsid={lockspace}: withdrawn: {why}; {at} answers EIO until {until}");
-        show_state(mount, Some(&line));
+        report_state(mount, Some(&line));
     }
 
     /// Gives up on rejoining: asks the operator to mount again, and never returns.
-    async fn stay_out<T>(&self) -> T {
-        self.show("you unmount it and mount it again");
+    async fn give_up<T>(&self) -> T {
+        self.report_until("you unmount it and mount it again");
         pending().await
     }
 
     /// Returns once the node may be replaced, if ever.
     async fn await_rejoin(&self) {
-        let mut shown = None;
+        let mut reported = None;
         if self.mounted.mount.may_rejoin() {
-            self.show(shown.insert("it has joined again".to_owned()));
+            self.report_until(reported.insert("it has joined again".to_owned()));
             // A node that is cut off may see an eviction as a plain expiry. If the servers cannot tell which it was, do
             // not rejoin.
             if was_evicted(self.node.client()).await != Some(false) {
-                return self.stay_out().await;
+                return self.give_up().await;
             }
         }
         while self.mounted.mount.may_rejoin() {
@@ -111,15 +111,15 @@ impl Failed<'_> {
                 Some(what) => format!("it has joined again, and waits for {what}"),
                 None => "it has joined again".to_owned(),
             };
-            if shown.as_ref() != Some(&until) {
-                self.show(shown.insert(until));
+            if reported.as_ref() != Some(&until) {
+                self.report_until(reported.insert(until));
             }
             if awaited.is_none() {
                 return;
             }
             sleep(CHECK_EVERY).await;
         }
-        self.stay_out().await
+        self.give_up().await
     }
 
     /// Starts nodes until one serves the mount.
@@ -128,15 +128,15 @@ impl Failed<'_> {
         address: Option<&str>,
         mut ending: Pin<&mut impl Future>,
     ) -> Option<Member> {
-        let mut shown = String::new();
+        let mut reported = String::new();
         while self.mounted.mount.may_rejoin() {
             match self.try_rejoin(address, ending.as_mut()).await {
                 Ok(new) => return new,
-                Err(error) if error.to_string() == shown => {}
+                Err(error) if error.to_string() == reported => {}
                 Err(error) => {
-                    shown = error.to_string();
-                    self.show(&format!(
-                        "it has joined again, which has failed so far: {shown}"
+                    reported = error.to_string();
+                    self.report_until(&format!(
+                        "it has joined again, which has failed so far: {reported}"
                     ));
                 }
             }
@@ -146,7 +146,7 @@ impl Failed<'_> {
         }
         tokio::select! {
             _ = ending => None,
-            never = self.stay_out() => never,
+            never = self.give_up() => never,
         }
     }
 
@@ -161,7 +161,7 @@ impl Failed<'_> {
             ending.as_mut().await;
             has_ended.set(true);
         };
-        let new = match Member::join(self.config, address, PATIENCE, ended).await {
+        let new = match Member::join(self.config, address, REJOIN_WAIT_MAX, ended).await {
             Ok(Ok(new)) => new,
             Err(error) if !has_ended.get() => return Err(error),
             _ => return Ok(None),
@@ -175,7 +175,7 @@ impl Failed<'_> {
             Stderr::line(format_args!(
                 "fs-node: fsid={lockspace}: joined again as session {session}"
             ));
-            show_state(self.config.mount.as_ref(), None);
+            report_state(self.config.mount.as_ref(), None);
             return Ok(Some(new));
         }
         // The handover may be waiting for a lock, and must not succeed any more.
@@ -188,7 +188,7 @@ impl Failed<'_> {
     }
 
     /// Shows the failure in `dlm node list`, through a session that has no lock on the volume.
-    async fn report(&self, reporter: &mut Option<Client>) -> Infallible {
+    async fn announce_failure(&self, reporter: &mut Option<Client>) -> Infallible {
         while self.node.sharing() == Sharing::Cluster {
             if let Err(error) = self.announce(reporter).await {
                 tracing::debug!(%error, "cannot report the mount's failure yet");

@@ -19,7 +19,7 @@ use glockwork_volume::{Access, Device};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::mounted::{MountConfig, show_state};
+use super::mounted::{MountConfig, report_state};
 
 /// How often a node that has yet to join checks why it is waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
@@ -64,18 +64,18 @@ impl Member {
     ) -> anyhow::Result<Result<Self, T>> {
         let (cancel, gave_up) = (Cancel::default(), Cell::new(false));
         let until = Instant::now() + patience;
-        let is_patient = || Instant::now() < until && !gave_up.get();
-        let has_shown = Cell::new(false);
-        let show = |line: String| {
-            if !has_shown.replace(true) {
-                show_state(config.mount.as_ref(), Some(&line));
+        let may_retry = || Instant::now() < until && !gave_up.get();
+        let has_reported = Cell::new(false);
+        let report = |line: String| {
+            if !has_reported.replace(true) {
+                report_state(config.mount.as_ref(), Some(&line));
             }
         };
         let mut joining = pin!(async {
             loop {
-                match join(config, address, &cancel, is_patient, show).await {
+                match join(config, address, &cancel, may_retry, report).await {
                     // An outage has cost the node its session.
-                    Err(error) if is_patient() && has_expired(&error.to_string()) => {}
+                    Err(error) if may_retry() && has_expired(&error.to_string()) => {}
                     joined => break joined,
                 }
             }
@@ -89,8 +89,8 @@ impl Member {
                 give_up(joining).await.map(|()| Err(ended))
             }
         };
-        if has_shown.get() {
-            show_state(config.mount.as_ref(), None);
+        if has_reported.get() {
+            report_state(config.mount.as_ref(), None);
         }
         joined
     }
@@ -125,10 +125,10 @@ async fn awaited_fence(
 
 /// Tells the log and systemd if a dead node of the volume awaits its fence, until the future is dropped.
 async fn explain_wait(config: &ServiceConfig) -> Infallible {
-    struct Shown<'a>(Option<&'a MountConfig>);
-    impl Drop for Shown<'_> {
+    struct ClearState<'a>(Option<&'a MountConfig>);
+    impl Drop for ClearState<'_> {
         fn drop(&mut self) {
-            show_state(self.0, None);
+            report_state(self.0, None);
         }
     }
     if config
@@ -151,18 +151,18 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
             None => sleep(EXPLAIN_EVERY).await,
         }
     };
-    show_state(config.mount.as_ref(), Some(&format!("waiting: {why}")));
-    let _shown = Shown(config.mount.as_ref());
+    report_state(config.mount.as_ref(), Some(&format!("waiting: {why}")));
+    let _clear_on_drop = ClearState(config.mount.as_ref());
     pending().await
 }
 
-/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or the disk is
+/// Starts the node. While `may_retry`, it tries again if no lock server answers, no journal is free, or the disk is
 /// failing over or still has the reservation key of this machine's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
-    is_patient: &impl Fn() -> bool,
-    show: impl Fn(String),
+    may_retry: &impl Fn() -> bool,
+    report: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
     // A node that only serves a mount needs no userfaultfd. Any other runs workloads, so `start_unless` requires one.
@@ -178,18 +178,18 @@ async fn start(
         match starting.await? {
             Err(NodeError::Connect(
                 error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
-            )) if is_patient() => {
-                show(format!("waiting for the lock servers: {error}"));
+            )) if may_retry() => {
+                report(format!("waiting for the lock servers: {error}"));
                 sleep(RETRY).await;
             }
             Err(NodeError::Volume(VolumeError::Open { source, .. }))
-                if is_patient() && is_temporary(&source) =>
+                if may_retry() && is_temporary(&source) =>
             {
-                show(format!("waiting for the disk: {source}"));
+                report(format!("waiting for the disk: {source}"));
                 sleep(RETRY).await;
             }
             // The node has already waited for a minute and logged that, so retry at once.
-            Err(NodeError::Volume(VolumeError::Journals { .. })) if is_patient() => {}
+            Err(NodeError::Volume(VolumeError::Journals { .. })) if may_retry() => {}
             started => return Ok(started?),
         }
     }
@@ -200,10 +200,10 @@ async fn join(
     config: &ServiceConfig,
     address: Option<&str>,
     cancel: &Cancel,
-    is_patient: impl Fn() -> bool,
-    show: impl Fn(String),
+    may_retry: impl Fn() -> bool,
+    report: impl Fn(String),
 ) -> anyhow::Result<Member> {
-    let node = start(config, cancel, &is_patient, show).await?;
+    let node = start(config, cancel, &may_retry, report).await?;
     let member = |node, presence| Member { node, presence };
     let Some(address) = address else {
         return Ok(member(node, None));
@@ -235,7 +235,7 @@ async fn join(
             // because its other locks block this node too. So keep waiting, or report the fence instead.
             Err(taken @ NodeError::Claimed(_)) => {
                 match awaited_fence(&config.node, |one| one.name == *name).await {
-                    Some(_) if is_patient() => {}
+                    Some(_) if may_retry() => {}
                     Some(why) => break anyhow::anyhow!("{why}"),
                     None => break taken.into(),
                 }

@@ -29,11 +29,11 @@ pub(super) fn scraper(
     let mut registry = Registry::default();
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let started = since_epoch.unwrap_or_default().as_secs_f64();
-    registry.register_collector(Box::new(Started(started)));
+    registry.register_collector(Box::new(StartTime(started)));
     let ours = registry.sub_registry_with_prefix(PREFIX);
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     ours.register("build", "The program", version);
-    ours.register_collector(Box::new(Counted(node, mount, tls)));
+    ours.register_collector(Box::new(NodeMetrics { node, mount, tls }));
     let registry = Arc::new(registry);
     move || {
         let mut text = String::new();
@@ -43,35 +43,35 @@ pub(super) fn scraper(
 }
 
 #[derive(Debug)]
-struct Started(f64);
+struct StartTime(f64);
 
-impl Collector for Started {
+impl Collector for StartTime {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "Start time of the process, in seconds since 1970";
         seconds(&mut to, "process_start_time", help, Some(self.0))
     }
 }
 
-struct Counted(Receiver<Node>, Option<Mount>, Option<Tls>);
+struct NodeMetrics {
+    node: Receiver<Node>,
+    mount: Option<Mount>,
+    tls: Option<Tls>,
+}
 
-impl fmt::Debug for Counted {
+impl fmt::Debug for NodeMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Counted")
+        f.write_str("NodeMetrics")
     }
 }
 
-impl Collector for Counted {
+impl Collector for NodeMetrics {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        encode_node(&mut to, &self.0.borrow())?;
-        let at = self.2.as_ref().and_then(Tls::expires_at);
+        encode_node(&mut to, &self.node.borrow())?;
+        let at = self.tls.as_ref().and_then(Tls::expires_at);
+        let at = at.map(|at| at as f64);
         let help = "When the certificate or its authority's expires, in seconds since 1970";
-        seconds(
-            &mut to,
-            "certificate_expiry_timestamp",
-            help,
-            at.map(|at| at as f64),
-        )?;
-        encode_mount(&mut to, self.1.as_ref())
+        seconds(&mut to, "certificate_expiry_timestamp", help, at)?;
+        encode_mount(&mut to, self.mount.as_ref())
     }
 }
 

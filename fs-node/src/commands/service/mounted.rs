@@ -89,7 +89,7 @@ impl MountConfig {
 }
 
 /// Tells the log, systemd and `dlm status` why the node waits or has failed. `None` clears that state.
-pub(super) fn show_state(mount: Option<&MountConfig>, line: Option<&str>) {
+pub(super) fn report_state(mount: Option<&MountConfig>, line: Option<&str>) {
     if let Some(line) = line {
         Stderr::line(format_args!("fs-node: {line}"));
     }
@@ -126,10 +126,10 @@ impl Mounted {
                     directory.display()
                 )
             })?;
-            let (tell, drained) = watch::channel(None);
+            let (sender, drained) = watch::channel(None);
             let waiting = mount.clone();
             spawn_blocking(move || {
-                tell.send(Some(waiting.wait().map_err(|error| error.to_string())))
+                sender.send(Some(waiting.wait().map_err(|error| error.to_string())))
             });
             Ok(Self {
                 mount,

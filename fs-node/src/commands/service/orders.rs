@@ -20,7 +20,7 @@ use super::space::LastSpace;
 use super::watch::{announce_disk_hangs, disk_hang, disk_hangs};
 
 /// The time allowed for replying to an order to withdraw, before the process exits.
-const FAREWELL: Duration = Duration::from_millis(200);
+const REPLY_TIME: Duration = Duration::from_millis(200);
 
 pub(super) struct OrderHandler {
     node: Node,
@@ -64,7 +64,7 @@ impl OrderHandler {
 
     /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes. Also fails if the
     /// order would hang, so that no threads pile up behind it.
-    fn has_quotas(&self) -> Result<(), OrderError> {
+    fn check_quotas(&self) -> Result<(), OrderError> {
         if self.node.quota_mode() == QuotaMode::Off {
             return Err(OrderError::NoQuotas);
         }
@@ -156,7 +156,7 @@ impl Orders for OrderHandler {
     }
 
     fn quotas(&self, from: u64) -> Result<QuotaPage, OrderError> {
-        self.has_quotas()?;
+        self.check_quotas()?;
         let quotas = self.node.quotas(from, QUOTAS_MAX);
         let page = quotas.map_err(|error| OrderError::Failed(error.to_string()))?;
         let quotas = page.quotas.into_iter().map(|(id, quota)| nodes::Quota {
@@ -175,7 +175,7 @@ impl Orders for OrderHandler {
     }
 
     fn set_quota(&self, owner: QuotaOwner, limits: QuotaLimits) -> Result<(), OrderError> {
-        self.has_quotas()?;
+        self.check_quotas()?;
         let id = match owner {
             QuotaOwner::User(id) => QuotaId::user(id),
             QuotaOwner::Group(id) => QuotaId::group(id),
@@ -192,7 +192,7 @@ impl Orders for OrderHandler {
         let why = format!("told to withdraw: {why}");
         let (node, mount) = (self.node.clone(), self.mount.clone());
         std::thread::spawn(move || {
-            std::thread::sleep(FAREWELL);
+            std::thread::sleep(REPLY_TIME);
             match mount {
                 // An exit would leave the kernel's pages mapped.
                 Some(mount) => mount.fail(&why),

@@ -151,7 +151,7 @@ impl Runs {
             let length = Duration::from_micros(length_us.unwrap_or(workload.length_us));
             let result = crew.run(Some(length), TICK, |_| {});
             runs.refresh();
-            let result = result.map(|result| Box::new(summed(result, &progress)));
+            let result = result.map(|result| Box::new(workload_result(result, &progress)));
             *runs.state() = State::Ended {
                 workload,
                 progress,
@@ -246,8 +246,8 @@ impl Runs {
             _ => return Err(OrderError::NoRun { run }),
         };
         let (plan, _) = self.plan(&workload)?;
-        let taken = |parts| ExpectedContents::of_parts(&plan.layout, parts);
-        let ledgers: Option<Vec<ExpectedContents>> = ledgers.into_iter().map(taken).collect();
+        let parse = |parts| ExpectedContents::of_parts(&plan.layout, parts);
+        let ledgers: Option<Vec<ExpectedContents>> = ledgers.into_iter().map(parse).collect();
         let ledgers = ledgers.ok_or_else(|| {
             OrderError::Unfit("these ledgers belong to another workload's files".into())
         })?;
@@ -309,7 +309,7 @@ fn failed(error: NodeError) -> OrderError {
     OrderError::Failed(error.to_string())
 }
 
-fn summed(result: CrewResult, progress: &Progress) -> WorkloadResult {
+fn workload_result(result: CrewResult, progress: &Progress) -> WorkloadResult {
     let (stall, ledgers) = (progress.stall(), result.ledgers.into_iter());
     WorkloadResult {
         tally: result.tally,

@@ -107,14 +107,14 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
             "{name} has joined the cluster at {servers} and takes orders at {address}; Ctrl-C ends it"
         ));
     }
-    let shown = Sender::new(member.node.clone());
+    let current_node = Sender::new(member.node.clone());
     if let Some(http) = http {
         Stderr::line(format_args!(
             "metrics are at http://{}/metrics",
             http.addr()
         ));
         let mount = mounted.as_ref().map(|mounted| mounted.mount.clone());
-        tokio::spawn(http.serve(shown.subscribe(), mount, config.tls.clone()));
+        tokio::spawn(http.serve(current_node.subscribe(), mount, config.tls.clone()));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
         && let Err(error) = mount.report_ready()
@@ -127,7 +127,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         mounted: mounted.as_ref(),
         listen: listener.as_ref().map(NodeService::addr),
         address: address.as_deref(),
-        shown,
+        current_node,
     };
     let ended = service.work(member, listener, stop_signal).await;
     ended.map(|()| ExitCode::SUCCESS)
@@ -140,7 +140,7 @@ struct Service<'a> {
     listen: Option<SocketAddr>,
     address: Option<&'a str>,
     /// The node that the HTTP port reports on.
-    shown: Sender<Node>,
+    current_node: Sender<Node>,
 }
 
 impl Service<'_> {
@@ -179,7 +179,7 @@ impl Service<'_> {
                 && let Some(new) =
                     failed::stay(self.config, self.address, mounted, &mut old, &why, ending).await
             {
-                self.shown.send_replace(new.node.clone());
+                self.current_node.send_replace(new.node.clone());
                 member = new;
                 continue;
             }

@@ -10,7 +10,7 @@ use fs_node::Node;
 use fs_node::mount::Mount;
 use tokio::time::{sleep, timeout};
 
-use super::mounted::{MountConfig, show_state};
+use super::mounted::{MountConfig, report_state};
 
 /// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -103,14 +103,14 @@ pub(super) async fn until_lost(
                 let line = format!(
                     "fsid={fsid}: paused: no leader of the lock servers at {servers} renews its lease; programs wait until one answers"
                 );
-                show_state(config, Some(&line));
+                report_state(config, Some(&line));
             }
             (None, Some(length)) if failure(node, mount).is_none() => {
                 let seconds = length.as_secs();
                 Stderr::line(format_args!(
                     "fs-node: fsid={fsid}: resumed after {seconds} s"
                 ));
-                show_state(config, None);
+                report_state(config, None);
             }
             _ => {}
         }

@@ -40,14 +40,14 @@ pub(super) fn show(
         .div_ceil(geometry.data_bytes(inode.is_directory()) as u64);
     let digits = |number: u64| number.to_string().len();
     let widths = [digits(size).max(10), digits(view.length).max(12)];
-    let mut lines = Lines {
+    let mut printer = Printer {
         json,
-        said: 0,
+        printed: 0,
         widths,
         out,
     };
     let mut failed = None;
-    lines.begin(&inode)?;
+    printer.begin(&inode)?;
     // Preallocated blocks can lie beyond the end of the file.
     let end = geometry.reach(inode.height.into());
     for extent in file::extents(view.blocks, &inode, 0..end) {
@@ -58,29 +58,29 @@ pub(super) fn show(
                     extent.blocks.end = size.max(extent.blocks.start);
                 }
                 if !extent.blocks.is_empty() {
-                    lines.run(&Run::new(&extent))?;
+                    printer.run(&Run::new(&extent))?;
                 }
             }
             Err(error) => failed = Some(error),
         }
     }
-    lines.end()?;
+    printer.end()?;
     failed.map_or(Ok(()), |error| Err(view.error(error)))
 }
 
 /// Streams the output, which may not fit into memory.
-struct Lines<'a> {
+struct Printer<'a> {
     json: bool,
     /// The number of runs printed so far.
-    said: u64,
+    printed: u64,
     /// The column widths for block numbers and counts within the file, and for volume addresses.
     widths: [usize; 2],
     out: &'a mut dyn Write,
 }
 
-impl Lines<'_> {
+impl Printer<'_> {
     fn begin(&mut self, inode: &Dinode) -> std::io::Result<()> {
-        let [blocks, place] = self.widths;
+        let [blocks, address_width] = self.widths;
         let (number, bytes) = (inode.inum.address, size(inode.size));
         if self.json {
             return write!(self.out, "[");
@@ -93,31 +93,31 @@ impl Lines<'_> {
         let [start, count, address] = heads;
         writeln!(
             self.out,
-            "{start:>blocks$}  {count:>blocks$}  {address:>place$}"
+            "{start:>blocks$}  {count:>blocks$}  {address:>address_width$}"
         )
     }
 
     fn run(&mut self, run: &Run) -> Result<(), InspectError> {
-        self.said += 1;
+        self.printed += 1;
         let Run { start, blocks, .. } = run;
         if self.json {
-            let comma = if self.said == 1 { "" } else { "," };
+            let comma = if self.printed == 1 { "" } else { "," };
             write!(self.out, "{comma}\n  ")?;
             serde_json::to_writer(&mut *self.out, run)?;
             return Ok(());
         }
-        let [wide, place] = self.widths;
+        let [width, address_width] = self.widths;
         let address = run.address.map(|address| address.to_string());
         let address = address.as_deref().unwrap_or("hole");
         writeln!(
             self.out,
-            "{start:>wide$}  {blocks:>wide$}  {address:>place$}"
+            "{start:>width$}  {blocks:>width$}  {address:>address_width$}"
         )?;
         Ok(())
     }
 
     fn end(&mut self) -> std::io::Result<()> {
-        match (self.json, self.said) {
+        match (self.json, self.printed) {
             (true, 0) => writeln!(self.out, "]"),
             (true, _) => writeln!(self.out, "\n]"),
             (false, _) => Ok(()),

@@ -17,12 +17,12 @@ const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
 
 /// A group's block counts: by state, and as (used, total) for each cell of its usage bar.
 #[derive(Default)]
-struct Counted {
+struct BlockCounts {
     states: [u32; 4],
     cells: [(u32, u32); CELLS],
 }
 
-impl Counted {
+impl BlockCounts {
     const fn of(&self, state: BlockState) -> u32 {
         self.states[state as usize]
     }
@@ -42,7 +42,7 @@ impl Counted {
         }
     }
 
-    fn picture(&self) -> String {
+    fn usage_bar(&self) -> String {
         let shade = |&(used, all): &(u32, u32)| match used {
             0 => SHADES[0],
             _ if used == all => SHADES[4],
@@ -83,17 +83,17 @@ struct Header {
 }
 
 impl Document {
-    fn new(group: &IndexEntry, header: &Group, counted: &Counted) -> Self {
+    fn new(group: &IndexEntry, header: &Group, counts: &BlockCounts) -> Self {
         let flags = header.flags & GroupFlags::all();
-        let (free, dinodes) = (counted.of(BlockState::Free), counted.of(BlockState::Dinode));
-        let unlinked = counted.of(BlockState::Unlinked);
+        let (free, dinodes) = (counts.of(BlockState::Free), counts.of(BlockState::Dinode));
+        let unlinked = counts.of(BlockState::Unlinked);
         Self {
             address: group.address,
             length: group.length,
             data_start: group.data_start,
             data_blocks: group.data_blocks,
             free,
-            used: counted.of(BlockState::Used),
+            used: counts.of(BlockState::Used),
             dinodes,
             unlinked,
             header: Header {
@@ -111,44 +111,44 @@ impl Document {
     }
 }
 
-fn read(view: &View<'_>, at: usize) -> Result<(Group, Counted), Error> {
+fn read(view: &View<'_>, at: usize) -> Result<(Group, BlockCounts), Error> {
     let group = view.index.groups()[at];
     let glock = view.index.glock(at);
     let header = view.blocks.read(group.address, glock)?;
     let header = Group::decode(&header, group.address)?;
     let bitmap = Bitmap::new(group, view.superblock.geometry);
-    let mut counted = Counted::default();
+    let mut counts = BlockCounts::default();
     for index in 0..bitmap.parts() {
         let part = bitmap.part(index);
         let block = view.blocks.read(part.block, glock)?;
         if index > 0 {
             BlockHeader::expect(&block, part.block, BlockKind::Bitmap)?;
         }
-        counted.add(&part, &block, group.data_blocks);
+        counts.add(&part, &block, group.data_blocks);
     }
-    Ok((header, counted))
+    Ok((header, counts))
 }
 
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
     let groups = view.index.groups();
     // Compute the column widths from the index, so that each line can be printed as soon as its group is read.
     let last = groups.last().map_or(0, |group| group.address);
-    let place = last.to_string().len().max("ADDRESS".len());
+    let digits = last.to_string().len().max("ADDRESS".len());
     let most = groups.iter().map(|group| group.data_blocks).max();
-    let wide = most.unwrap_or(0).to_string().len().max("UNLINKED".len());
+    let width = most.unwrap_or(0).to_string().len().max("UNLINKED".len());
     if json {
         write!(out, "[")?;
     } else {
         writeln!(
             out,
-            "{:>place$}  {:>wide$}  {:>wide$}  {:>wide$}  {:>wide$}  {:>wide$}  FULLNESS",
+            "{:>digits$}  {:>width$}  {:>width$}  {:>width$}  {:>width$}  {:>width$}  FULLNESS",
             "ADDRESS", "BLOCKS", "FREE", "USED", "DINODES", "UNLINKED"
         )?;
     }
     let mut damaged = Vec::new();
     for (at, group) in groups.iter().enumerate() {
         let comma = if at == 0 { "\n  " } else { ",\n  " };
-        let (header, counted) = match read(view, at) {
+        let (header, counts) = match read(view, at) {
             Ok(found) => found,
             Err(error) => {
                 let error = error.to_string();
@@ -157,14 +157,14 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
                         let group = serde_json::json!({ "address": group.address, "error": error });
                         write!(out, "{comma}{group}")?;
                     }
-                    false => writeln!(out, "{:>place$}  {error}", group.address)?,
+                    false => writeln!(out, "{:>digits$}  {error}", group.address)?,
                 }
                 damaged.push(error);
                 continue;
             }
         };
-        let document = Document::new(group, &header, &counted);
-        let said = format!(
+        let document = Document::new(group, &header, &counts);
+        let header_text = format!(
             "its header says {} free, {} dinodes",
             header.free, header.dinodes
         );
@@ -180,18 +180,18 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
                 unlinked,
                 ..
             } = document;
-            let picture = counted.picture();
-            let mark = (!document.matches).then(|| format!("  ! {said}"));
+            let usage_bar = counts.usage_bar();
+            let mark = (!document.matches).then(|| format!("  ! {header_text}"));
             let mark = mark.unwrap_or_default();
             writeln!(
                 out,
-                "{address:>place$}  {data_blocks:>wide$}  {free:>wide$}  {used:>wide$}  \
-                 {dinodes:>wide$}  {unlinked:>wide$}  {picture}{mark}"
+                "{address:>digits$}  {data_blocks:>width$}  {free:>width$}  {used:>width$}  \
+                 {dinodes:>width$}  {unlinked:>width$}  {usage_bar}{mark}"
             )?;
         }
         if !document.matches {
             damaged.push(format!(
-                "resource group {}: {said}, but its bitmap differs",
+                "resource group {}: {header_text}, but its bitmap differs",
                 group.address
             ));
         }
@@ -228,11 +228,11 @@ mod tests {
         }
         // Bits after the group's last block must be ignored.
         blocks[1][24 + 3] |= 0xfc;
-        let mut counted = Counted::default();
+        let mut counts = BlockCounts::default();
         for (index, block) in (0..).zip(&blocks) {
-            counted.add(&bitmap.part(index), block, group.data_blocks);
+            counts.add(&bitmap.part(index), block, group.data_blocks);
         }
-        assert_eq!(counted.states, [771, 257, 256, 257]);
-        assert_eq!(counted.picture(), "███████▓········");
+        assert_eq!(counts.states, [771, 257, 256, 257]);
+        assert_eq!(counts.usage_bar(), "███████▓········");
     }
 }

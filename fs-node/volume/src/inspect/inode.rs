@@ -8,7 +8,7 @@ use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{Error, attribute};
 use serde::Serialize;
 
-use super::text::{Shown, count, fact, hex, moment, size, write_json};
+use super::text::{Escaped, count, field, hex, size, timestamp, write_json};
 use super::view::link_target;
 use super::{InspectError, View, Which};
 
@@ -72,14 +72,14 @@ fn flags(flags: DinodeFlags) -> Vec<String> {
 }
 
 /// Formats a value as text if possible, otherwise in hexadecimal. Truncates a long value.
-fn value_shown(value: &[u8]) -> String {
+fn format_value(value: &[u8]) -> String {
     let is_text = str::from_utf8(value).is_ok_and(|text| !text.contains(char::is_control));
     if value.len() > VALUE_BYTES_SHOWN {
         let first = &value[..VALUE_BYTES_SHOWN / 2];
         return format!("0x{}... ({})", hex(first), size(value.len() as u64));
     }
     match is_text {
-        true => format!("\"{}\"", Shown(value)),
+        true => format!("\"{}\"", Escaped(value)),
         false => format!("0x{}", hex(value)),
     }
 }
@@ -116,7 +116,7 @@ pub(super) fn show(
         FileType::Link => Some(link_target(view.blocks, &inode).map_err(error)?),
         _ => None,
     };
-    let moment = |time: Time| (time.seconds, time.nanoseconds);
+    let timestamp = |time: Time| (time.seconds, time.nanoseconds);
     let mut document = Document {
         ino: number,
         formal: inode.inum.formal,
@@ -128,11 +128,11 @@ pub(super) fn show(
         nlink: inode.links,
         size: inode.size,
         blocks: inode.blocks,
-        atime: moment(inode.accessed),
-        mtime: moment(inode.modified),
-        ctime: moment(inode.changed),
+        atime: timestamp(inode.accessed),
+        mtime: timestamp(inode.modified),
+        ctime: timestamp(inode.changed),
         device: is_device.then_some(inode.device),
-        target: target.map(|target| Shown(&target).to_string()),
+        target: target.map(|target| Escaped(&target).to_string()),
         flags: flags(inode.flags),
         generation: inode.generation,
         height: inode.height,
@@ -144,16 +144,16 @@ pub(super) fn show(
         xattrs: BTreeMap::new(),
     };
     if !json {
-        facts(view, &inode, &document, out)?;
+        write_fields(view, &inode, &document, out)?;
     }
     // The fields above are printed first because they do not depend on the attribute blocks.
     for attribute in attribute::list(view.blocks, &inode).map_err(error)? {
         let value = attribute::value(view.blocks, &inode, &attribute).map_err(error)?;
-        let name = Shown(&attribute.full_name()).to_string();
+        let name = Escaped(&attribute.full_name()).to_string();
         if json {
             document.xattrs.insert(name, hex(&value));
         } else {
-            writeln!(out, "  {name} = {}", value_shown(&value))?;
+            writeln!(out, "  {name} = {}", format_value(&value))?;
         }
     }
     if json {
@@ -163,7 +163,7 @@ pub(super) fn show(
 }
 
 /// Prints the fields that are stored in the inode's own block.
-fn facts(
+fn write_fields(
     view: &View<'_>,
     inode: &Dinode,
     document: &Document,
@@ -171,43 +171,43 @@ fn facts(
 ) -> std::io::Result<()> {
     let (number, formal) = (inode.inum.address, inode.inum.formal);
     let numbers = format!("{number} ({number:#x}), formal number {formal}");
-    fact(out, "inode", numbers)?;
+    field(out, "inode", numbers)?;
     if let Some(state) = document.state.filter(|&state| state != "dinode") {
-        fact(out, "state", format_args!("{state}, says the bitmap"))?;
+        field(out, "state", format_args!("{state}, says the bitmap"))?;
     }
-    fact(out, "type", described(inode, document))?;
-    fact(out, "mode", &document.mode)?;
+    field(out, "type", describe_type(inode, document))?;
+    field(out, "mode", &document.mode)?;
     let owner = format!("uid {}, gid {}", inode.uid, inode.gid);
-    fact(out, "owner", owner)?;
-    fact(out, "links", inode.links)?;
+    field(out, "owner", owner)?;
+    field(out, "links", inode.links)?;
     let bytes = match inode.size {
         0..1024 => String::new(),
         bytes => format!(" ({} bytes)", count(bytes)),
     };
-    fact(out, "size", format_args!("{}{bytes}", size(inode.size)))?;
-    fact(out, "blocks", count(inode.blocks))?;
-    fact(out, "accessed", moment(inode.accessed))?;
-    fact(out, "modified", moment(inode.modified))?;
-    fact(out, "changed", moment(inode.changed))?;
+    field(out, "size", format_args!("{}{bytes}", size(inode.size)))?;
+    field(out, "blocks", count(inode.blocks))?;
+    field(out, "accessed", timestamp(inode.accessed))?;
+    field(out, "modified", timestamp(inode.modified))?;
+    field(out, "changed", timestamp(inode.changed))?;
     let flags = match &document.flags[..] {
         [] => "none".into(),
         flags => flags.join(", "),
     };
-    fact(out, "flags", flags)?;
-    fact(out, "tree", tree(view, inode))?;
+    field(out, "flags", flags)?;
+    field(out, "tree", tree(view, inode))?;
     let (metadata, data) = (inode.goal_metadata, inode.goal_data);
-    fact(out, "goals", format!("metadata {metadata}, data {data}"))?;
-    fact(out, "generation", inode.generation)?;
+    field(out, "goals", format!("metadata {metadata}, data {data}"))?;
+    field(out, "generation", inode.generation)?;
     let is_indirect = inode.flags.contains(DinodeFlags::EA_INDIRECT);
     let attributes = match inode.attributes {
         0 => "none".into(),
         block if is_indirect => format!("in blocks that block {block} points to"),
         block => format!("in block {block}"),
     };
-    fact(out, "attributes", attributes)
+    field(out, "attributes", attributes)
 }
 
-fn described(inode: &Dinode, document: &Document) -> String {
+fn describe_type(inode: &Dinode, document: &Document) -> String {
     match (document.device, &document.target) {
         (Some((major, minor)), _) => return format!("{} {major}:{minor}", document.r#type),
         (_, Some(target)) => return format!("symlink to {target}"),

@@ -7,7 +7,7 @@ use fs_core::gfs2::{Error, JournalFiles, System};
 use serde::Serialize;
 
 use super::error::damage_text;
-use super::text::{moment, table, write_json};
+use super::text::{table, timestamp, write_json};
 use super::{InspectError, View};
 use crate::replay::plan_replay;
 
@@ -57,7 +57,7 @@ struct Replayed {
 }
 
 /// Examines all journals. A damaged one is reported, and does not affect the others.
-pub(super) fn look(view: &View<'_>, system: &System) -> Vec<JournalView> {
+pub(super) fn examine(view: &View<'_>, system: &System) -> Vec<JournalView> {
     let journals = system.journals.iter().enumerate();
     journals
         .map(|(number, files)| {
@@ -94,7 +94,7 @@ impl JournalView {
             State::Dirty => "dirty",
             State::Damaged => "damaged",
         };
-        let log = |say: fn(&Log) -> String| self.log.as_ref().map_or_else(|| "-".into(), say);
+        let log = |format: fn(&Log) -> String| self.log.as_ref().map_or_else(|| "-".into(), format);
         [
             self.journal.to_string(),
             state.into(),
@@ -105,7 +105,7 @@ impl JournalView {
             log(|log| log.tail.to_string()),
             match (&self.error, &self.log) {
                 (Some(error), _) => error.clone(),
-                (None, Some(log)) => log.said(),
+                (None, Some(log)) => log.remark(),
                 (None, None) => String::new(),
             },
         ]
@@ -136,9 +136,9 @@ impl Log {
         }
     }
 
-    fn said(&self) -> String {
+    fn remark(&self) -> String {
         let [seconds, nanoseconds] = self.written;
-        let written = moment(fs_core::gfs2::disk::Time {
+        let written = timestamp(fs_core::gfs2::disk::Time {
             seconds,
             nanoseconds: nanoseconds as u32,
         });
@@ -153,7 +153,7 @@ impl Log {
 }
 
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
-    let journals = look(view, &view.system()?);
+    let journals = examine(view, &view.system()?);
     if json {
         write_json(out, &journals)?;
     } else {

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 pub use error::InspectError;
-pub(crate) use text::{count, fact, hex, lock_settings, size, table, write_json};
+pub(crate) use text::{count, field, hex, lock_settings, size, table, write_json};
 pub use view::View;
 pub use which::Which;
 
@@ -93,12 +93,12 @@ impl Inspect {
     /// [`InspectError`]. If the volume is damaged, everything readable is printed first.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), InspectError> {
         let mut out = BufWriter::new(out);
-        let done = self.look(&mut out);
+        let done = self.open_and_show(&mut out);
         out.flush()?;
         done
     }
 
-    fn look(&self, out: &mut dyn Write) -> Result<(), InspectError> {
+    fn open_and_show(&self, out: &mut dyn Write) -> Result<(), InspectError> {
         let device = Device::find(&self.image, Access::Read)?;
         // These two are shown as they are on disk, without a replay. They are needed most if nothing else is readable.
         if let Some(Part::Superblock | Part::Journals) = self.part {

@@ -6,7 +6,7 @@ use fs_core::gfs2::journal;
 use serde::Serialize;
 
 use super::journals::{JournalView, State};
-use super::text::{count, fact, lock_settings, size, write_json};
+use super::text::{count, field, lock_settings, size, write_json};
 use super::{InspectError, View, journals};
 use crate::mkfs::Uuid;
 
@@ -44,7 +44,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
         lock_protocol: &superblock.lock_protocol,
         lock_table: &superblock.lock_table,
         uuid: Uuid(superblock.uuid).to_string(),
-        journals: journals::look(view, &system),
+        journals: journals::examine(view, &system),
     };
     if json {
         return Ok(write_json(out, &document)?);
@@ -63,17 +63,17 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
         used.saturating_mul(100) / all,
         count(document.inodes.max(0) as u64),
     );
-    fact(out, "volume", view.name.display())?;
-    fact(out, "format", format_args!("gfs2, {}", document.format))?;
+    field(out, "volume", view.name.display())?;
+    field(out, "format", format_args!("gfs2, {}", document.format))?;
     let bytes = size(document.bytes);
-    fact(out, "size", format_args!("{bytes}, {blocks}"))?;
-    fact(out, "used", used)?;
+    field(out, "size", format_args!("{bytes}, {blocks}"))?;
+    field(out, "used", used)?;
     let groups = count(document.resource_groups as u64);
-    fact(out, "groups", format_args!("{groups} resource groups"))?;
-    fact(out, "journals", describe_journals(&document.journals))?;
+    field(out, "groups", format_args!("{groups} resource groups"))?;
+    field(out, "journals", describe_journals(&document.journals))?;
     let locks = lock_settings(document.lock_protocol, document.lock_table);
-    fact(out, "locks", locks)?;
-    fact(out, "uuid", document.uuid)?;
+    field(out, "locks", locks)?;
+    field(out, "uuid", document.uuid)?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::io::Write;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use serde::Serialize;
 
-use super::text::{count, fact, write_json};
+use super::text::{count, field, write_json};
 use super::{InspectError, View};
 use crate::mkfs::Uuid;
 
@@ -47,14 +47,14 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     }
     let place = SUPERBLOCK_OFFSET >> superblock.geometry.block_shift();
     let inode = |number: &Number| format!("inode {}, formal number {}", number.ino, number.formal);
-    fact(out, "superblock", format_args!("block {place}"))?;
-    fact(out, "format", document.format)?;
+    field(out, "superblock", format_args!("block {place}"))?;
+    field(out, "format", document.format)?;
     let block_size = count(document.block_size as u64);
-    fact(out, "block size", format_args!("{block_size} bytes"))?;
-    fact(out, "master", inode(&document.master))?;
-    fact(out, "root", inode(&document.root))?;
-    fact(out, "lock protocol", document.lock_protocol)?;
-    fact(out, "lock table", document.lock_table)?;
-    fact(out, "uuid", document.uuid)?;
+    field(out, "block size", format_args!("{block_size} bytes"))?;
+    field(out, "master", inode(&document.master))?;
+    field(out, "root", inode(&document.root))?;
+    field(out, "lock protocol", document.lock_protocol)?;
+    field(out, "lock table", document.lock_table)?;
+    field(out, "uuid", document.uuid)?;
     Ok(())
 }

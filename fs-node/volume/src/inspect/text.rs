@@ -8,9 +8,9 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 /// Displays arbitrary bytes, with escapes for unprintable characters and invalid UTF-8.
-pub(super) struct Shown<'a>(pub(super) &'a [u8]);
+pub(super) struct Escaped<'a>(pub(super) &'a [u8]);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -66,7 +66,7 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// Formats a timestamp as a UTC date, or as seconds since 1970 if it is outside the calendar's range.
-pub(super) fn moment(time: Time) -> String {
+pub(super) fn timestamp(time: Time) -> String {
     let Time {
         seconds,
         nanoseconds,
@@ -95,7 +95,7 @@ pub(crate) fn write_json(out: &mut dyn io::Write, value: &impl Serialize) -> io:
 }
 
 /// Writes a line with a label and a value. The values of consecutive lines are aligned.
-pub(crate) fn fact(
+pub(crate) fn field(
     out: &mut dyn io::Write,
     name: &str,
     value: impl fmt::Display,
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn control_characters_and_invalid_utf8_are_escaped() {
-        let shown = Shown(b"a \"b\"\x1b[2J\n\xff caf\xc3\xa9").to_string();
+        let shown = Escaped(b"a \"b\"\x1b[2J\n\xff caf\xc3\xa9").to_string();
         assert_eq!(shown, "a \"b\"\\u{1b}[2J\\n\\xff café");
     }
 
@@ -177,9 +177,9 @@ mod tests {
             seconds,
             nanoseconds,
         };
-        assert_eq!(moment(time(0, 7)), "1970-01-01 00:00:00.000000007 UTC");
-        assert_eq!(moment(time(-1, 0)), "1969-12-31 23:59:59.000000000 UTC");
-        let last = moment(time(i64::MAX, 0));
+        assert_eq!(timestamp(time(0, 7)), "1970-01-01 00:00:00.000000007 UTC");
+        assert_eq!(timestamp(time(-1, 0)), "1969-12-31 23:59:59.000000000 UTC");
+        let last = timestamp(time(i64::MAX, 0));
         assert_eq!(last, "9223372036854775807.000000000 s since 1970");
     }
 

@@ -6,7 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueParserFactory};
 
-use super::text::Shown;
+use super::text::Escaped;
 
 /// An inode, selected by number or by path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl fmt::Display for Which {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Number(number) => write!(f, "inode {number}"),
-            Self::Path(path) => Shown(path).fmt(f),
+            Self::Path(path) => Escaped(path).fmt(f),
         }
     }
 }

@@ -3,21 +3,21 @@
 use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 
 /// The number of bytes to examine. Every known signature lies within them.
-pub(super) const LOOKED_AT: usize = 1 << 20;
+pub(super) const PROBE_BYTES: usize = 1 << 20;
 
 /// A signature at a fixed offset, and the name of the format that it identifies.
-struct Mark {
+struct Signature {
     at: usize,
     bytes: &'static [u8],
     name: &'static str,
 }
 
-const fn mark(at: usize, bytes: &'static [u8], name: &'static str) -> Mark {
-    Mark { at, bytes, name }
+const fn mark(at: usize, bytes: &'static [u8], name: &'static str) -> Signature {
+    Signature { at, bytes, name }
 }
 
 /// The most specific signatures come first, because some filesystems also have a boot sector's signature.
-const MARKS: [Mark; 20] = [
+const SIGNATURES: [Signature; 20] = [
     mark(0, b"XFSB", "an XFS filesystem"),
     mark(0x438, &[0x53, 0xef], "an ext2, ext3 or ext4 filesystem"),
     mark(0x1_0040, b"_BHRfS_M", "a Btrfs filesystem"),
@@ -59,17 +59,17 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Classifies a device by its first [`LOOKED_AT`] bytes, or by all of them if it is smaller.
+    /// Classifies a device by its first [`PROBE_BYTES`] bytes, or by all of them if it is smaller.
     pub(super) fn of_bytes(bytes: &[u8]) -> Self {
         let superblock = bytes.get(SUPERBLOCK_OFFSET as usize..);
         if let Some(Ok(superblock)) = superblock.map(Superblock::decode) {
             return Self::Gfs2(Box::new(superblock));
         }
-        let is_there = |mark: &&Mark| {
+        let is_present = |mark: &&Signature| {
             let place = bytes.get(mark.at..mark.at + mark.bytes.len());
             place == Some(mark.bytes)
         };
-        match MARKS.iter().find(is_there) {
+        match SIGNATURES.iter().find(is_present) {
             Some(mark) => Self::Other(mark.name),
             None if bytes.iter().all(|&byte| byte == 0) => Self::Nothing,
             None => Self::Other("something unknown"),
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn existing_content_is_identified_by_its_signature() {
-        let mut bytes = vec![0; LOOKED_AT];
+        let mut bytes = vec![0; PROBE_BYTES];
         assert_eq!(Content::of_bytes(&bytes), Content::Nothing);
         assert_eq!(Content::of_bytes(&[]), Content::Nothing);
         bytes[700_000] = 1;
@@ -108,7 +108,7 @@ mod tests {
             Content::of_bytes(&bytes),
             Content::Other("something unknown")
         );
-        for mark in &MARKS {
+        for mark in &SIGNATURES {
             let mut bytes = bytes.clone();
             bytes[0x1fe..0x200].copy_from_slice(&[0x55, 0xaa]);
             bytes[mark.at..mark.at + mark.bytes.len()].copy_from_slice(mark.bytes);

@@ -131,7 +131,7 @@ impl Mkfs {
         };
         let lock_table = match &self.lock_table {
             Some(table) => table.clone(),
-            None if self.lock_protocol == "lock_dlm" => own_table(&self.device, uuid),
+            None if self.lock_protocol == "lock_dlm" => default_lock_table(&self.device, uuid),
             None => String::new(),
         };
         let mut options = Options {
@@ -166,7 +166,7 @@ impl Mkfs {
 
 /// Generates a default lock table name. It includes a part of the UUID, because the nodes of two volumes with the same
 /// name would wait for each other's locks.
-fn own_table(device: &Path, uuid: Uuid) -> String {
+fn default_lock_table(device: &Path, uuid: Uuid) -> String {
     /// A volume's name may have 30 bytes, of which a hyphen and eight digits of the UUID take nine.
     const STEM_BYTES_MAX: usize = 21;
     let stem = device.file_stem().unwrap_or_default().to_string_lossy();
@@ -196,7 +196,7 @@ mod tests {
                 "glockwork:a_name_that_is_much_t-1b4e28ba",
             ),
         ] {
-            assert_eq!(own_table(Path::new(path), uuid), table);
+            assert_eq!(default_lock_table(Path::new(path), uuid), table);
         }
     }
 }

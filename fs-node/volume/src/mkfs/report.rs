@@ -8,7 +8,7 @@ use fs_core::gfs2::format::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::Uuid;
-use crate::inspect::{count, fact, lock_settings, size};
+use crate::inspect::{count, field, lock_settings, size};
 
 /// Describes the new or existing volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,22 +79,22 @@ impl Report {
             // Scripts recognize by these words that `--if-missing` has made no volume.
             return writeln!(out, "{device}: there is a gfs2 volume, and it stays");
         };
-        fact(out, "volume", self.device.display())?;
-        fact(out, "format", format_args!("gfs2, {}", self.format))?;
+        field(out, "volume", self.device.display())?;
+        field(out, "format", format_args!("gfs2, {}", self.format))?;
         let bytes = size(new.blocks * self.block_size as u64);
         let blocks = count(new.blocks);
         let block = count(self.block_size as u64);
         let sizes = format!("{bytes}, {blocks} blocks of {block} bytes");
-        fact(out, "size", sizes)?;
+        field(out, "size", sizes)?;
         let groups = count(new.resource_groups as u64);
-        fact(out, "groups", format_args!("{groups} resource groups"))?;
+        field(out, "groups", format_args!("{groups} resource groups"))?;
         let (journals, mib) = (new.journals, new.journal_mib);
-        fact(out, "journals", format_args!("{journals} of {mib} MiB"))?;
+        field(out, "journals", format_args!("{journals} of {mib} MiB"))?;
         let locks = lock_settings(&self.lock_protocol, &self.lock_table);
-        fact(out, "locks", locks)?;
-        fact(out, "uuid", &self.uuid)?;
+        field(out, "locks", locks)?;
+        field(out, "uuid", &self.uuid)?;
         for note in &new.notes {
-            fact(out, "note", note)?;
+            field(out, "note", note)?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use fs_core::gfs2::disk::{Geometry, SUPERBLOCK_OFFSET};
 use fs_core::gfs2::format::{Layout, Stripe};
 use rustix::fs::{FallocateFlags, OFlags};
 
-use super::content::{Content, LOOKED_AT};
+use super::content::{Content, PROBE_BYTES};
 use super::topology::Topology;
 use super::{MkfsError, Size};
 use crate::direct::DirectFile;
@@ -121,7 +121,7 @@ impl Target {
         let Some(file) = &self.file else {
             return Ok(Content::Nothing);
         };
-        let bytes = file.read(0, LOOKED_AT);
+        let bytes = file.read(0, PROBE_BYTES);
         let bytes = bytes.map_err(|source| self.error(source))?;
         Ok(Content::of_bytes(&bytes))
     }

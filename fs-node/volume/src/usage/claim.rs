@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::handover::{self, Asker};
+use super::handover::{self, Requester};
 use super::kernel::{self, Lock};
 
 /// The pause between attempts. A device is unclaimed for this long if its holders end and no other node has a copy.
@@ -61,23 +61,23 @@ impl Claim {
             stopped,
             held: None,
         };
-        let asker = Asker::new(volume)?;
+        let requester = Requester::new(volume)?;
         let until = Instant::now() + WAIT_MAX;
-        while !keeper.try_to_hold(&asker)? {
+        while !keeper.try_to_hold(&requester)? {
             let is_late = Instant::now() >= until;
-            let is_asked = asker.ask(keeper.device).is_ok();
+            let is_asked = requester.request(keeper.device).is_ok();
             // No copy is coming, but another node's claim protects the device. Go on, and let the thread keep trying.
             if (is_late || !is_asked) && is_marked()? {
                 break;
             }
             // A holder may have ended since the attempt, and its mark with it.
-            if is_late && !keeper.try_to_hold(&asker)? {
+            if is_late && !keeper.try_to_hold(&requester)? {
                 return Err(busy());
             }
-            keeper.wait(Some(&asker), Some(RETRY));
+            keeper.wait(Some(&requester), Some(RETRY));
         }
         let thread = thread::Builder::new().name("claim".into());
-        let thread = Some(thread.spawn(move || keeper.run(asker))?);
+        let thread = Some(thread.spawn(move || keeper.run(requester))?);
         Ok(Self { stop, thread })
     }
 }
@@ -105,21 +105,21 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn run(mut self, asker: Asker) {
-        while !self.try_to_hold(&asker).unwrap_or(false) {
+    fn run(mut self, requester: Requester) {
+        while !self.try_to_hold(&requester).unwrap_or(false) {
             // The holders may be out of reach.
-            let _ = asker.ask(self.device);
-            if !self.wait(Some(&asker), Some(RETRY)) {
+            let _ = requester.request(self.device);
+            if !self.wait(Some(&requester), Some(RETRY)) {
                 return;
             }
         }
-        drop(asker);
+        drop(requester);
         let Some((claim, mut socket)) = self.held.take() else {
             return;
         };
         while self.wait(socket.as_ref(), socket.is_none().then_some(LISTEN_RETRY)) {
             match &socket {
-                // Another holder may have taken the request, or the asker may be gone.
+                // Another holder may have taken the request, or the requester may be gone.
                 Some(socket) => drop(handover::answer(socket, &claim)),
                 None => socket = handover::listen(self.device).ok(),
             }
@@ -127,11 +127,13 @@ impl Keeper {
     }
 
     /// Takes a copy that has arrived, or else tries to claim the device. Returns whether this node holds the claim.
-    fn try_to_hold(&mut self, asker: &Asker) -> io::Result<bool> {
+    fn try_to_hold(&mut self, requester: &Requester) -> io::Result<bool> {
         if self.held.is_some() {
             return Ok(true);
         }
-        let copy = asker.receive().filter(|(claim, _)| self.is_device(claim));
+        let copy = requester
+            .receive()
+            .filter(|(claim, _)| self.is_device(claim));
         self.held = match copy {
             Some((claim, socket)) => Some((claim, Some(socket))),
             None => match self.open() {

@@ -12,7 +12,7 @@
 mod claim;
 mod handover;
 mod kernel;
-mod place;
+mod location;
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -27,7 +27,7 @@ use rustix::fs::{MemfdFlags, OFlags, memfd_create};
 use self::claim::Claim;
 pub(crate) use self::claim::busy;
 use self::kernel::Lock;
-use self::place::DeviceLocation;
+use self::location::DeviceLocation;
 
 /// How long to wait for a conflicting use to end: a process that was just killed may still be closing its files.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -78,7 +78,7 @@ const fn mark(code: u64, key: u64, is_part: bool) -> u64 {
 pub struct Usage {
     volume: File,
     marks: File,
-    place: DeviceLocation,
+    location: DeviceLocation,
     claim: Mutex<Option<Claim>>,
 }
 
@@ -118,7 +118,7 @@ impl Usage {
     fn begin_as(path: &Path, wanted: Use, writes: bool) -> io::Result<Self> {
         let usage = Self::open(path, writes)?;
         let until = Instant::now() + WAIT_MAX;
-        while let Some(other) = usage.enter(wanted, writes)? {
+        while let Some(other) = usage.try_begin(wanted, writes)? {
             if Instant::now() >= until {
                 if usage.is_marked(ALONE, &usage.marks_of_others()?) {
                     let why = "it is mounted with --alone or --read-only; unmount it first";
@@ -137,13 +137,13 @@ impl Usage {
 
     /// Returns how the volume at `path` is used on this machine, if at all.
     pub fn find(path: &Path) -> io::Result<Option<Use>> {
-        Self::open(path, false)?.other()
+        Self::open(path, false)?.other_use()
     }
 
     /// Returns whether another node or command of this machine still uses the volume after a short wait.
     pub fn is_shared(&self) -> io::Result<bool> {
         let until = Instant::now() + WAIT_MAX;
-        while self.other()?.is_some() {
+        while self.other_use()?.is_some() {
             if Instant::now() >= until {
                 return Ok(true);
             }
@@ -170,7 +170,7 @@ impl Usage {
             .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
             .open(path)?;
         Ok(Self {
-            place: DeviceLocation::of(&volume)?,
+            location: DeviceLocation::of(&volume)?,
             marks: memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into(),
             volume,
             claim: Mutex::default(),
@@ -178,15 +178,16 @@ impl Usage {
     }
 
     fn set_marks(&self, code: u64) -> io::Result<()> {
-        let parts = self.place.beneath.iter().map(|&key| mark(code, key, true));
-        let mut marks = parts.chain([mark(code, self.place.key(), false)]);
+        let beneath = self.location.beneath.iter();
+        let parts = beneath.map(|&key| mark(code, key, true));
+        let mut marks = parts.chain([mark(code, self.location.key(), false)]);
         marks.try_for_each(|mark| kernel::lock(&self.marks, Lock::Shared, mark))
     }
 
     /// Sets the marks and the lock, and returns any conflicting use.
-    fn enter(&self, wanted: Use, writes: bool) -> io::Result<Option<Use>> {
+    fn try_begin(&self, wanted: Use, writes: bool) -> io::Result<Option<Use>> {
         self.set_marks(wanted as u64)?;
-        let other = self.other()?;
+        let other = self.other_use()?;
         if other.is_some_and(|other| wanted != Use::Mount || other == Use::Write) {
             return Ok(other);
         }
@@ -202,15 +203,16 @@ impl Usage {
     }
 
     /// Returns the most exclusive use that others have marked. Two parts of the same device do not conflict.
-    fn other(&self) -> io::Result<Option<Use>> {
+    fn other_use(&self) -> io::Result<Option<Use>> {
         let marks = self.marks_of_others()?;
         let mut uses = Use::ALL.into_iter();
         Ok(uses.find(|&other| self.is_marked(other as u64, &marks)))
     }
 
     fn is_marked(&self, code: u64, marks: &[u64]) -> bool {
-        let key = self.place.key();
-        let wholes = self.place.beneath.iter().map(|&key| mark(code, key, false));
+        let key = self.location.key();
+        let beneath = self.location.beneath.iter();
+        let wholes = beneath.map(|&key| mark(code, key, false));
         let mut conflicts = wholes.chain([mark(code, key, false), mark(code, key, true)]);
         conflicts.any(|mark| marks.contains(&mark))
     }

@@ -104,7 +104,7 @@ struct Range {
 }
 
 impl Ranges<'_> {
-    fn say<S: SerializeSeq>(&self, range: Range, to: &mut S) -> Result<(), S::Error> {
+    fn serialize_range<S: SerializeSeq>(&self, range: Range, to: &mut S) -> Result<(), S::Error> {
         let length = range.end - range.start;
         match self.with_sums {
             false => to.serialize_element(&(range.start, length)),
@@ -150,7 +150,7 @@ impl Serialize for Ranges<'_> {
                 Ok(true) => {}
                 Ok(false) => {
                     if let Some(range) = range.take() {
-                        self.say(range, &mut to)?;
+                        self.serialize_range(range, &mut to)?;
                     }
                 }
                 Err(error) => {
@@ -160,7 +160,7 @@ impl Serialize for Ranges<'_> {
             }
         }
         if let Some(range) = range {
-            self.say(range, &mut to)?;
+            self.serialize_range(range, &mut to)?;
         }
         to.end()
     }

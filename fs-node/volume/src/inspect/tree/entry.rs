@@ -9,7 +9,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use super::content::{self, Ranges, WHOLE_BYTES_MAX};
-use super::walk::{Found, ListedName, Visit};
+use super::walk::{Dirent, Target, Visit};
 use crate::inspect::View;
 use crate::inspect::error::damage_text;
 use crate::inspect::inode::type_name;
@@ -83,15 +83,17 @@ impl<'a> Entry<'a> {
             sum: None,
             error: RefCell::new(visit.error.clone()),
         };
-        let Found::Inode(inode) = &visit.found else {
+        let Target::Inode(inode) = &visit.target else {
             return entry;
         };
         let blocks = view.blocks;
-        entry.attributes = entry.keep(attributes(blocks, inode)).unwrap_or_default();
+        entry.attributes = entry
+            .ok_or_record(attributes(blocks, inode))
+            .unwrap_or_default();
         match inode.file_type() {
-            Some(FileType::Link) => entry.target = entry.keep(link_target(blocks, inode)),
+            Some(FileType::Link) => entry.target = entry.ok_or_record(link_target(blocks, inode)),
             Some(FileType::Regular) if content && inode.size <= WHOLE_BYTES_MAX => {
-                entry.sum = entry.keep(content::of_file(blocks, inode));
+                entry.sum = entry.ok_or_record(content::of_file(blocks, inode));
             }
             _ => {}
         }
@@ -99,7 +101,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the value that was read, or records the error if it is the first.
-    fn keep<T>(&self, read: Result<T, Error>) -> Option<T> {
+    fn ok_or_record<T>(&self, read: Result<T, Error>) -> Option<T> {
         match read {
             Ok(read) => Some(read),
             Err(error) => {
@@ -195,11 +197,11 @@ fn text<M: SerializeMap>(map: &mut M, keys: [&str; 2], bytes: &[u8]) -> Result<(
     }
 }
 
-fn place<M: SerializeMap>(map: &mut M, place: ListedName) -> Result<(), M::Error> {
-    map.serialize_entry("dpos", &place.position)?;
-    map.serialize_entry("doff", &place.next)?;
-    map.serialize_entry("dino", &place.inode)?;
-    map.serialize_entry("dtype", &place.kind)
+fn serialize_dirent<M: SerializeMap>(map: &mut M, dirent: Dirent) -> Result<(), M::Error> {
+    map.serialize_entry("dpos", &dirent.position)?;
+    map.serialize_entry("doff", &dirent.next)?;
+    map.serialize_entry("dino", &dirent.inode)?;
+    map.serialize_entry("dtype", &dirent.kind)
 }
 
 const PATH: [&str; 2] = ["path", "path_hex"];
@@ -208,13 +210,13 @@ impl Serialize for Entry<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         text(&mut map, PATH, self.visit.path)?;
-        if let Found::Again(path) = self.visit.found {
+        if let Target::HardLink(path) = self.visit.target {
             map.serialize_entry("same_as", &Path(path))?;
         }
-        if let Some(of) = self.visit.place {
-            place(&mut map, of)?;
+        if let Some(dirent) = self.visit.dirent {
+            serialize_dirent(&mut map, dirent)?;
         }
-        if let Found::Inode(inode) = &self.visit.found {
+        if let Target::Inode(inode) = &self.visit.target {
             self.inode(inode, &mut map)?;
         }
         if let Some(error) = &*self.error.borrow() {

@@ -11,12 +11,12 @@ use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::FileType;
 
 use super::error::damage_text;
-use super::text::{Shown, size};
+use super::text::{Escaped, size};
 use super::view::link_target;
 use super::{InspectError, View};
 use entry::Entry;
 use json::Array;
-use walk::{Found, Visit, Walk};
+use walk::{Target, Visit, Walk};
 
 /// The number of errors found, and the first one.
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Damage {
         self.count += 1;
         let error = damage_text(error);
         self.first
-            .get_or_insert_with(|| format!("/{}: {error}", Shown(path)));
+            .get_or_insert_with(|| format!("/{}: {error}", Escaped(path)));
     }
 }
 
@@ -77,10 +77,10 @@ fn write_line(
         .rsplit(|&byte| byte == b'/')
         .next()
         .unwrap_or_default();
-    let name = Shown(name);
+    let name = Escaped(name);
     let mut error = visit.error.clone();
-    match &visit.found {
-        Found::Inode(inode) => {
+    match &visit.target {
+        Target::Inode(inode) => {
             let number = inode.inum.address;
             let kind = inode.file_type();
             let size = match kind {
@@ -91,7 +91,7 @@ fn write_line(
             match kind {
                 Some(FileType::Directory) => write!(out, "/")?,
                 Some(FileType::Link) => match link_target(view.blocks, inode) {
-                    Ok(target) => write!(out, " -> {}", Shown(&target))?,
+                    Ok(target) => write!(out, " -> {}", Escaped(&target))?,
                     Err(found) => error = error.or(Some(found)),
                 },
                 Some(FileType::CharacterDevice | FileType::BlockDevice) => {
@@ -101,17 +101,17 @@ fn write_line(
                 _ => {}
             }
         }
-        Found::Again(path) => {
-            let number = visit.place.map_or(0, |place| place.inode);
+        Target::HardLink(path) => {
+            let number = visit.dirent.map_or(0, |dirent| dirent.inode);
             write!(
                 out,
                 "{number:>10}  {:>10}  {:indent$}{name} = /{}",
                 "",
                 "",
-                Shown(path)
+                Escaped(path)
             )?;
         }
-        Found::Nothing => write!(out, "{:>10}  {:>10}  {:indent$}{name}", "", "", "")?,
+        Target::Unreadable => write!(out, "{:>10}  {:>10}  {:indent$}{name}", "", "", "")?,
     }
     match &error {
         Some(error) => writeln!(out, "  ! {}", damage_text(error))?,

@@ -21,15 +21,15 @@ pub(super) struct Visit<'a> {
     /// The number of directories above the file.
     pub(super) depth: usize,
     /// The entry in the parent directory. `None` for the root, and for an unreadable part of a directory.
-    pub(super) place: Option<ListedName>,
-    pub(super) found: Found<'a>,
+    pub(super) dirent: Option<Dirent>,
+    pub(super) target: Target<'a>,
     /// Any damage found in this file or directory.
     pub(super) error: Option<Error>,
 }
 
 /// A directory entry's position and contents.
 #[derive(Clone, Copy)]
-pub(super) struct ListedName {
+pub(super) struct Dirent {
     /// The number of entries before this one in the directory's listing.
     pub(super) position: u64,
     /// The offset at which a listing resumes after this entry, as from `telldir`.
@@ -39,12 +39,13 @@ pub(super) struct ListedName {
     pub(super) kind: u16,
 }
 
-pub(super) enum Found<'a> {
+/// What a directory entry refers to.
+pub(super) enum Target<'a> {
     Inode(Box<Dinode>),
     /// A hard link to an inode that was already visited under this path.
-    Again(&'a [u8]),
+    HardLink(&'a [u8]),
     /// The inode, or a part of the directory being listed, is unreadable.
-    Nothing,
+    Unreadable,
 }
 
 /// A directory that is being listed.
@@ -69,7 +70,7 @@ pub(super) struct Walk<'a> {
     levels: Vec<Level>,
     linked: BTreeMap<u64, Linked>,
     /// An inode whose last link was just visited. The next step removes it from `linked`.
-    spent: Option<u64>,
+    exhausted: Option<u64>,
     has_begun: bool,
 }
 
@@ -80,7 +81,7 @@ impl<'a> Walk<'a> {
             path: Vec::new(),
             levels: Vec::new(),
             linked: BTreeMap::new(),
-            spent: None,
+            exhausted: None,
             has_begun: false,
         }
     }
@@ -91,7 +92,7 @@ impl<'a> Walk<'a> {
             self.has_begun = true;
             return Some(self.begin());
         }
-        if let Some(number) = self.spent.take() {
+        if let Some(number) = self.exhausted.take() {
             self.linked.remove(&number);
         }
         loop {
@@ -106,13 +107,13 @@ impl<'a> Walk<'a> {
                     return Some(Visit {
                         path: &self.path,
                         depth,
-                        place: None,
-                        found: Found::Nothing,
+                        dirent: None,
+                        target: Target::Unreadable,
                         error: Some(error),
                     });
                 }
                 Some(Ok((listed, _))) if matches!(&listed.name[..], b"." | b"..") => {}
-                Some(Ok((listed, place))) => return Some(self.visit(&listed, place)),
+                Some(Ok((listed, dirent))) => return Some(self.visit(&listed, dirent)),
             }
         }
     }
@@ -123,18 +124,18 @@ impl<'a> Walk<'a> {
             true => Ok(root),
             false => Err(Corrupt::field(root.inum.address, "di_mode", root.mode.into()).into()),
         });
-        let (found, error) = match root {
+        let (target, error) = match root {
             Ok(root) => {
                 self.enter(root.clone());
-                (Found::Inode(Box::new(root)), None)
+                (Target::Inode(Box::new(root)), None)
             }
-            Err(error) => (Found::Nothing, Some(error)),
+            Err(error) => (Target::Unreadable, Some(error)),
         };
         Visit {
             path: &[],
             depth: 0,
-            place: None,
-            found,
+            dirent: None,
+            target,
             error,
         }
     }
@@ -148,34 +149,34 @@ impl<'a> Walk<'a> {
         });
     }
 
-    fn visit(&mut self, listed: &Listed, place: ListedName) -> Visit<'_> {
+    fn visit(&mut self, listed: &Listed, dirent: Dirent) -> Visit<'_> {
         let depth = self.levels.len();
         if !self.path.is_empty() {
             self.path.push(b'/');
         }
         self.path.extend_from_slice(&listed.name);
-        let (found, error) = match self.read(listed) {
-            Err(error) => (Found::Nothing, Some(error)),
+        let (target, error) = match self.read(listed) {
+            Err(error) => (Target::Unreadable, Some(error)),
             Ok(inode) if inode.is_directory() => {
-                let error = self.check(&inode).err();
+                let error = self.check_subdirectory(&inode).err();
                 if error.is_none() {
                     self.enter(inode.clone());
                 }
-                (Found::Inode(Box::new(inode)), error)
+                (Target::Inode(Box::new(inode)), error)
             }
             Ok(inode) if inode.links > 1 && self.was_seen(&inode) => {
                 // `was_seen` has just found this entry.
                 let first = self.linked.get(&inode.inum.address);
                 let first = first.map_or(&[][..], |linked| &linked.path);
-                (Found::Again(first), None)
+                (Target::HardLink(first), None)
             }
-            Ok(inode) => (Found::Inode(Box::new(inode)), None),
+            Ok(inode) => (Target::Inode(Box::new(inode)), None),
         };
         Visit {
             path: &self.path,
             depth,
-            place: Some(place),
-            found,
+            dirent: Some(dirent),
+            target,
             error,
         }
     }
@@ -195,7 +196,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Checks that a directory's `..` names the current directory, and that it was not entered before.
-    fn check(&mut self, inode: &Dinode) -> Result<(), Error> {
+    fn check_subdirectory(&mut self, inode: &Dinode) -> Result<(), Error> {
         let number = inode.inum.address;
         let level = self.levels.last_mut().expect("a name is in a directory");
         let parent = level.inode.inum.address;
@@ -216,7 +217,7 @@ impl<'a> Walk<'a> {
         match self.linked.get_mut(&number) {
             Some(linked) => {
                 linked.left -= 1;
-                self.spent = (linked.left == 0).then_some(number);
+                self.exhausted = (linked.left == 0).then_some(number);
                 true
             }
             None => {
@@ -254,11 +255,7 @@ impl Default for Names {
 }
 
 impl Names {
-    fn next(
-        &mut self,
-        view: &View<'_>,
-        inode: &Dinode,
-    ) -> Option<Result<(Listed, ListedName), Error>> {
+    fn next(&mut self, view: &View<'_>, inode: &Dinode) -> Option<Result<(Listed, Dirent), Error>> {
         // An entry's resume offset comes from its successor, so buffer two entries unless this is the last.
         while self.ready.len() < 2 && self.cookie.is_some() {
             if let Err(error) = self.fetch(view, inode) {
@@ -266,7 +263,7 @@ impl Names {
             }
         }
         let listed = self.ready.pop()?;
-        let place = ListedName {
+        let dirent = Dirent {
             position: self.position,
             next: match self.ready.last() {
                 Some(next) => next.hash >> 1,
@@ -276,7 +273,7 @@ impl Names {
             kind: listed.found.kind as u16,
         };
         self.position += 1;
-        Some(Ok((listed, place)))
+        Some(Ok((listed, dirent)))
     }
 
     /// Reads the next batch. If a leaf is damaged, the listing resumes after it.
@@ -297,7 +294,7 @@ impl Names {
             }
             Err(error) => {
                 self.count = NAMES_MAX;
-                self.cookie = after(view, inode, cookie);
+                self.cookie = cookie_after_leaf(view, inode, cookie);
                 Err(error)
             }
         }
@@ -305,7 +302,7 @@ impl Names {
 }
 
 /// Returns the cookie that skips an unreadable leaf. Thousands of hash table pointers can lead to the same leaf.
-fn after(view: &View<'_>, inode: &Dinode, cookie: u64) -> Option<u64> {
+fn cookie_after_leaf(view: &View<'_>, inode: &Dinode, cookie: u64) -> Option<u64> {
     if !inode.flags.contains(DinodeFlags::EXHASH) {
         return None;
     }

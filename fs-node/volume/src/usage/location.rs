@@ -79,14 +79,14 @@ impl DeviceLocation {
             };
             return whole.part(backing.offset);
         }
-        let mut place = Self::of_file(device, 0);
+        let mut location = Self::of_file(device, 0);
         let lower = fs::read_dir(sysfs.join("slaves")).into_iter().flatten();
         for device in lower.filter_map(|entry| device_of(&entry.ok()?.path())) {
             let lower = Self::of_device(device, None);
-            place.beneath.push(lower.key());
-            place.beneath.extend(lower.beneath);
+            location.beneath.push(lower.key());
+            location.beneath.extend(lower.beneath);
         }
-        place
+        location
     }
 
     fn part(mut self, offset: u64) -> Self {
