@@ -41,9 +41,9 @@ type Answered = (Want, Option<Guard>, Result<(), LockError>);
 impl Blocks {
     /// Acquires the block locks that a delegation let this owner skip. The node still holds the delegation, which keeps
     /// exclusive owners out, so this waits only for locks that are about to be released.
-    pub(super) async fn complete(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
+    pub(super) async fn acquire_skipped(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         let wants = Vec::from_iter(self.cover.iter().map(|(&block, &access)| (block, access)));
-        self.ask_all(asker, &wants, WAIT).await.map(drop)
+        self.request_all(asker, &wants, WAIT).await.map(drop)
     }
 
     /// Acquires all of `wants`, or fails.
@@ -64,11 +64,11 @@ impl Blocks {
                 true => Some(asker.serialize(serialization_mode).await?),
                 false => None,
             };
-            let Some(refused) = self.ask_all(asker, wants, TRY).await? else {
+            let Some(refused) = self.request_all(asker, wants, TRY).await? else {
                 return Ok(());
             };
             // Release the provisional locks first, or the serialization lock's next holder would conflict with them.
-            self.settle(asker).await?;
+            self.trim(asker).await?;
             // Release the serialization lock before waiting: a waiter that holds it would look like a deadlock.
             if let Some(serialization) = serialization {
                 serialization.unlock().await?;
@@ -77,7 +77,7 @@ impl Blocks {
                 IfHeld::Wait => {
                     self.wait(asker, refused).await?;
                     if must_serialize {
-                        self.settle(asker).await?;
+                        self.trim(asker).await?;
                     }
                 }
                 IfHeld::Fail if must_serialize => return Err(IoError::WouldBlock),
@@ -94,7 +94,7 @@ impl Blocks {
     }
 
     /// Asks for all missing locks at once, and returns the first that was refused.
-    pub(super) async fn ask_all(
+    pub(super) async fn request_all(
         &mut self,
         asker: &Asker<'_>,
         wants: &[Want],
@@ -154,7 +154,7 @@ impl Blocks {
     /// Releases or downgrades the locks that the ranges do not need. This never waits for another owner.
     ///
     /// Only the end of the session is an error. A downgrade that fails otherwise is left to the next change.
-    pub(super) async fn settle(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
+    pub(super) async fn trim(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         let mut asked = Vec::new();
         for (block, guard) in take(&mut self.guards) {
             let access = self.cover.get(&block).copied();

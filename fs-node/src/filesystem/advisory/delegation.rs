@@ -111,7 +111,7 @@ impl Member {
                 return None;
             };
             locked(&locks.delegations.0).insert(inode, Delegation::Held(Vec::new()));
-            locks.runtime.spawn(keep(Arc::clone(locks), inode, guards));
+            locks.runtime.spawn(hold(Arc::clone(locks), inode, guards));
         }
         let mut files = locked(&locks.delegations.0);
         let Some(Delegation::Held(members)) = files.get_mut(&inode) else {
@@ -144,7 +144,7 @@ impl Member {
         }
         asker.locks.client.lease()?;
         delegated.blocks.cover.clone_from(cover);
-        delegated.blocks.settle(asker).await.map(|()| true)
+        delegated.blocks.trim(asker).await.map(|()| true)
     }
 
     /// Publishes the owner's locks, and returns their guards.
@@ -163,7 +163,7 @@ impl Member {
 impl Delegated {
     async fn publish(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         if !self.is_published {
-            self.blocks.complete(asker).await?;
+            self.blocks.acquire_skipped(asker).await?;
             self.is_published = true;
         }
         Ok(())
@@ -183,7 +183,7 @@ async fn acquire(asker: &Asker<'_>) -> Result<[Guard; 2], IoError> {
 }
 
 /// Keeps a delegation until it blocks a request or expires, and then ends it.
-async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]: [Guard; 2]) {
+async fn hold(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]: [Guard; 2]) {
     tokio::select! {
         _ = serialization.blocked() => {}
         _ = whole.blocked() => {}

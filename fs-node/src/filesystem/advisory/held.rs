@@ -150,12 +150,12 @@ impl HeldRanges {
             if_held
         };
         if let Err(error) = self.blocks.take(asker, &change.missing, if_held).await {
-            // `settle` fails only if the session has ended, and there is already an error to return.
-            let _ = self.blocks.settle(asker).await;
+            // `trim` fails only if the session has ended, and there is already an error to return.
+            let _ = self.blocks.trim(asker).await;
             return Err(error);
         }
         (self.ranges, self.blocks.cover) = (change.ranges, change.cover);
-        Ok(self.blocks.settle(asker).await?)
+        Ok(self.blocks.trim(asker).await?)
     }
 
     async fn leave_delegation(&mut self, asker: &Asker<'_>) -> Result<(), IoError> {
@@ -178,8 +178,8 @@ impl HeldRanges {
         let asker = &locks.asker(inode, caller, false).await?;
         self.leave_delegation(asker).await?;
         let _serialization = asker.serialize(Mode::Ex).await?;
-        let refused = self.blocks.ask_all(asker, &change.missing, TRY).await;
-        self.blocks.settle(asker).await?;
+        let refused = self.blocks.request_all(asker, &change.missing, TRY).await;
+        self.blocks.trim(asker).await?;
         Ok(refused?.is_none())
     }
 }

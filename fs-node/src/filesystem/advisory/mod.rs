@@ -10,14 +10,14 @@ mod caller;
 mod delegation;
 mod flock;
 mod held;
-mod look;
+mod listing;
 mod ranges;
 mod whole;
 
 pub(crate) use self::caller::Caller;
 pub use self::flock::FlockGuard;
 pub(crate) use self::held::{Change, HeldRanges};
-pub use self::look::RangeLock;
+pub use self::listing::RangeLock;
 pub(crate) use self::ranges::RangeLocks;
 pub(crate) use self::whole::HeldFile;
 pub use fs_core::ranges::{END, LockKind};

@@ -20,7 +20,7 @@ use crate::filesystem::error::IoError;
 pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
 
 /// A waiting request, which may overtake other waiters. The lock manager's deadlock check assumes that conversions are
-/// granted in queue order, so it would report false deadlocks. `NODLCKWT` turns it off, and `look.rs` checks instead.
+/// granted in queue order, so it would report false deadlocks. `NODLCKWT` turns it off; `listing.rs` checks instead.
 pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
 
 /// The limit on concurrent trylocks and unlocks. Further ones wait, so that they never fill the session's queue, which

@@ -52,7 +52,7 @@ pub(crate) struct CachedInode {
     /// The holder of the iopen glock, which shows other nodes that this node uses the inode.
     iopen: Mutex<Option<Holder>>,
     /// A modification time that is not yet written to the volume.
-    touched: Mutex<Option<Time>>,
+    pending_time: Mutex<Option<Time>>,
     /// Where the last buffered or mapped read ended. A read that starts there is sequential.
     read_until: AtomicUsize,
     pub(crate) volume: Arc<Volume>,
@@ -74,7 +74,7 @@ impl CachedInode {
             changed: Condvar::new(),
             last_use: AtomicU64::new(0),
             iopen: Mutex::default(),
-            touched: Mutex::default(),
+            pending_time: Mutex::default(),
             read_until: AtomicUsize::new(0),
             volume: cache.volume.clone(),
             uffd: cache.uffd.clone(),
@@ -95,8 +95,10 @@ impl CachedInode {
         self.iopen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn touched(&self) -> MutexGuard<'_, Option<Time>> {
-        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn pending_time(&self) -> MutexGuard<'_, Option<Time>> {
+        self.pending_time
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn used(&self, now: u64) {

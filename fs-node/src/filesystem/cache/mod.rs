@@ -139,16 +139,16 @@ impl Cache {
     }
 
     /// Lists the inodes with unwritten modification times.
-    pub(crate) fn touched(&self) -> Vec<Arc<CachedInode>> {
-        let mut touched = self.all();
-        touched.retain(|inode| inode.touched().is_some());
-        touched
+    pub(crate) fn with_pending_time(&self) -> Vec<Arc<CachedInode>> {
+        let mut inodes = self.all();
+        inodes.retain(|inode| inode.pending_time().is_some());
+        inodes
     }
 
     /// Checks whether unwritten modification times keep so many inodes cached that they should be written now.
     pub(crate) fn has_many_touched(&self) -> bool {
         self.inodes_max.load(Ordering::Relaxed) > INODES_MAX
-            && self.touched().len() > INODES_MAX / 8
+            && self.with_pending_time().len() > INODES_MAX / 8
     }
 
     fn all(&self) -> Vec<Arc<CachedInode>> {
@@ -191,7 +191,7 @@ impl Cache {
         // which would otherwise be lost.
         let mut inodes = self.inodes();
         inodes.retain(|_, inode| {
-            Arc::strong_count(inode) > 1 || inode.resident() > 0 || inode.touched().is_some()
+            Arc::strong_count(inode) > 1 || inode.resident() > 0 || inode.pending_time().is_some()
         });
         let next = INODES_MAX.max(inodes.len() + inodes.len() / 8);
         self.inodes_max.store(next, Ordering::Relaxed);
@@ -230,7 +230,7 @@ impl Cache {
         let mut inodes = self.inodes();
         let inode = inodes.get(&number);
         let idle = inode.is_none_or(|inode| {
-            Arc::strong_count(inode) == 1 && inode.resident() == 0 && inode.touched().is_none()
+            Arc::strong_count(inode) == 1 && inode.resident() == 0 && inode.pending_time().is_none()
         });
         if idle {
             inodes.remove(&number);

@@ -59,7 +59,7 @@ impl CachedInode {
     /// Writes a copy of pages to their blocks. Skips bytes beyond the end of the file, and zeroes those in the last
     /// block: a store into a mapping may have left data there, which must not appear if the file grows.
     fn write_run(&self, offset: usize, buf: &mut AlignedBuf, len: usize) -> io::Result<()> {
-        let places = self.volume.places();
+        let mappings = self.volume.mappings();
         let dinode = self.dinode()?;
         let size = usize::try_from(dinode.size).unwrap_or(usize::MAX);
         let there = size.saturating_sub(offset).min(len);
@@ -68,7 +68,7 @@ impl CachedInode {
         }
         buf[there..len].fill(0);
         if !crate::filesystem::volume::is_plain(&dinode) {
-            drop(places);
+            drop(mappings);
             let (number, offset) = (self.number(), offset as u64);
             return self
                 .volume
@@ -81,7 +81,7 @@ impl CachedInode {
         };
         let range = offset as u64..(offset + raw.len) as u64;
         let segments = self.volume.segments(&dinode, range);
-        drop(places);
+        drop(mappings);
         let segments = segments.map_err(io::Error::other)?;
         let done = self
             .volume

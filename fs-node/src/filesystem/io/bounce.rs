@@ -28,7 +28,7 @@ const SPARE_MAX: usize = 16;
 pub(super) struct Bounce {
     pub(super) memory: Arc<Memory>,
     /// Whether it returns to the pool when dropped.
-    is_kept: bool,
+    is_pooled: bool,
 }
 
 impl Bounce {
@@ -37,7 +37,7 @@ impl Bounce {
         let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
         Ok(Self {
             memory: Arc::new(Memory::new(NAME, bytes)?),
-            is_kept: false,
+            is_pooled: false,
         })
     }
 
@@ -50,7 +50,7 @@ impl Bounce {
         };
         Ok(Self {
             memory,
-            is_kept: true,
+            is_pooled: true,
         })
     }
 
@@ -113,7 +113,7 @@ impl Bounce {
 impl Drop for Bounce {
     fn drop(&mut self) {
         let mut spare = locked(&SPARE);
-        if self.is_kept && spare.len() < SPARE_MAX {
+        if self.is_pooled && spare.len() < SPARE_MAX {
             spare.push(Arc::clone(&self.memory));
         }
     }
@@ -137,7 +137,7 @@ fn hold<'a>(
     let holder = filesystem.hold_for_fault(task.owner, vma.inode(), access.state(), flags)?;
     let offset = vma.offset_at(piece.addr);
     debug_assert_eq!(page_of(offset), page_of(offset + piece.len - 1));
-    filesystem.reach_page(task.owner, vma.cached(), page_of(offset), access)?;
+    filesystem.prepare_page(task.owner, vma.cached(), page_of(offset), access)?;
     let faults = &filesystem.cache.counters.faults;
     faults.fetch_add(1, Ordering::Relaxed);
     Ok(LockedPage {

@@ -23,7 +23,7 @@ pub(crate) fn buffered_read(
     bufs: &[UserBuf],
 ) -> Result<Outcome, IoError> {
     let inode = task.filesystem.open_inode(number)?;
-    let dinode = look(task, number)?;
+    let dinode = read_dinode(task, number)?;
     let there = usize::try_from(dinode.size.saturating_sub(offset)).unwrap_or(usize::MAX);
     let total = bytes(bufs).min(there);
     let pieces = pieces::cut(&task.filesystem.cache, bufs, total);
@@ -67,7 +67,7 @@ pub(super) fn bytes(bufs: &[UserBuf]) -> usize {
 }
 
 /// Reads the file's inode under SH.
-fn look(task: &IoContext<'_>, number: u64) -> Result<Dinode, IoError> {
+fn read_dinode(task: &IoContext<'_>, number: u64) -> Result<Dinode, IoError> {
     let _holder = task.filesystem.hold(task.owner, number, State::Sh)?;
     task.filesystem.regular(number)
 }

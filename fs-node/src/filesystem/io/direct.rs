@@ -61,9 +61,9 @@ pub(crate) fn direct_io(
         match exit {
             Ok(Exit::Done) if outcome.bytes >= end => {}
             Ok(Exit::Done | Exit::Stopped) => break,
-            Ok(Exit::Left(why)) => {
+            Ok(Exit::FallBack(why)) => {
                 let offset = offset as usize;
-                if leave(
+                if fall_back(
                     task,
                     direction,
                     &inode,
@@ -114,7 +114,7 @@ fn length(
 
 /// Switches the rest of the I/O to bounce memory or to the page cache. The policy gives the reason in `why`. Returns
 /// whether the I/O is finished, possibly at the end of the file in the middle of a sector.
-fn leave(
+fn fall_back(
     task: &IoContext<'_>,
     direction: Direction,
     inode: &CachedInode,

@@ -237,7 +237,7 @@ impl Shared {
         let (filesystem, inode) = (&self.filesystem, vma.cached());
         let _holder = self.hold(vma, fault, access, HolderFlags::FAULT)?;
         let index = page_of(vma.offset_at(fault.addr));
-        filesystem.reach_page(self.owner(fault.thread), inode, index, access)?;
+        filesystem.prepare_page(self.owner(fault.thread), inode, index, access)?;
         Ok(inode.map_page(index, access, vma, fault.addr, fault.protected)?)
     }
 

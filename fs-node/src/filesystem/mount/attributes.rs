@@ -195,7 +195,7 @@ impl Call {
         let volume = &*self.filesystem().volume;
         let value = attribute::parse_name(name, volume.superblock().format)
             .and_then(|(class, name)| attribute::get(volume, &dinode, class, name));
-        Ok(value.map_err(|error| self.filesystem().broken(error))?)
+        Ok(value.map_err(|error| self.filesystem().log_damage(error))?)
     }
 
     pub(super) fn list_extended(&self) -> Result<Vec<u8>, Errno> {

@@ -46,7 +46,7 @@ impl Call {
         loop {
             let (holder, parent) = self.read_dinode()?;
             let found = directory::look_up(&*filesystem.volume, &parent, name);
-            let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
+            let Some(found) = found.map_err(|error| filesystem.log_damage(error))? else {
                 return Ok(daemon.entry(None));
             };
             let number = found.inum.address;
@@ -228,7 +228,7 @@ impl Call {
         let (holder, dinode) = self.read_dinode()?;
         let names = loop {
             let batch = directory::list_from(&*filesystem.volume, &dinode, cookie, names_max);
-            let batch = batch.map_err(|error| filesystem.broken(error))?;
+            let batch = batch.map_err(|error| filesystem.log_damage(error))?;
             match batch.next {
                 Some(next) if batch.names.is_empty() => cookie = next,
                 _ => break batch.names,

@@ -229,7 +229,7 @@ impl Daemon {
         } else if !self.pause.is_beating.swap(true, Ordering::SeqCst) {
             self.spawn(&self.recalls, |daemon, _| {
                 if let Err(error) = daemon.filesystem.volume.device().beat() {
-                    daemon.filesystem.failed(&error);
+                    daemon.filesystem.withdraw(&error);
                 }
                 daemon.pause.is_beating.store(false, Ordering::SeqCst);
             });

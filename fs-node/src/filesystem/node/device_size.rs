@@ -21,7 +21,7 @@ const PREFIX: &str = "device blocks ";
 /// How long the other nodes have to measure again. A node that is joining or leaving needs a moment, too.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The interval between two checks of the other nodes.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why the volume must not grow now.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub(super) enum Obstacle {
 }
 
 /// Publishes the device's size until the session ends.
-pub(super) async fn show(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), LockError> {
+pub(super) async fn publish(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), LockError> {
     let mut guard = lock(&nodes, &volume).await?;
     tokio::spawn(async move {
         while guard.blocked().await.is_some() {
@@ -70,7 +70,7 @@ pub(super) async fn check_all(volume: &Lockspace, blocks: u64) -> Result<(), Obs
         match found.unwrap_or_else(|error| Some(Obstacle::Unknown(error))) {
             None => return Ok(()),
             Some(obstacle) if Instant::now() >= until => return Err(obstacle),
-            Some(_) => sleep(LOOK).await,
+            Some(_) => sleep(CHECK_EVERY).await,
         }
     }
 }

@@ -290,14 +290,14 @@ impl Member<'_> {
     fn attempt(&self, step: Step) -> Result<bool, IoError> {
         let (filesystem, volume) = (self.filesystem, &self.filesystem.volume);
         let barriers = volume.barriers();
-        let publish = || filesystem.publish_numbers(Owner(0), self.journal, PATIENCE);
+        let publish = || filesystem.publish_statfs(Owner(0), self.journal, PATIENCE);
         match step {
             Step::Gather => Ok(true),
             Step::Save => {
                 if let Some(kernel) = filesystem.retirement.kernel() {
                     kernel.save();
                 }
-                filesystem.settle_all(Owner(0))?;
+                filesystem.flush_times(Owner(0))?;
                 filesystem.sync_all().map(|()| true)
             }
             Step::Free => {
@@ -312,7 +312,7 @@ impl Member<'_> {
                     volume
                         .log()
                         .freeze(volume)
-                        .map_err(|error| filesystem.failed(&error))
+                        .map_err(|error| filesystem.withdraw(&error))
                 };
                 Ok(barriers.changes.close(PATIENCE) && publish()? && stop()?)
             }
@@ -322,7 +322,7 @@ impl Member<'_> {
     fn thaw(&self) {
         let (volume, barriers) = (&self.filesystem.volume, self.filesystem.volume.barriers());
         if let Err(error) = volume.log().thaw(volume) {
-            self.filesystem.failed(&error);
+            self.filesystem.withdraw(&error);
         }
         for barrier in [
             &volume.device().barrier,

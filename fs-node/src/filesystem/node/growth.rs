@@ -56,7 +56,7 @@ impl Node {
             Growth::Space { bytes } => self.add_space(owner, bytes)?,
             Growth::Journal { mib } => self.add_journal(owner, mib)?,
         }
-        filesystem.publish_numbers(owner, self.inner.mounted.journal(), Duration::MAX)?;
+        filesystem.publish_statfs(owner, self.inner.mounted.journal(), Duration::MAX)?;
         let is_changed = bytes() > bytes_before || matches!(growth, Growth::Journal { .. });
         // Nothing can keep a node of an old version from joining between the last check and the commit.
         if is_changed && let Err(Obstacle::Old(node)) = self.check_nodes(0) {
@@ -113,7 +113,7 @@ impl Node {
         }
         // Check first: a failing attempt would fill the volume for a while, at the cost of the programs that write to
         // it. The margin is for the journal's indirect blocks and its statfs and quota files.
-        let (needed, free) = (mib + mib / 50 + 2, filesystem.numbers(owner)?.free >> shift);
+        let (needed, free) = (mib + mib / 50 + 2, filesystem.statfs(owner)?.free >> shift);
         if free < needed.into() {
             return Err(GrowthError::Refused(format!(
                 "another journal needs {needed} MiB, but only {} are free; remove files, or enlarge the device and run \

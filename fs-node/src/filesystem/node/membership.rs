@@ -74,7 +74,7 @@ impl Membership {
         };
         let nodes = newcomer.wait(client.lockspace(&nodes_lockspace(&newcomer.lockspace)))?;
         let nodes = nodes.map_err(|error| NodeError::opening(client, error))?;
-        let shown = newcomer.wait(device_size::show(nodes.clone(), Arc::clone(volume)))?;
+        let shown = newcomer.wait(device_size::publish(nodes.clone(), Arc::clone(volume)))?;
         shown.map_err(NodeError::Lockspace)?;
         let (guard, tenure) = newcomer.prove(&nodes)?;
         device.set_tenure(Arc::clone(&tenure));

@@ -237,7 +237,7 @@ impl Node {
     /// Returns how full the volume is. Other nodes' changes appear within 30 s.
     pub fn space(&self) -> Result<Space, NodeError> {
         let filesystem = &self.inner.filesystem;
-        let numbers = filesystem.numbers(dlm_locks::Owner(0))?;
+        let numbers = filesystem.statfs(dlm_locks::Owner(0))?;
         let bytes = |blocks: i64| (blocks.max(0).cast_unsigned()) << filesystem.block_shift();
         Ok(Space {
             bytes_total: bytes(numbers.total),

@@ -129,7 +129,7 @@ pub(super) fn mount(
         if mounted.found_unfinished() {
             orphans.owe_search(true);
         }
-        settle(&volume, &unsettled);
+        mark_settled(&volume, &unsettled);
         (mounted, quotas)
     };
     let journals = volume.system().journals.len();
@@ -263,7 +263,7 @@ fn has_unpublished(volume: &Volume, files: &JournalFiles, quotas: QuotaMode) -> 
 
 /// Marks these journals as settled, so that later mounts need not search for their last owners' unlinked inodes. The
 /// caller has claimed its own journal, and still holds the glock that keeps other nodes from taking these.
-fn settle(volume: &Volume, journals: &[Clean]) {
+fn mark_settled(volume: &Volume, journals: &[Clean]) {
     for Clean { journal, head, .. } in journals {
         let (address, block) = head.settled(journal, now()).block(journal);
         if let Err(error) = Uncached::new(volume).write(address, block) {
@@ -308,12 +308,12 @@ impl Mounted {
         let lease = filesystem.retirement.client.lease();
         lease.map_err(|lost| IoError::SessionLost(lost.to_string()))?;
         loop {
-            filesystem.settle_all(Owner(0))?;
+            filesystem.flush_times(Owner(0))?;
             filesystem.publish_quotas()?;
-            filesystem.publish_numbers(Owner(0), self.number, Duration::MAX)?;
+            filesystem.publish_statfs(Owner(0), self.number, Duration::MAX)?;
             filesystem.sync_all()?;
             let ended = volume.log().end(volume, !filesystem.orphans.owes_search());
-            if ended.map_err(|error| filesystem.failed(&error))? {
+            if ended.map_err(|error| filesystem.withdraw(&error))? {
                 return Ok(());
             }
         }

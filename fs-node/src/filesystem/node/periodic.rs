@@ -62,7 +62,7 @@ fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
             filesystem.commit_with_data()
         } else {
             let written = volume.log().write_back_if_half_full(volume);
-            written.map_err(|error| filesystem.failed(&error))
+            written.map_err(|error| filesystem.withdraw(&error))
         };
         if let Err(error) = done {
             // Each of these withdraws the node if it fails.
@@ -113,14 +113,14 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
             false => NUMBERS_EVERY,
         };
         if_due(&mut numbers, numbers_every, || {
-            filesystem.publish_numbers(owner, journal, NUMBERS_WAIT_MAX)
+            filesystem.publish_statfs(owner, journal, NUMBERS_WAIT_MAX)
         });
         let times_every = match filesystem.cache.has_many_touched() {
             true => Duration::ZERO,
             false => TIMES_EVERY,
         };
         if_due(&mut times, times_every, || {
-            filesystem.settle_all(owner).map(|()| true)
+            filesystem.flush_times(owner).map(|()| true)
         });
         if_due(&mut quotas, QUOTAS_EVERY, || {
             filesystem.publish_quotas().map(|()| true)

@@ -30,7 +30,8 @@ impl RawPage {
             None
         } else {
             let whole = filesystem.volume.segments(&dinode, 0..PAGE_BYTES as u64);
-            match whole.map_err(|error| filesystem.broken(error))?.as_slice() {
+            let whole = whole.map_err(|error| filesystem.log_damage(error))?;
+            match whole.as_slice() {
                 [segment] => segment.at,
                 _ => None,
             }

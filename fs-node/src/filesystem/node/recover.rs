@@ -214,7 +214,7 @@ pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
 
 /// Finds the journals, and checks the index of resource groups. An invalid index is accepted while a journal is dirty,
 /// unless it exceeds the device: a node may be growing the volume, or have died doing so, and left it half written.
-pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
+pub(super) fn check_before_replay(volume: &Volume) -> Result<(), VolumeError> {
     let index_read = volume.read_index_unlocked();
     if let Err(error) = index_read
         && (matches!(error, VolumeError::Index(IndexError::Cut { .. }))

@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::freeze::{Freezing, StepLocks};
 use super::membership::Membership;
-use super::recover::{Recovery, look_before_replay, replay_owed};
+use super::recover::{Recovery, check_before_replay, replay_owed};
 use super::vouching::{self, Vouching};
 use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
@@ -274,7 +274,7 @@ fn join(
         check_no_offline_writer(&config, volume, &client, cancel)?;
     }
     if sharing != Sharing::ReadOnly {
-        look_before_replay(volume)?;
+        check_before_replay(volume)?;
     }
     let replayed = replay_owed(volume, &lockspace, cancel)?;
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);

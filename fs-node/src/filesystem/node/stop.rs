@@ -109,7 +109,7 @@ impl Inner {
             is_saved.store(result.is_ok(), Ordering::SeqCst);
         }
         self.freezing.iter().for_each(Freezing::stop);
-        if writes() && filesystem.settle_all(Owner(0)).is_ok() {
+        if writes() && filesystem.flush_times(Owner(0)).is_ok() {
             result = result.and_then(|()| filesystem.commit_with_data());
         }
         if let Some((committer, publisher)) = &self.writers {

@@ -55,7 +55,7 @@ impl Vouching {
             known: Vec::new(),
         };
         let others =
-            async { tokio::join!(vouching::for_former(&options), reader.look(Duration::ZERO)).0 };
+            async { tokio::join!(vouching::for_former(&options), reader.vouch(Duration::ZERO)).0 };
         let former = runtime.block_on(cancel.or(others)).unwrap_or_default();
         for session in &former {
             tracing::info!(
@@ -109,12 +109,12 @@ impl Reader {
     async fn run(mut self) {
         loop {
             sleep(READ_EVERY).await;
-            self.look(GOODBYE_WAIT).await;
+            self.vouch(GOODBYE_WAIT).await;
         }
     }
 
     /// Reads all last words. If some are new, waits for `wait`, and then vouches for their sessions.
-    async fn look(&mut self, wait: Duration) {
+    async fn vouch(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
         let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.device())).await else {
             return;

@@ -100,7 +100,7 @@ impl DeviceFile {
     }
 
     /// Opens the device read-only, even if it is mounted.
-    pub(super) fn open_to_look(path: &Path) -> Result<Self, VolumeError> {
+    pub(super) fn open_to_inspect(path: &Path) -> Result<Self, VolumeError> {
         Self::open_with(path, false, libc::O_DIRECT | libc::O_NONBLOCK)
     }
 

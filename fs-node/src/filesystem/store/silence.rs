@@ -99,7 +99,7 @@ impl Silence {
                 Ok(nodes) => {
                     // Once the servers have listed a node, a later failure to answer must not free the volume.
                     must_answer = true;
-                    self.judge(challenge, &nodes).await?
+                    self.why_in_use(challenge, &nodes).await?
                 }
             };
             if Instant::now() >= until {
@@ -110,7 +110,7 @@ impl Silence {
     }
 
     /// Applies the table at the top of this file to `nodes`. Returns why the device is in use, or `None` if it is free.
-    async fn judge(
+    async fn why_in_use(
         &self,
         challenge: &mut Challenge<'_>,
         nodes: &[ClusterSession],

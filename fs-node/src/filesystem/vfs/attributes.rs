@@ -60,7 +60,7 @@ impl Filesystem {
         match attribute::get(&*self.volume, dinode, Security, CAPABILITY) {
             Ok(_) => Ok(true),
             Err(Error::NoAttribute) => Ok(false),
-            Err(error) => Err(self.broken(error)),
+            Err(error) => Err(self.log_damage(error)),
         }
     }
 
@@ -78,7 +78,7 @@ impl Filesystem {
         let _holder = self.hold(owner, number, State::Sh)?;
         let inode = self.inode_for(owner, number)?;
         let found = attribute::list(&*self.volume, &inode);
-        let found = found.map_err(|error| self.broken(error))?;
+        let found = found.map_err(|error| self.log_damage(error))?;
         Ok(found.iter().map(attribute::Attribute::full_name).collect())
     }
 
@@ -93,7 +93,7 @@ impl Filesystem {
         let _holder = self.hold(owner, number, State::Sh)?;
         let inode = self.inode_for(owner, number)?;
         let value = attribute::get(&*self.volume, &inode, class, name);
-        value.map_err(|error| self.broken(error))
+        value.map_err(|error| self.log_damage(error))
     }
 
     /// Creates or replaces an attribute.

@@ -21,7 +21,7 @@ use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
 use super::Filesystem;
-use super::orphans::Asking;
+use super::orphans::SpaceWait;
 use super::quotas::HeldQuota;
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
@@ -50,7 +50,7 @@ pub(crate) struct Change<'a> {
     /// The progress counter of the background freeing of unlinked inodes, as the operation last saw it.
     freed: u64,
     /// The state of the request that other nodes finish freeing their unlinked inodes.
-    asking: Asking,
+    space_wait: SpaceWait,
     /// How many groups the node knew when the operation began, or last caught up.
     groups_known: usize,
     /// The quotas of the users and groups that gain or lose blocks.
@@ -168,7 +168,7 @@ impl<'a> Change<'a> {
             patient: false,
             is_last_search: false,
             freed: 0,
-            asking: Asking::NotYet,
+            space_wait: SpaceWait::NotYet,
             groups_known: filesystem.volume.index().groups().len(),
             quotas: BTreeMap::new(),
             publishing: None,
@@ -211,7 +211,7 @@ impl<'a> Change<'a> {
                 }
                 // The block may be in a group that another node has added.
                 Err(Error::Corrupt(_)) if self.finds_new_groups()? => continue,
-                Err(error) => return Err(filesystem.broken(error)),
+                Err(error) => return Err(filesystem.log_damage(error)),
             };
             if !self.hold_quotas(&done.used)? {
                 continue;
@@ -229,7 +229,7 @@ impl<'a> Change<'a> {
                 used,
                 ..
             } = done;
-            write(&value).map_err(|error| filesystem.failed(&error))?;
+            write(&value).map_err(|error| filesystem.withdraw(&error))?;
             if changes.is_empty() {
                 then(&value);
                 return Ok(value);
@@ -301,11 +301,11 @@ impl<'a> Change<'a> {
             let mut transaction = Transaction::new(&**volume, space, now());
             let all = pending.insert(locked(all));
             let added = all.add(&mut transaction, used);
-            added.map_err(|error| self.filesystem.broken(error))?;
+            added.map_err(|error| self.filesystem.log_damage(error))?;
             changes.blocks.extend(transaction.finish().blocks);
         }
         let added = volume.log().add(volume, changes, data_of, then);
-        added.map_err(|error| self.filesystem.failed(&error))
+        added.map_err(|error| self.filesystem.withdraw(&error))
     }
 
     /// Meets the `need` that ended the last attempt.
@@ -334,7 +334,7 @@ impl<'a> Change<'a> {
         let filesystem = self.filesystem;
         Ok(self.publishing.is_none()
             && (filesystem.orphans.awaited.wait(&mut self.freed)
-                || self.asking.wait(&filesystem.glocks, self.owner)?))
+                || self.space_wait.wait(&filesystem.glocks, self.owner)?))
     }
 
     fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {

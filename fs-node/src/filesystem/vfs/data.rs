@@ -51,7 +51,7 @@ impl Filesystem {
         if let Some(size) = set.size {
             self.resize(owner, number, size)?;
         }
-        let touched = *cached.touched();
+        let pending_time = *cached.pending_time();
         let dinode = self.change(owner, number, |transaction| {
             let mut dinode = inode(transaction, number)?;
             if let Some(permissions) = set.permissions {
@@ -61,14 +61,14 @@ impl Filesystem {
             dinode.uid = set.uid.unwrap_or(dinode.uid);
             dinode.gid = set.gid.unwrap_or(dinode.gid);
             dinode.accessed = set.accessed.unwrap_or(dinode.accessed);
-            let modified = touched.map_or(dinode.modified, |time| dinode.modified.max(time));
+            let modified = pending_time.map_or(dinode.modified, |time| dinode.modified.max(time));
             dinode.modified = set.modified.unwrap_or(modified);
             dinode.changed = transaction.now();
             transaction.put_inode(&dinode)?;
             Ok(dinode)
         })?;
         // The modification time that was pending in memory has been written or overridden.
-        *cached.touched() = None;
+        *cached.pending_time() = None;
         Ok(dinode)
     }
 
@@ -131,7 +131,7 @@ impl Filesystem {
     fn write_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;
         let dinode = self.inode(number)?;
-        if !self.is_placed(&dinode, range.clone())? {
+        if !self.is_in_place(&dinode, range.clone())? {
             // A hole already reads as zeros.
             return Ok(());
         }
@@ -189,7 +189,7 @@ impl Filesystem {
         }
         self.volume
             .drain(glock)
-            .map_err(|error| self.failed(&error))
+            .map_err(|error| self.withdraw(&error))
     }
 
     /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole.
@@ -206,7 +206,7 @@ impl Filesystem {
         } else {
             file::seek_data
         };
-        seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.broken(error))
+        seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.log_damage(error))
     }
 
     /// Turns a byte range into a hole. The file keeps its size.
@@ -293,14 +293,14 @@ impl Filesystem {
         // Direct I/O on other nodes need not stop for this.
         let _holder = self.hold_with(owner, number, State::Sh, HolderFlags::ANY)?;
         let written = cached.write_back(ALL);
-        written.map_err(|error| self.failed(&error))?;
-        let touched = *cached.touched();
-        if let Some(time) = touched
+        written.map_err(|error| self.withdraw(&error))?;
+        let pending_time = *cached.pending_time();
+        if let Some(time) = pending_time
             && (is_exact || time.seconds != self.inode(number)?.modified.seconds)
             && self.glocks.cached(GlockName::inode(number)) == State::Ex
         {
-            let settled = cached.settle_times();
-            settled.map_err(|error| self.failed(&error))?;
+            let flushed = cached.flush_time();
+            flushed.map_err(|error| self.withdraw(&error))?;
         }
         self.sync_changes(number)
     }
@@ -308,7 +308,7 @@ impl Filesystem {
     /// Commits all completed operations by flushing the journal.
     pub(crate) fn commit(&self) -> Result<(), IoError> {
         let flushed = self.volume.log().flush(&self.volume, LogFlags::NORMAL);
-        flushed.map_err(|error| self.failed(&error))
+        flushed.map_err(|error| self.withdraw(&error))
     }
 
     /// Works like [`Self::commit`], and makes overwritten data durable too, which no transaction covers. Dirty pages in
@@ -316,7 +316,7 @@ impl Filesystem {
     pub(crate) fn commit_with_data(&self) -> Result<(), IoError> {
         self.commit()?;
         let flushed = self.volume.flush_if_written();
-        flushed.map_err(|error| self.failed(&error))
+        flushed.map_err(|error| self.withdraw(&error))
     }
 
     /// Makes all of this node's changes durable, including dirty pages.
@@ -326,7 +326,7 @@ impl Filesystem {
             self.volume.log().flush(&self.volume, LogFlags::SYNC)?;
             self.volume.store().flush()
         });
-        flushed.map_err(|error| self.failed(&error))
+        flushed.map_err(|error| self.withdraw(&error))
     }
 
     /// Checks that the inode exists and is a regular file.

@@ -94,7 +94,7 @@ impl Filesystem {
             let placed = cached
                 .clear(ALL)
                 .and_then(|()| self.volume.sync_for_release(glock));
-            placed.map_err(|error| self.failed(&error))?;
+            placed.map_err(|error| self.withdraw(&error))?;
             self.volume.forget(glock);
         }
         self.change(owner, number, |transaction| {

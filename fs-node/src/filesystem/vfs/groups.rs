@@ -67,7 +67,7 @@ impl Groups {
     }
 
     /// Records whether a group is full, given its free block count.
-    pub(super) fn seen(&self, group: usize, free: u32) {
+    pub(super) fn note_free(&self, group: usize, free: u32) {
         match free {
             0 => self.full().insert(group),
             _ => self.full().remove(&group),

@@ -71,7 +71,7 @@ impl Filesystem {
     /// Catches up for a caller that holds the glock of `rindex`.
     fn read_additions(&self) -> Result<(), IoError> {
         self.volume.catch_up().map_err(|error| match error {
-            VolumeError::Format(error) => self.broken(error),
+            VolumeError::Format(error) => self.log_damage(error),
             error => io::Error::other(error).into(),
         })
     }
@@ -111,14 +111,14 @@ impl Filesystem {
         };
         let mut transaction = Transaction::new(volume, space, now());
         let added = new.add(&mut transaction, rindex);
-        added.map_err(|error| self.broken(error))?;
+        added.map_err(|error| self.log_damage(error))?;
         let changes = transaction.finish();
         let added = volume.log().add(volume, changes, None, || {
             volume.set_index(Arc::clone(&index));
         });
         added
             .and_then(|()| volume.sync(GlockName::inode(rindex)))
-            .map_err(|error| self.failed(&error))
+            .map_err(|error| self.withdraw(&error))
     }
 
     /// Writes blocks that nothing reads yet. The next commit makes them durable before it refers to them.
@@ -182,9 +182,9 @@ impl Filesystem {
             statfs: 0,
             quota: 0,
         };
-        let map = Journal::find(&*self.volume, files).map_err(|error| self.broken(error))?;
+        let map = Journal::find(&*self.volume, files).map_err(|error| self.log_damage(error))?;
         self.write_unused((0..map.length()).map(|position| add::empty_block(&map, position)))?;
-        self.place_all_of(journal)
+        self.write_in_place(journal)
     }
 
     /// Gives the journal its name. Returns the old `jindex` and `per_node` directories, which copies have replaced.
@@ -198,7 +198,7 @@ impl Filesystem {
         let find = || {
             self.volume
                 .find_system()
-                .map_err(|error| self.broken(error))
+                .map_err(|error| self.log_damage(error))
         };
         let _master = self.hold(owner, master, State::Ex)?;
         let system = find()?;
@@ -212,14 +212,14 @@ impl Filesystem {
         let replaced = self.grow(owner, master, |transaction| {
             add::publish(transaction, master, &system, journal)
         })?;
-        self.place_all_of(master)?;
+        self.write_in_place(master)?;
         find()?;
         Ok(replaced)
     }
 
     /// Commits an inode's blocks and writes them in place, for nodes that read them without its glock.
-    fn place_all_of(&self, number: u64) -> Result<(), IoError> {
+    fn write_in_place(&self, number: u64) -> Result<(), IoError> {
         let placed = self.volume.sync_for_release(GlockName::inode(number));
-        placed.map_err(|error| self.failed(&error))
+        placed.map_err(|error| self.withdraw(&error))
     }
 }

@@ -113,7 +113,7 @@ impl Filesystem {
 
     /// Converts a filesystem error, and logs any damage. If a bitmap contradicts a block's use, the node *closes* that
     /// resource group: it no longer allocates or frees there.
-    pub(crate) fn broken(&self, error: Error) -> IoError {
+    pub(crate) fn log_damage(&self, error: Error) -> IoError {
         if let Error::Corrupt(corrupt) = error {
             let at = self.volume.index().group_of(corrupt.block);
             match at.filter(|_| corrupt.flaw == Flaw::Bitmap) {
@@ -127,7 +127,7 @@ impl Filesystem {
     /// Fails unless the bitmap of the group with index `at` can be trusted. The caller holds the group's glock.
     fn check_group(&self, at: usize) -> Result<(), IoError> {
         if let Some(corrupt) = self.groups.damage.of_group(at) {
-            return Err(self.broken(corrupt.into()));
+            return Err(self.log_damage(corrupt.into()));
         }
         let checked = self.volume.check_group(at);
         if let Err(Error::Corrupt(corrupt)) = checked {
@@ -143,7 +143,7 @@ impl Filesystem {
 
     /// Withdraws the node after a failed write of the journal or the data it protects, because the volume's state is
     /// now unknown.
-    pub(crate) fn failed(&self, error: &io::Error) -> IoError {
+    pub(crate) fn withdraw(&self, error: &io::Error) -> IoError {
         let why = format!("the volume cannot be written: {error}");
         self.retirement.withdraw(&self.volume, &why);
         IoError::Withdrawn(why)

@@ -80,7 +80,7 @@ impl Filesystem {
         let _holder = self.hold(owner, number, State::Sh)?;
         let inode = self.inode_for(owner, number)?;
         let found = directory::look_up(&*self.volume, &inode, name);
-        found.map_err(|error| self.broken(error))
+        found.map_err(|error| self.log_damage(error))
     }
 
     /// Reads the inode in block `number`, whose glock the caller holds. Never waits. The number may be stale, so a
@@ -88,7 +88,7 @@ impl Filesystem {
     pub(crate) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
         match self.volume.inode(number) {
             Err(Error::NotFound) if number == self.root() => self.required_inode(number),
-            read => read.map_err(|error| self.broken(error)),
+            read => read.map_err(|error| self.log_damage(error)),
         }
     }
 
@@ -109,18 +109,18 @@ impl Filesystem {
     pub(crate) fn named_inode(&self, directory: u64, found: Found) -> Result<Dinode, IoError> {
         let number = found.inum.address;
         if !self.volume.contains(number) {
-            return Err(self.broken(Corrupt::pointer(directory, number).into()));
+            return Err(self.log_damage(Corrupt::pointer(directory, number).into()));
         }
         let dinode = self.required_inode(number)?;
         let checked = found.check(directory, &dinode);
-        checked.map_err(|corrupt| self.broken(corrupt.into()))?;
+        checked.map_err(|corrupt| self.log_damage(corrupt.into()))?;
         self.notice_truncation(&dinode);
         Ok(dinode)
     }
 
     /// Reads a block that must hold an inode.
     pub(super) fn required_inode(&self, number: u64) -> Result<Dinode, IoError> {
-        inode(&*self.volume, number).map_err(|error| self.broken(error))
+        inode(&*self.volume, number).map_err(|error| self.log_damage(error))
     }
 
     /// Lists a directory from `cookie`, which is 0 at the start.
@@ -139,7 +139,7 @@ impl Filesystem {
             let inode = self.inode_for(owner, number)?;
             let names_max = names_max.clamp(1, BATCH_MAX);
             let batch = directory::list_from(&*self.volume, &inode, cookie, names_max);
-            (inode, batch.map_err(|error| self.broken(error))?)
+            (inode, batch.map_err(|error| self.log_damage(error))?)
         };
         self.accessed(owner, &inode);
         Ok(batch)
@@ -355,7 +355,7 @@ impl Filesystem {
                 parent.map_err(IoError::Filesystem)
             })
             .map_err(|error| match error {
-                IoError::Filesystem(error) => self.broken(error),
+                IoError::Filesystem(error) => self.log_damage(error),
                 error => error,
             }),
         };
@@ -382,10 +382,10 @@ impl Filesystem {
         }
         let bytes_max = self.volume.superblock().geometry.link_bytes_max();
         if !(1..=bytes_max as u64).contains(&inode.size) {
-            return Err(self.broken(Corrupt::field(number, "di_size", inode.size).into()));
+            return Err(self.log_damage(Corrupt::field(number, "di_size", inode.size).into()));
         }
         let target = file::read_all(&*self.volume, &inode, bytes_max);
-        target.map_err(|error| self.broken(error))
+        target.map_err(|error| self.log_damage(error))
     }
 
     /// Returns an inode's attributes, including times that are not written yet.

@@ -15,7 +15,7 @@ use crate::filesystem::glock_request;
 
 impl Filesystem {
     /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
-    pub(crate) fn numbers(&self, owner: Owner) -> Result<StatfsChange, IoError> {
+    pub(crate) fn statfs(&self, owner: Owner) -> Result<StatfsChange, IoError> {
         let all = self.volume.system().statfs;
         if all == 0 {
             // The volume is damaged and was opened for a rescue, which has not found the statfs file.
@@ -23,7 +23,7 @@ impl Filesystem {
         }
         let _holder = self.hold(owner, all, State::Sh)?;
         let numbers = journal::numbers(&*self.volume, all);
-        let sum = numbers.map_err(|error| self.broken(error))? + self.volume.log().local();
+        let sum = numbers.map_err(|error| self.log_damage(error))? + self.volume.log().local();
         // This node may have freed what another has allocated and not yet published, or the reverse.
         Ok(StatfsChange {
             total: sum.total,
@@ -34,14 +34,15 @@ impl Filesystem {
 
     /// Adds this node's counts to the global ones. The node owns journal `number`, and always holds the glock of its
     /// local counts. Returns false if other nodes held the global counts for longer than `patience`.
-    pub(crate) fn publish_numbers(
+    pub(crate) fn publish_statfs(
         &self,
         owner: Owner,
         number: usize,
         patience: Duration,
     ) -> Result<bool, IoError> {
         let (all, own) = self.number_files(number);
-        let inherited = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        let inherited =
+            journal::numbers(&*self.volume, own).map_err(|error| self.log_damage(error))?;
         if [inherited, self.volume.log().local()] == [StatfsChange::default(); 2] {
             return Ok(true);
         }
@@ -74,7 +75,7 @@ impl Filesystem {
         let (all, own) = self.number_files(number);
         let _all = self.hold(Owner(0), all, State::Ex)?;
         let _own = self.hold(Owner(0), own, State::Ex)?;
-        let left = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        let left = journal::numbers(&*self.volume, own).map_err(|error| self.log_damage(error))?;
         if left != StatfsChange::default() {
             self.change(Owner(0), all, |transaction| {
                 journal::publish(transaction, all, own, left)
@@ -89,11 +90,11 @@ impl Filesystem {
     }
 
     /// Writes the pending modification times of all files that were changed through a mapping or by direct I/O.
-    pub(crate) fn settle_all(&self, owner: Owner) -> Result<(), IoError> {
-        for inode in self.cache.touched() {
+    pub(crate) fn flush_times(&self, owner: Owner) -> Result<(), IoError> {
+        for inode in self.cache.with_pending_time() {
             let _holder = self.hold(owner, inode.number(), State::Ex)?;
-            let settled = inode.settle_times();
-            settled.map_err(|error| self.failed(&error))?;
+            let written = inode.flush_time();
+            written.map_err(|error| self.withdraw(&error))?;
         }
         Ok(())
     }

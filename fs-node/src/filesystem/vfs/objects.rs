@@ -74,7 +74,7 @@ impl Objects for Hooks {
         let inode = inode_of(name).and_then(|number| self.cache.cached(number));
         let data = inode.map_or(Ok(()), |inode| {
             inode.write_back(ALL)?;
-            inode.settle_times()
+            inode.flush_time()
         });
         if let Err(error) = data.and_then(|()| self.volume.sync_for_release(name)) {
             let counter = &self.cache.counters.io_errors;

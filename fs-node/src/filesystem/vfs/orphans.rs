@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, Inum};
 
-pub(super) use self::awaited::Asking;
+pub(super) use self::awaited::SpaceWait;
 use self::queues::{BACKLOG_MAX, USERS_CHECK_EVERY, Work, next};
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::sweeper::Sweeper;
@@ -55,8 +55,8 @@ impl Orphans {
 fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
     let mut used = BTreeSet::new();
     // `next` returns this on a timeout. No inode is in block 0, so that number only triggers the recheck.
-    let look = Some(0);
-    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), look) {
+    let tick = Some(0);
+    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), tick) {
         let Some(filesystem) = filesystem.upgrade() else {
             return;
         };
@@ -67,7 +67,7 @@ fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
         used.retain(|&number| {
             let is_used = !filesystem.evict_idle(number);
             if !is_used {
-                filesystem.orphans.enqueue(Work::Left(number));
+                filesystem.orphans.enqueue(Work::Closed(number));
             }
             is_used
         });

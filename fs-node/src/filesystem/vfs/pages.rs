@@ -18,7 +18,7 @@ impl Filesystem {
     ///
     /// # Errors
     /// [`IoError::NoPage`] beyond the end of the file. Also fails if the volume is full or fails.
-    pub(crate) fn reach_page(
+    pub(crate) fn prepare_page(
         &self,
         owner: Owner,
         cached: &CachedInode,
@@ -26,14 +26,14 @@ impl Filesystem {
         access: Access,
     ) -> Result<usize, IoError> {
         let dinode = self.volume.inode(cached.number());
-        let dinode = dinode.map_err(|error| self.broken(error))?;
+        let dinode = dinode.map_err(|error| self.log_damage(error))?;
         if (index * PAGE_BYTES) as u64 >= dinode.size {
             let inode = cached.number();
             return Err(IoError::NoPage { inode, index });
         }
         if access == Access::Write {
             self.volume.writable()?;
-            self.place_pages(owner, cached, &dinode, index..index + 1)?;
+            self.allocate_pages(owner, cached, &dinode, index..index + 1)?;
             cached.touch(crate::filesystem::volume::now());
         }
         Ok(dinode.size.div_ceil(PAGE_BYTES as u64) as usize)
@@ -41,7 +41,7 @@ impl Filesystem {
 
     /// Allocates the missing blocks of the pages `run`, up to the end of the file. Dirties the pages, so that the
     /// blocks' old contents are never exposed.
-    fn place_pages(
+    fn allocate_pages(
         &self,
         owner: Owner,
         cached: &CachedInode,
@@ -51,7 +51,7 @@ impl Filesystem {
         let bytes = |page: usize| (page * PAGE_BYTES) as u64;
         let range = bytes(run.start)..bytes(run.end).min(dinode.size);
         let there = self.volume.is_writable_in_place(dinode, range.clone());
-        if range.is_empty() || there.map_err(|error| self.broken(error))? {
+        if range.is_empty() || there.map_err(|error| self.log_damage(error))? {
             return Ok(());
         }
         cached.hold_pages(run.clone(), &(0..0))?;
@@ -60,7 +60,7 @@ impl Filesystem {
                 bytes.start as usize / PAGE_BYTES..(bytes.end as usize).div_ceil(PAGE_BYTES);
             cached.dirty_pages(pages);
         };
-        let placed = self.place(owner, dinode, range, dinode.size, dirty);
+        let placed = self.allocate_range(owner, dinode, range, dinode.size, dirty);
         cached.release_pages(run);
         placed.map(drop)
     }
@@ -68,7 +68,7 @@ impl Filesystem {
     /// Allocates the missing blocks of a byte range, extending the file as it goes, up to `size`. Calls `fill` for each
     /// part, atomically with its allocation: new blocks must be written in full, or they expose old contents. Returns
     /// the end of the allocated part, and fails only if that is empty.
-    pub(super) fn place(
+    pub(super) fn allocate_range(
         &self,
         owner: Owner,
         dinode: &Dinode,

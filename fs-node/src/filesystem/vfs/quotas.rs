@@ -56,7 +56,7 @@ impl Filesystem {
     fn read_quota(&self, owner: Owner, id: QuotaId) -> Result<QuotaRecord, IoError> {
         let all = self.volume.system().quota;
         let _all = self.hold(owner, all, State::Sh)?;
-        quota::record(&*self.volume, all, id).map_err(|error| self.broken(error))
+        quota::record(&*self.volume, all, id).map_err(|error| self.log_damage(error))
     }
 
     /// Returns a quota's limits and usage, including this node's unpublished changes.
@@ -80,7 +80,7 @@ impl Filesystem {
             let on_disk = quota::records(&*self.volume, all, from);
             let on_disk =
                 on_disk.and_then(|on_disk| on_disk.take(count + 1).collect::<Result<_, _>>());
-            on_disk.map_err(|error| self.broken(error))?
+            on_disk.map_err(|error| self.log_damage(error))?
         };
         if let Some(own) = &self.quotas {
             let pending = locked(&own.pending);
@@ -103,7 +103,8 @@ impl Filesystem {
         let all = self.volume.system().quota;
         let holder = self.lock_quota(Owner(0), id, State::Ex)?;
         let _all = self.hold(Owner(0), all, State::Ex)?;
-        let record = quota::record(&*self.volume, all, id).map_err(|error| self.broken(error))?;
+        let record =
+            quota::record(&*self.volume, all, id).map_err(|error| self.log_damage(error))?;
         let record = QuotaRecord {
             limit,
             warn,
@@ -130,7 +131,7 @@ impl Filesystem {
         }
         let own = self.volume.system().journals[number].quota;
         let _own = self.hold(Owner(0), own, State::Ex)?;
-        let left = Pending::read(&*self.volume, own).map_err(|error| self.broken(error))?;
+        let left = Pending::read(&*self.volume, own).map_err(|error| self.log_damage(error))?;
         self.erase_duplicates(number, &left)?;
         self.publish_all(&Mutex::new(left))
     }

@@ -41,7 +41,7 @@ impl Filesystem {
         };
         let blocks = dinode.size >> shift..end.div_ceil(1 << shift);
         for extent in file::extents(&*self.volume, dinode, blocks) {
-            let extent = extent.map_err(|error| self.broken(error))?;
+            let extent = extent.map_err(|error| self.log_damage(error))?;
             let Some(first) = extent.address else {
                 continue;
             };
@@ -89,6 +89,6 @@ impl Filesystem {
         }
         bytes[kept..].fill(0);
         let queued = self.volume.queue_at(glock, at, bytes);
-        queued.map_err(|error| self.failed(&error))
+        queued.map_err(|error| self.withdraw(&error))
     }
 }

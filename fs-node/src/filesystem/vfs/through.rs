@@ -67,7 +67,7 @@ impl Filesystem {
             || dinode.mode & (libc::S_ISUID | libc::S_ISGID) != 0
             || self.is_capable(&dinode)?;
         let is_timely = sets_time || are_within_a_second(dinode.modified, time);
-        if is_special || !is_timely || !is_aligned || !self.is_placed(&dinode, range.clone())? {
+        if is_special || !is_timely || !is_aligned || !self.is_in_place(&dinode, range.clone())? {
             return Ok(false);
         }
         cached.clear(pages(&range))?;
@@ -80,8 +80,8 @@ impl Filesystem {
             .write_data(&dinode, offset, &[RawBuf { addr, len }])
         {
             Ok(written) if written == len => {}
-            Ok(_) => return Err(self.failed(&io::ErrorKind::WriteZero.into())),
-            Err(error) => return Err(self.failed(&error)),
+            Ok(_) => return Err(self.withdraw(&io::ErrorKind::WriteZero.into())),
+            Err(error) => return Err(self.withdraw(&error)),
         }
         if sets_time {
             cached.touch(now());
@@ -121,12 +121,13 @@ impl Filesystem {
     fn read_blocks(&self, dinode: &Dinode, offset: u64, to: &mut [u8]) -> Result<(), IoError> {
         let there = dinode.size.saturating_sub(offset).min(to.len() as u64) as usize;
         if !is_plain(dinode) {
-            file::read(&*self.volume, dinode, offset, to).map_err(|error| self.broken(error))?;
+            file::read(&*self.volume, dinode, offset, to)
+                .map_err(|error| self.log_damage(error))?;
         } else if there > 0 {
             let found = self
                 .volume
                 .segments(dinode, offset..offset + to.len() as u64);
-            let found = found.map_err(|error| self.broken(error))?;
+            let found = found.map_err(|error| self.log_damage(error))?;
             self.volume.read_segments(&found, to)?;
         }
         to[there..].fill(0);
@@ -160,14 +161,14 @@ impl Filesystem {
             .transpose()?;
         let blocks = padded.as_deref().unwrap_or(data);
         let found = self.volume.segments(&dinode, whole.clone());
-        let found = found.map_err(|error| self.broken(error))?;
+        let found = found.map_err(|error| self.log_damage(error))?;
         let allocates = found.iter().any(|segment| segment.at.is_none());
         let (glock, time) = (GlockName::inode(number), now());
         // A plain overwrite needs no transaction: `touch` records the modification time, to be written later. But it
         // cannot move that time backwards.
         if !allocates && range.end <= dinode.size && dinode.modified <= time {
             let queued = self.volume.queue_segments(glock, &found, blocks);
-            queued.map_err(|error| self.failed(&error))?;
+            queued.map_err(|error| self.withdraw(&error))?;
             cached.touch(time);
             return Ok(data.len());
         }

@@ -14,21 +14,21 @@ use crate::filesystem::volume::Volume;
 impl CachedInode {
     /// Records that the contents changed at `now`.
     pub(crate) fn touch(&self, now: Time) {
-        *self.touched() = Some(now);
+        *self.pending_time() = Some(now);
     }
 
     /// Applies any pending time to `dinode`.
     pub(crate) fn refresh(&self, dinode: &mut Dinode) {
-        if let Some(time) = *self.touched() {
+        if let Some(time) = *self.pending_time() {
             dinode.modified = dinode.modified.max(time);
             dinode.changed = dinode.changed.max(time);
         }
     }
 
     /// Writes any pending time. The caller holds EX.
-    pub(crate) fn settle_times(&self) -> io::Result<()> {
-        let touched = self.touched().take();
-        match touched {
+    pub(crate) fn flush_time(&self) -> io::Result<()> {
+        let pending_time = self.pending_time().take();
+        match pending_time {
             Some(time) => self.volume.write_times(self.number(), time),
             None => Ok(()),
         }

@@ -43,7 +43,7 @@ impl Filesystem {
             let _group = self.hold_group(owner, at)?;
             // Commit the frees first. Otherwise a crash would give discarded blocks back to their files.
             self.commit()?;
-            let runs = self.free_runs(at).map_err(|error| self.broken(error))?;
+            let runs = self.free_runs(at).map_err(|error| self.log_damage(error))?;
             for run in runs
                 .into_iter()
                 .map(clip)

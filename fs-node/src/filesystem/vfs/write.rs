@@ -108,7 +108,7 @@ impl Filesystem {
         } else if is_direct {
             self.volume
                 .drain(glock)
-                .map_err(|error| self.failed(&error))?;
+                .map_err(|error| self.withdraw(&error))?;
         }
         // The part of a page beyond the end of the file counts as written.
         let done = if written == wanted {
@@ -123,7 +123,7 @@ impl Filesystem {
     /// glock has written both.
     pub(crate) fn sync_changes(&self, number: u64) -> Result<(), IoError> {
         let synced = self.volume.sync(GlockName::inode(number));
-        synced.map_err(|error| self.failed(&error))
+        synced.map_err(|error| self.withdraw(&error))
     }
 
     /// Checks whether a write up to byte `end` goes through the journal.
@@ -194,9 +194,9 @@ impl Filesystem {
                 let mut dinode = inode(transaction, number)?;
                 file::write(transaction, &mut dinode, at, &data[done..])
             };
-            let show =
+            let update =
                 |&bytes: &usize| cached.update(at as usize, &data[done..done + bytes], since);
-            match self.change_data(owner, number, None, write, show) {
+            match self.change_data(owner, number, None, write, update) {
                 Ok(bytes) => done += bytes,
                 Err(error) if done == 0 => return Err(error),
                 Err(_) => break,
@@ -228,11 +228,11 @@ impl Filesystem {
         let placed = if grows {
             Ok(false)
         } else {
-            self.is_placed(dinode, range.clone())
+            self.is_in_place(dinode, range.clone())
         };
         let written = placed.and_then(|placed| {
             if !placed {
-                return self.place(owner, dinode, range.clone(), range.end, fill);
+                return self.allocate_range(owner, dinode, range.clone(), range.end, fill);
             }
             fill(range.clone());
             cached.touch(crate::filesystem::volume::now());
@@ -243,9 +243,9 @@ impl Filesystem {
     }
 
     /// Returns whether the bytes `range` can be overwritten in place: their blocks are allocated and not journaled.
-    pub(super) fn is_placed(&self, dinode: &Dinode, range: Range<u64>) -> Result<bool, IoError> {
+    pub(super) fn is_in_place(&self, dinode: &Dinode, range: Range<u64>) -> Result<bool, IoError> {
         let there = self.volume.is_writable_in_place(dinode, range);
-        there.map_err(|error| self.broken(error))
+        there.map_err(|error| self.log_damage(error))
     }
 }
 

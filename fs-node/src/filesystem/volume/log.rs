@@ -141,7 +141,7 @@ impl Log {
         let ordered = ordered.iter().map(|(&number, block)| (number, block));
         write_blocks(volume.store(), bytes, ordered)?;
         loop {
-            let places = volume.change_places();
+            let mappings = volume.change_mappings();
             let mut state = self.state();
             if state.take(volume, &changes) {
                 state.ordered.extend(data_of);
@@ -149,7 +149,7 @@ impl Log {
                 then();
                 return Ok(());
             }
-            drop((state, places));
+            drop((state, mappings));
             self.make_room(volume)?;
         }
     }
@@ -167,12 +167,12 @@ impl Log {
         let _inside = volume.barriers.changes.enter();
         volume.alive()?;
         loop {
-            let places = volume.change_places();
+            let mappings = volume.change_mappings();
             let changes = make().map_err(io::Error::other)?;
             if changes.is_empty() || self.state().take(volume, &changes) {
                 return Ok(());
             }
-            drop(places);
+            drop(mappings);
             self.make_room(volume)?;
         }
     }

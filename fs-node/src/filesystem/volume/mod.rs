@@ -47,7 +47,7 @@ pub(crate) struct Volume {
     blocks: BlockCache,
     /// Makes an operation's changes to several blocks atomic for write-back, which maps pages to blocks without a
     /// glock. Lock order: after the journal's `flushing`, before its other locks.
-    places: RwLock<()>,
+    mappings: RwLock<()>,
     log: OnceLock<Log>,
     withdrawn: OnceLock<String>,
     barriers: FreezeBarriers,
@@ -77,7 +77,7 @@ impl Volume {
             superblock,
             shape: Shape::default(),
             blocks: BlockCache::default(),
-            places: RwLock::new(()),
+            mappings: RwLock::new(()),
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
             barriers: FreezeBarriers::default(),
@@ -256,13 +256,15 @@ impl Volume {
     }
 
     /// Keeps all block mappings stable until the guard is dropped.
-    pub(crate) fn places(&self) -> RwLockReadGuard<'_, ()> {
-        self.places.read().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn mappings(&self) -> RwLockReadGuard<'_, ()> {
+        self.mappings.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the block mappings for a change.
-    fn change_places(&self) -> RwLockWriteGuard<'_, ()> {
-        self.places.write().unwrap_or_else(PoisonError::into_inner)
+    fn change_mappings(&self) -> RwLockWriteGuard<'_, ()> {
+        self.mappings
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Empties the block cache.

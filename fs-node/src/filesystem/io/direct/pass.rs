@@ -36,7 +36,7 @@ pub(super) enum Exit {
     /// The pass reached its end, or the kernel stopped at unmapped plain memory.
     Done,
     /// The policy continues the I/O through bounce memory or the page cache.
-    Left(Why),
+    FallBack(Why),
     /// The buffer's next page is unavailable.
     Stopped,
 }
@@ -288,7 +288,7 @@ impl<'a> Pass<'a> {
         if matches!(flow, Flow::Pin) && !self.short {
             let inode = Arc::clone(vma.cached());
             let filesystem = self.task.filesystem;
-            let pages = match filesystem.reach_page(self.task.owner, &inode, index, access) {
+            let pages = match filesystem.prepare_page(self.task.owner, &inode, index, access) {
                 // The mapped file ends here. Transfer the earlier pages and return a short count.
                 Err(IoError::NoPage { .. }) => {
                     self.chunk()?;
@@ -414,7 +414,7 @@ impl<'a> Pass<'a> {
                         self.discard();
                         flow = Flow::Rewalk;
                     }
-                    Action::Leave(why) => flow = Flow::Exit(Exit::Left(why)),
+                    Action::Leave(why) => flow = Flow::Exit(Exit::FallBack(why)),
                     Action::Stop => flow = Flow::Exit(Exit::Stopped),
                 }
             }
@@ -442,7 +442,7 @@ impl<'a> Pass<'a> {
                 crate::filesystem::vfs::check_writable(&dinode, from as u64)?;
                 let range = from as u64..to as u64;
                 let fits = filesystem.volume.is_writable_in_place(&dinode, range);
-                fits.map_err(|error| filesystem.broken(error))?
+                fits.map_err(|error| filesystem.log_damage(error))?
             }
         };
         if fits {
@@ -584,7 +584,7 @@ impl<'a> Pass<'a> {
         let (owner, number) = (self.task.owner, inode.number());
         let _holder =
             filesystem.hold_for_fault(owner, number, access.state(), HolderFlags::FAULT)?;
-        let pages = filesystem.reach_page(owner, inode, index, access)?;
+        let pages = filesystem.prepare_page(owner, inode, index, access)?;
         Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
     }
 }

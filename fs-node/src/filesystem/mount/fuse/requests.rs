@@ -534,7 +534,7 @@ impl fuser::Filesystem for Requests {
             let shift = req.daemon.filesystem.block_shift();
             return reply.answer(Ok(StatfsChange::default()), shift);
         }
-        req.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
+        req.serve(reply, |call| Ok(call.filesystem().statfs(call.owner)?));
     }
 
     fn getxattr(

@@ -93,7 +93,7 @@ pub(super) fn send(disk: &impl Transport, call: Call) -> io::Result<bool> {
         data.len() as u8,
         0,
     ];
-    judge(&run(disk, &command, &mut data)?)
+    has_succeeded(&run(disk, &command, &mut data)?)
 }
 
 /// Returns a report without its header.
@@ -102,7 +102,7 @@ fn report(disk: &impl Transport, action: u8) -> io::Result<Vec<u8>> {
     let command = [RESERVE_IN, action, 0, 0, 0, 0, 0, high, low, 0];
     let mut data = vec![0; REPORT_BYTES.into()];
     let result = run(disk, &command, &mut data)?;
-    if !judge(&result)? {
+    if !has_succeeded(&result)? {
         let why = "another machine has reserved the whole device with SCSI-2's RESERVE";
         return Err(io::Error::other(why));
     }
@@ -140,7 +140,7 @@ const fn sense_of(ScsiResult { sense, .. }: &ScsiResult) -> (u8, [u8; 2]) {
 }
 
 /// Returns whether a command has succeeded, or `false` for a reservation conflict.
-fn judge(result: &ScsiResult) -> io::Result<bool> {
+fn has_succeeded(result: &ScsiResult) -> io::Result<bool> {
     let (status, host, (key, code)) = (result.status, result.host_status, sense_of(result));
     // A deferred error concerns an earlier command, and this one has not run.
     let is_deferred = matches!(result.sense[0] & 0x7f, 0x71 | 0x73);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     fn ended(status: u8, host_status: u16, sense: &[u8]) -> io::Result<bool> {
-        judge(&result(status, host_status, sense))
+        has_succeeded(&result(status, host_status, sense))
     }
 
     fn fails_temporarily(result: io::Result<bool>) -> bool {

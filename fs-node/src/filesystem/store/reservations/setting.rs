@@ -53,10 +53,10 @@ impl Setting {
     }
 
     /// Reads the setting without opening the volume for writing.
-    fn look(path: &Path) -> io::Result<Self> {
+    fn of_path(path: &Path) -> io::Result<Self> {
         Self::read(
             path,
-            &DeviceFile::open_to_look(path).map_err(io::Error::other)?,
+            &DeviceFile::open_to_inspect(path).map_err(io::Error::other)?,
         )
     }
 
@@ -98,7 +98,7 @@ impl Setting {
 /// # Errors
 /// If it cannot be opened or read.
 pub fn is_set(path: &Path) -> io::Result<bool> {
-    Ok(Setting::look(path)?.is_on)
+    Ok(Setting::of_path(path)?.is_on)
 }
 
 /// Changes the setting. The volume must not be mounted.
@@ -127,7 +127,7 @@ pub fn repair(path: &Path, device: &dyn Store) -> io::Result<()> {
 /// # Errors
 /// If this user or this machine may not write, or another program is writing.
 pub fn repair_in_passing(path: &Path) -> io::Result<()> {
-    if !Setting::look(path)?.needs_repair() {
+    if !Setting::of_path(path)?.needs_repair() {
         return Ok(());
     }
     let _usage = Usage::begin(path, Use::Mount)?;

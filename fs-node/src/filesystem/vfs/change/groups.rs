@@ -100,10 +100,10 @@ impl Change<'_> {
             let damage = self.filesystem.groups.damage.of_any_group();
             return Err(self
                 .filesystem
-                .broken(damage.map_or(Error::NoSpace, Error::Corrupt)));
+                .log_damage(damage.map_or(Error::NoSpace, Error::Corrupt)));
         }
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);
-        flushed.map_err(|error| self.filesystem.failed(&error))?;
+        flushed.map_err(|error| self.filesystem.withdraw(&error))?;
         self.full.clear();
         // `avoided` has free blocks whose inode glock another node held. That node may only have prefetched the glock,
         // and has been asked to release it, so try these blocks again.
@@ -126,7 +126,7 @@ impl Change<'_> {
         }
         match self.filesystem.check_group(group) {
             Err(IoError::Filesystem(Error::Corrupt(_))) => {
-                self.filesystem.groups.seen(group, 0);
+                self.filesystem.groups.note_free(group, 0);
                 Ok(false)
             }
             checked => checked.and(free).map(|_| true),
@@ -142,7 +142,7 @@ impl Change<'_> {
             Some(_) => 0,
             None => self.header(group)?.free,
         };
-        self.filesystem.groups.seen(group, free);
+        self.filesystem.groups.note_free(group, free);
         Ok(free)
     }
 
@@ -151,7 +151,7 @@ impl Change<'_> {
         let address = volume.index().groups()[group].address;
         let block = volume.read(address, volume.index().glock(group));
         let header = block.and_then(|block| Ok(Group::decode(&block, address)?));
-        header.map_err(|error| self.filesystem.broken(error))
+        header.map_err(|error| self.filesystem.log_damage(error))
     }
 
     /// Updates the value blocks of the held groups from their headers.

@@ -31,13 +31,13 @@ const FREEING: GlockName = GlockName {
 
 /// An allocation's wait for the blocks that other nodes are freeing.
 #[derive(Debug)]
-pub(crate) enum Asking {
+pub(crate) enum SpaceWait {
     NotYet,
     Since(Instant),
     Over,
 }
 
-impl Asking {
+impl SpaceWait {
     /// Waits briefly for other nodes, and returns whether to search again. The caller holds no resource group.
     pub(crate) fn wait(&mut self, glocks: &Glocks, owner: Owner) -> Result<bool, GlockError> {
         let since = match *self {

@@ -38,7 +38,7 @@ impl Filesystem {
         number: u64,
         formal: Option<u64>,
     ) -> Result<Attempt, IoError> {
-        self.settle(owner, number)?;
+        self.flush_time_of(owner, number)?;
         if !self.close_idle(number) {
             return Ok(Attempt::UsedHere);
         }
@@ -62,7 +62,7 @@ impl Filesystem {
     pub(super) fn find_held(&self, owner: Owner, mut numbers: Vec<u64>) -> Vec<u64> {
         numbers.retain(|&number| {
             self.cache.is_idle(number)
-                && self.settle(owner, number).is_ok()
+                && self.flush_time_of(owner, number).is_ok()
                 && self.close_idle(number)
         });
         let request =
@@ -79,21 +79,21 @@ impl Filesystem {
     /// Writes an inode back and evicts it, unless a task uses it. Returns whether it was evicted.
     pub(super) fn evict_idle(&self, number: u64) -> bool {
         self.cache.is_idle(number)
-            && self.settle(Owner(0), number).is_ok()
+            && self.flush_time_of(Owner(0), number).is_ok()
             && self.cache.evict(number)
     }
 
     /// Writes a pending mtime, which is safe only while the iopen glock keeps other nodes from freeing the inode.
-    fn settle(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+    fn flush_time_of(&self, owner: Owner, number: u64) -> Result<(), IoError> {
         let Some(cached) = self
             .cache
             .cached(number)
-            .filter(|cached| cached.touched().is_some())
+            .filter(|cached| cached.pending_time().is_some())
         else {
             return Ok(());
         };
         let _holder = self.hold(owner, number, State::Ex)?;
-        cached.settle_times().map_err(|error| self.failed(&error))
+        cached.flush_time().map_err(|error| self.withdraw(&error))
     }
 
     /// Releases the iopen glock of an inode, or returns false if a task uses it. Dirty pages stay, since another node
@@ -105,7 +105,7 @@ impl Filesystem {
         let mut open = cached.iopen();
         // The cache has one reference, and this function the other. A task that gets a third one from now on finds no
         // holder, and asks for its own.
-        let is_idle = Arc::strong_count(&cached) <= 2 && cached.touched().is_none();
+        let is_idle = Arc::strong_count(&cached) <= 2 && cached.pending_time().is_none();
         if is_idle {
             *open = None;
         }
@@ -123,17 +123,17 @@ impl Filesystem {
         if is_freed || !self.is_unlinked(owner, number)? {
             return Ok(Attempt::Done);
         }
-        let inode = inode(&*self.volume, number).map_err(|error| self.broken(error))?;
+        let inode = inode(&*self.volume, number).map_err(|error| self.log_damage(error))?;
         if inode.links > 0 {
             // A single flipped bit in the bitmap can mark a linked file as unlinked.
             let (block, flaw) = (number, Flaw::Bitmap);
-            return Err(self.broken(Corrupt { block, flaw }.into()));
+            return Err(self.log_damage(Corrupt { block, flaw }.into()));
         }
         let placed = self
             .orphans
             .awaited
             .during(|| self.volume.log().place_unlinked(&self.volume, number));
-        placed.map_err(|error| self.failed(&error))?;
+        placed.map_err(|error| self.withdraw(&error))?;
         // Only now is it certain that no node will read the dirty pages.
         if !self.cache.forget_idle(number) {
             return Ok(Attempt::UsedHere);
@@ -168,7 +168,7 @@ impl Filesystem {
         let offset = (number - group.data_start) as u32;
         let part = Bitmap::new(group, self.volume.geometry()).part_of(offset);
         let bits = self.volume.read(part.block, index.glock(at));
-        let bits = bits.map_err(|error| self.broken(error))?;
+        let bits = bits.map_err(|error| self.log_damage(error))?;
         Ok(part.state(&bits, offset))
     }
 
@@ -201,7 +201,7 @@ impl Filesystem {
         let bitmap = Bitmap::new(group, self.volume.geometry());
         for part in (0..bitmap.parts()).map(|index| bitmap.part(index)) {
             let bits = self.volume.read(part.block, index.glock(at));
-            let bits = bits.map_err(|error| self.broken(error))?;
+            let bits = bits.map_err(|error| self.log_damage(error))?;
             let mut rest = part.blocks.clone();
             while let Some(offset) = part.find(&bits, rest.clone(), BlockState::Unlinked) {
                 found.push(group.data_start + u64::from(offset));

@@ -99,13 +99,13 @@ pub(super) enum Work {
     /// This inode may have lost its last name.
     Free(Inum),
     /// This node's last user has closed an unlinked inode, which is now left to this node to free.
-    Left(u64),
+    Closed(u64),
     /// Add a dead node's statfs and quota changes to the volume's totals, and search for its unlinked inodes.
     Inherit,
     /// A crash has interrupted the truncation of this inode.
     Truncate(u64),
     /// The wait for work has timed out, so a retry or the next step of a search is due.
-    Look,
+    Timeout,
     /// Stop the thread.
     End,
 }
@@ -166,7 +166,7 @@ impl Orphans {
     /// Finishes the queued work, then stops freeing inodes.
     pub(crate) fn stop(&self) {
         for number in std::mem::take(&mut *self.unnamed()).into_keys() {
-            self.enqueue(Work::Left(number));
+            self.enqueue(Work::Closed(number));
         }
         self.free.stop(Work::End);
         self.awaited.close();
@@ -178,14 +178,14 @@ impl Orphans {
     }
 }
 
-/// Waits for work, and returns `look` if none arrives within `pause`.
-pub(super) fn next<T>(work: &Receiver<T>, pause: Option<Duration>, look: T) -> Option<T> {
+/// Waits for work, and returns `on_timeout` if none arrives within `pause`.
+pub(super) fn next<T>(work: &Receiver<T>, pause: Option<Duration>, on_timeout: T) -> Option<T> {
     let Some(pause) = pause else {
         return work.recv().ok();
     };
     match work.recv_timeout(pause) {
         Ok(work) => Some(work),
-        Err(RecvTimeoutError::Timeout) => Some(look),
+        Err(RecvTimeoutError::Timeout) => Some(on_timeout),
         Err(RecvTimeoutError::Disconnected) => None,
     }
 }

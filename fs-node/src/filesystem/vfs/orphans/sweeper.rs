@@ -76,7 +76,8 @@ impl Sweeper {
         backlog: &Receiver<()>,
     ) {
         let mut postponed = None;
-        while let Some(work) = (postponed.take()).or_else(|| next(queue, self.pause(), Work::Look))
+        while let Some(work) =
+            (postponed.take()).or_else(|| next(queue, self.pause(), Work::Timeout))
             && let Some(filesystem) = filesystem.upgrade()
         {
             match work {
@@ -95,7 +96,7 @@ impl Sweeper {
                         let _ = backlog.try_recv();
                     });
                 }
-                Work::Left(number) => {
+                Work::Closed(number) => {
                     self.plan(number, Orphan::default(), Duration::ZERO);
                     // Many may arrive at once, and queued unlinks should not wait for an attempt at each.
                     continue;
@@ -107,7 +108,7 @@ impl Sweeper {
                     }
                 }),
                 // The search runs only when the queue is empty, because unlinks wait for this thread.
-                Work::Look => on_duty(&filesystem, || self.search(&filesystem)),
+                Work::Timeout => on_duty(&filesystem, || self.search(&filesystem)),
                 Work::End => return on_duty(&filesystem, || self.leave(&filesystem)),
             }
             on_duty(&filesystem, || self.inheritance.publish(&filesystem));
@@ -197,7 +198,7 @@ impl Sweeper {
             // This is the last attempt. If the node that holds the inode dies later, a survivor searches the bitmaps on
             // the device for it. So write this node's changes there now.
             let placed = filesystem.volume.log().place_all(&filesystem.volume);
-            let _ = placed.map_err(|error| filesystem.failed(&error));
+            let _ = placed.map_err(|error| filesystem.withdraw(&error));
         }
         let attempt = match is_held {
             true => Ok(Attempt::HeldElsewhere),
@@ -239,8 +240,8 @@ impl Sweeper {
         }
         // Check the bitmap first if this node did not unlink the inode itself, or did so long ago. The block may hold a
         // new file by now, which an attempt would drive out of the other nodes' caches.
-        let is_hearsay = orphan.formal.is_none() && orphan.refusals == 0;
-        if (is_hearsay || orphan.refusals > PAUSES_SHORT)
+        let is_unverified = orphan.formal.is_none() && orphan.refusals == 0;
+        if (is_unverified || orphan.refusals > PAUSES_SHORT)
             && !filesystem.is_unlinked(self.owner, number)?
         {
             return Ok(Attempt::Done);

@@ -22,10 +22,10 @@ use crate::filesystem::error::IoError;
 /// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
 /// because each check lists all locks.
 const DEADLOCK_CHECK_FIRST: Duration = Duration::from_millis(250);
-const DEADLOCK_LOOK_EVERY_MAX: Duration = Duration::from_secs(8);
+const DEADLOCK_CHECK_EVERY_MAX: Duration = Duration::from_secs(8);
 
 /// The delay before a second listing confirms a deadlock. The lock manager's own search uses the same delay.
-const SECOND_LOOK_AFTER: Duration = Duration::from_millis(50);
+const CONFIRM_AFTER: Duration = Duration::from_millis(50);
 
 /// A lock on a range, as the lock manager shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl RangeLocks {
         range: &Range<u64>,
         kind: LockKind,
     ) -> Result<Option<RangeLock>, IoError> {
-        let me = self.named(owner);
+        let me = self.cluster_owner(owner);
         let mut owners: BTreeMap<ranges::Owner, (String, Vec<_>)> = BTreeMap::new();
         let note = |claim: Claim, node: String| {
             if let Some(held) = named_block(inode, &claim.name).zip(claim.held)
@@ -72,7 +72,7 @@ impl RangeLocks {
                 blocks.push(held);
             }
         };
-        self.look(note).await?;
+        self.list_locks(note).await?;
         let mut found = owners.into_iter().filter_map(|(owner, (node, blocks))| {
             let (range, kind) = covered(blocks).in_the_way(range, kind)?;
             Some(RangeLock {
@@ -86,7 +86,7 @@ impl RangeLocks {
         Ok(found.next())
     }
 
-    fn named(&self, owner: Owner) -> ranges::Owner {
+    fn cluster_owner(&self, owner: Owner) -> ranges::Owner {
         ranges::Owner {
             session: self.client.id().0,
             task: owner.0,
@@ -94,24 +94,24 @@ impl RangeLocks {
     }
 
     /// Calls `note` for each lock of the lockspace, with its node's name. Fails if the listing is incomplete.
-    async fn look(&self, mut note: impl FnMut(Claim, String)) -> Result<(), IoError> {
+    async fn list_locks(&self, mut note: impl FnMut(Claim, String)) -> Result<(), IoError> {
         if let Some(locks) = local_locks(&self.client, &self.name) {
             for lock in locks {
                 note(self.local_claim(&lock), String::new());
             }
             return Ok(());
         }
-        let unseen = |why: String| IoError::Lock(format!("cannot list the range locks: {why}"));
+        let failure = |why: String| IoError::Lock(format!("cannot list the range locks: {why}"));
         let mut listed = match inspect::locks(self.client.servers(), Some(&self.name)).await {
             Ok(listed) => listed,
             // The first range lock opens the lockspace, so there are no locks.
             Err(InspectError::NotFound { .. }) => return Ok(()),
-            Err(error) => return Err(unseen(error.to_string())),
+            Err(error) => return Err(failure(error.to_string())),
         };
         while let Some(resource) = listed
             .next_whole()
             .await
-            .map_err(|error| unseen(error.to_string()))?
+            .map_err(|error| failure(error.to_string()))?
         {
             for lock in resource.locks {
                 let claim = Claim {
@@ -132,14 +132,14 @@ impl RangeLocks {
         let coverage = listed.coverage();
         match coverage.is_whole() {
             true => Ok(()),
-            false => Err(unseen(coverage.complaints().join("; "))),
+            false => Err(failure(coverage.complaints().join("; "))),
         }
     }
 
     fn local_claim(&self, lock: &LocalLock) -> Claim {
         Claim {
             name: lock.name.as_bytes().to_vec(),
-            owner: self.named(Owner(lock.owner)),
+            owner: self.cluster_owner(Owner(lock.owner)),
             lock: lock.lock,
             token: lock.token,
             held: lock.granted.and_then(access),
@@ -157,17 +157,17 @@ impl RangeLocks {
                 claims.push(claim);
             }
         };
-        self.look(note).await?;
+        self.list_locks(note).await?;
         Ok(claims)
     }
 
     /// Returns once the waiting `caller` is the victim of a deadlock.
     pub(super) async fn deadlock(&self, caller: Caller<'_>) {
-        let me = self.named(caller.owner);
+        let me = self.cluster_owner(caller.owner);
         let mut pause = DEADLOCK_CHECK_FIRST;
         loop {
             sleep(pause).await;
-            pause = (2 * pause).min(DEADLOCK_LOOK_EVERY_MAX);
+            pause = (2 * pause).min(DEADLOCK_CHECK_EVERY_MAX);
             if !(caller.may_hold)() {
                 continue;
             }
@@ -179,7 +179,7 @@ impl RangeLocks {
             if !gives_up(&before, &before, me) {
                 continue;
             }
-            sleep(SECOND_LOOK_AFTER).await;
+            sleep(CONFIRM_AFTER).await;
             let now = self.claims().await;
             if now.is_ok_and(|now| gives_up(&before, &now, me)) {
                 return;
