@@ -157,7 +157,7 @@ impl Glock {
     /// After a slow fault (a slow device, a resource group held by another node) a demand may already be due, and the
     /// thread could lose its page on every attempt. No holder is granted while a demand is due, so only those that held
     /// the glock at that point can delay it.
-    pub(super) fn let_use(&mut self, now: Tick) {
+    pub(super) fn extend_after_slow_fault(&mut self, now: Tick) {
         if self.changed_at.plus(self.hold.now) <= now {
             self.in_use_until = now.plus(self.hold.now);
         }
@@ -168,12 +168,12 @@ impl Glock {
     /// caller must then step the glock with [`super::Input::Timer`].
     pub fn stop_keeping(&mut self, now: Tick) {
         if self.kept.is_some() {
-            self.hasten(now);
+            self.end_delays(now);
         }
     }
 
     /// Makes any demand due now, because a holder backs off to avoid a deadlock.
-    pub(super) fn hasten(&mut self, now: Tick) {
+    pub(super) fn end_delays(&mut self, now: Tick) {
         self.in_use_until = now;
         self.kept = self.kept.map(|until| until.min(now));
         if let Some(demand) = &mut self.demand {

@@ -1,4 +1,5 @@
-//! The minimum hold time: how long a page that was faulted in may be used before its lock is given up.
+//! The minimum hold time of a glock (a cluster lock that a node caches): how long a page that was faulted in may be
+//! used before the node gives the lock to another.
 
 /// Minimum hold time of a glock and how it adapts; everything in microseconds.
 ///

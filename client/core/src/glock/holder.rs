@@ -81,7 +81,7 @@ impl Queue {
     }
 
     /// Returns whether any waiter is not a try.
-    pub(crate) fn any_patient(&self) -> bool {
+    pub(crate) fn any_blocking_waiter(&self) -> bool {
         self.waiters().any(|waiter| !waiter.is_try())
     }
 
@@ -95,9 +95,9 @@ impl Queue {
 
     /// Returns whether the task is queued, ignoring holders that serve its page faults.
     pub(crate) fn contains_owner(&self, owner: Owner) -> bool {
-        let is_it =
+        let is_same_task =
             |holder: &Holder| holder.owner == owner && !holder.flags.contains(HolderFlags::FAULT);
-        owner != Owner(0) && self.holders.iter().any(is_it)
+        owner != Owner(0) && self.holders.iter().any(is_same_task)
     }
 
     /// Grants the first waiter, and returns a copy of it from before the grant.
@@ -118,18 +118,18 @@ impl Queue {
         Some(holder)
     }
 
-    /// Removes the waiters that match `leaves`, and passes each to `gone`.
+    /// Removes the waiters that `matches` selects, and passes each to `on_removed`.
     pub(crate) fn remove_waiters(
         &mut self,
-        leaves: impl Fn(&Holder) -> bool,
-        mut gone: impl FnMut(Holder),
+        matches: impl Fn(&Holder) -> bool,
+        mut on_removed: impl FnMut(Holder),
     ) {
         self.holders.retain(|holder| {
-            let out = !holder.granted && leaves(holder);
-            if out {
-                gone(*holder);
+            let is_removed = !holder.granted && matches(holder);
+            if is_removed {
+                on_removed(*holder);
             }
-            !out
+            !is_removed
         });
     }
 }

@@ -34,7 +34,7 @@ impl Glock {
         self.loan = None;
         self.timer = None;
         self.linked = false;
-        self.forget = false;
+        self.wants_unlock = false;
         self.phase = GlockPhase::Lost(if hook_runs {
             Lost::HookRuns
         } else {

@@ -65,7 +65,7 @@ use state::State;
 #[doc(hidden)]
 pub use transition::Phase;
 pub use transition::{Asking, GlockPhase, Transition, Why};
-use value::Carried;
+use value::CachedValue;
 pub use value::GlockValue;
 
 type Outputs = Vec<Output>;
@@ -82,12 +82,12 @@ pub struct Glock {
     pub(crate) queue: Queue,
     pub(crate) demand: Option<Demand>,
     /// Whether to unlock on reaching UN.
-    pub(crate) forget: bool,
+    pub(crate) wants_unlock: bool,
     /// Whether the object has been read in since UN.
     pub(crate) instantiated: bool,
     /// The token of the last grant.
     pub(crate) token: Token,
-    pub(crate) value: Carried,
+    pub(crate) value: CachedValue,
     pub(crate) hold: HoldTime,
     /// When the cached state last changed.
     pub(crate) changed_at: Tick,
@@ -119,10 +119,10 @@ impl Glock {
             phase: GlockPhase::Idle,
             queue: Queue::default(),
             demand: None,
-            forget: false,
+            wants_unlock: false,
             instantiated: false,
             token: Token(0),
-            value: Carried::default(),
+            value: CachedValue::default(),
             hold,
             changed_at: Tick(0),
             fault_served: false,
@@ -165,7 +165,7 @@ impl Glock {
             Input::HookDone => self.hook_done(now, out),
             Input::Instantiated { ok } => self.instantiated(now, ok, out),
             Input::Timer => {
-                self.end_patience(now, out);
+                self.cancel_timed_out_request(now, out);
                 self.run(now, out);
             }
             Input::Keep { until } => {
@@ -177,7 +177,7 @@ impl Glock {
                 self.run(now, out);
             }
             Input::Free => {
-                self.forget = true;
+                self.wants_unlock = true;
                 self.demand_now(now);
                 self.run(now, out);
             }
@@ -201,7 +201,7 @@ impl Glock {
         }
         self.promote(now, out);
         let unused = self.phase == GlockPhase::Idle && self.queue.holders.is_empty();
-        if self.forget && unused && self.linked {
+        if self.wants_unlock && unused && self.linked {
             self.start(State::Un, Why::Demote, out);
         }
     }
@@ -209,24 +209,24 @@ impl Glock {
     /// Shifts the glock's clock from `now` to `to`, so that a model checker can compare glocks from different times.
     /// Past events move to `to`, except that an expired minimum hold time stays expired.
     pub fn rebase(&mut self, now: Tick, to: Tick) {
-        let coming = |at: Tick| to.plus(at.since(now));
+        let shift = |at: Tick| to.plus(at.since(now));
         let over = self.changed_at.plus(self.hold.now) <= now;
         let age = if over { self.hold.now } else { 0 };
         self.changed_at = Tick(to.0.saturating_sub(age));
-        self.in_use_until = coming(self.in_use_until);
-        self.kept = self.kept.map(coming);
+        self.in_use_until = shift(self.in_use_until);
+        self.kept = self.kept.map(shift);
         for holder in &mut self.queue.holders {
             holder.since = to;
         }
         if let Some(demand) = &mut self.demand {
             demand.since = to;
             if let Due::At(at) = demand.due {
-                demand.due = Due::At(coming(at));
+                demand.due = Due::At(shift(at));
             }
         }
-        self.timer = self.timer.filter(|&at| at > now).map(coming);
+        self.timer = self.timer.filter(|&at| at > now).map(shift);
         if let Newcomer::Waits { until } = &mut self.newcomer {
-            *until = coming(*until);
+            *until = shift(*until);
         }
     }
 

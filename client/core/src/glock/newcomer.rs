@@ -40,7 +40,7 @@ impl Glock {
     }
 
     /// Starts the timeout if the glock has just sent a blocking request for a new lock.
-    pub(super) fn begin_patience(&mut self, now: Tick, out: &mut Outputs) {
+    pub(super) fn start_request_timeout(&mut self, now: Tick, out: &mut Outputs) {
         if let GlockPhase::Asking(Asking { may_wait: true, .. }) = self.phase
             && !self.linked
         {
@@ -51,7 +51,7 @@ impl Glock {
     }
 
     /// Cancels the request for a new lock if it has timed out.
-    pub(super) fn end_patience(&mut self, now: Tick, out: &mut Outputs) {
+    pub(super) fn cancel_timed_out_request(&mut self, now: Tick, out: &mut Outputs) {
         let is_over = self.patience_ends().is_some_and(|until| until <= now);
         if let GlockPhase::Asking(asking) = self.phase
             && is_over
@@ -68,8 +68,9 @@ impl Glock {
 
     /// Resets the newcomer state after a reply, unless the NL request is still needed.
     pub(super) fn newcomer_answered(&mut self) {
-        let joins = self.newcomer == Newcomer::Joins && !self.linked && self.queue.any_waiter();
-        if !joins {
+        let needs_nl_request =
+            self.newcomer == Newcomer::Joins && !self.linked && self.queue.any_waiter();
+        if !needs_nl_request {
             self.newcomer = Newcomer::No;
         }
     }

@@ -32,7 +32,7 @@ impl Glock {
             out.push(Output::Failed { holder: id, why });
             return;
         }
-        self.forget = false;
+        self.wants_unlock = false;
         self.queue.holders.push_back(holder);
         self.run(now, out);
     }
@@ -56,7 +56,7 @@ impl Glock {
         if self.queue.holders.len() >= HOLDERS_PER_GLOCK_MAX {
             return Err(Failure::QueueLength);
         }
-        let blocked = !self.queue.shares_with_granted(holder) || self.queue.any_patient();
+        let blocked = !self.queue.shares_with_granted(holder) || self.queue.any_blocking_waiter();
         if holder.is_try() && blocked {
             return Err(Failure::TryFailed);
         }
@@ -127,7 +127,7 @@ impl Glock {
         if let Some(first) = self.queue.first_waiter().copied() {
             self.kept.take_if(|until| *until <= now);
             self.start(first.state, Why::Promote, out);
-            self.begin_patience(now, out);
+            self.start_request_timeout(now, out);
         }
     }
 
@@ -159,17 +159,17 @@ impl Glock {
             return;
         };
         if !holder.granted {
-            self.waiter_gone(now, out);
+            self.waiter_removed(now, out);
             return;
         }
         if holder.flags.contains(HolderFlags::FAULT) {
-            self.let_use(now);
+            self.extend_after_slow_fault(now);
         }
         if holder.flags.contains(HolderFlags::NOCACHE) {
             self.demand_now(now);
         }
         if release == Release::Yield {
-            self.hasten(now);
+            self.end_delays(now);
         }
         self.run(now, out);
     }
@@ -184,7 +184,7 @@ impl Glock {
             holder: id,
             why: Failure::Interrupted,
         });
-        self.waiter_gone(now, out);
+        self.waiter_removed(now, out);
     }
 
     /// Handles the result of the instantiate hook. On success it grants the waiter before any demotion, so that the

@@ -20,7 +20,7 @@ use crate::limits::HOLDERS_PER_GLOCK_MAX;
 impl Glock {
     /// Returns whether the glock is idle, with no waiter and no demotion request.
     #[inline]
-    fn is_quiet(&self) -> bool {
+    fn is_uncontended(&self) -> bool {
         self.phase == GlockPhase::Idle && self.demand.is_none() && !self.queue.any_waiter()
     }
 
@@ -42,16 +42,16 @@ impl Glock {
             since: now,
         };
         let fault = flags.contains(HolderFlags::FAULT);
-        let is_short = self.is_quiet()
+        let is_grantable = self.is_uncontended()
             && state != State::Un
             && (self.instantiated || flags.contains(HolderFlags::SKIP))
             && self.may_grant(&holder)
             && (fault || !self.queue.contains_owner(owner))
             && self.queue.holders.len() < HOLDERS_PER_GLOCK_MAX;
-        if !is_short {
+        if !is_grantable {
             return None;
         }
-        self.forget = false;
+        self.wants_unlock = false;
         self.fault_served |= fault;
         self.queue.holders.push_back(holder);
         self.queue.granted += 1;
@@ -62,12 +62,13 @@ impl Glock {
     /// dequeue the holder.
     #[inline]
     pub fn let_go_at_once(&mut self, id: HolderId) -> bool {
-        if !self.is_quiet() || self.forget {
+        if !self.is_uncontended() || self.wants_unlock {
             return false;
         }
-        let lasts = HolderFlags::FAULT | HolderFlags::NOCACHE;
+        let with_side_effects = HolderFlags::FAULT | HolderFlags::NOCACHE;
         let mut holders = self.queue.holders.iter();
-        let at = holders.position(|holder| holder.id == id && !holder.flags.intersects(lasts));
+        let at = holders
+            .position(|holder| holder.id == id && !holder.flags.intersects(with_side_effects));
         at.is_some_and(|at| {
             self.queue.granted -= 1;
             if at + 1 == self.queue.holders.len() {

@@ -1,5 +1,5 @@
 //! The harness for scripted tests of one glock's state machine, and a test of a glock's whole life. A test acts as both
-//! the glock's caller and the lock manager: it feeds inputs to a `Play`, and checks the outputs.
+//! the glock's caller and the lock manager: it feeds inputs to a `TestNode`, and checks the outputs.
 
 mod demotion;
 mod failure;
@@ -17,8 +17,8 @@ use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 use super::*;
 use crate::{GlockType, HolderFlags, invariants};
 
-/// The test fixture: drives one glock on a simulated clock, and checks the invariants after every step.
-struct Play {
+/// A node with one glock and a simulated clock. It checks the invariants after every step.
+struct TestNode {
     glock: Glock,
     now: Tick,
 }
@@ -33,7 +33,7 @@ const PLAIN: HolderFlags = HolderFlags::empty();
 const QUECVT: RequestFlags = RequestFlags::QUECVT;
 const NONE: RequestFlags = RequestFlags::empty();
 
-impl Play {
+impl TestNode {
     fn new() -> Self {
         Self::with_hold(HoldTime::NONE)
     }
@@ -51,16 +51,16 @@ impl Play {
     }
 
     fn cached_with_hold(state: State, hold: HoldTime) -> Self {
-        let mut play = Self::with_hold(hold);
-        play.enqueue(99, state, PLAIN);
-        play.granted(state.mode());
-        play.instantiated();
-        play.release(99);
+        let mut node = Self::with_hold(hold);
+        node.enqueue(99, state, PLAIN);
+        node.granted(state.mode());
+        node.instantiated();
+        node.release(99);
         assert_eq!(
-            (play.glock.state(), play.glock.queue.holders.len()),
+            (node.glock.state(), node.glock.queue.holders.len()),
             (state, 0)
         );
-        play
+        node
     }
 
     #[track_caller]
@@ -69,8 +69,8 @@ impl Play {
         self.glock.step(self.now, input, &mut out);
         assert_eq!(invariants::check(&self.glock), Ok(()), "{:#?}", self.glock);
         // Drop the timer that limits the wait for a new lock: only `newcomer.rs` tests it.
-        let patience = self.glock.patience_ends();
-        out.retain(|output| !matches!(output, Output::ArmTimer { at } if Some(*at) == patience));
+        let timeout = self.glock.patience_ends();
+        out.retain(|output| !matches!(output, Output::ArmTimer { at } if Some(*at) == timeout));
         out
     }
 
@@ -85,7 +85,7 @@ impl Play {
         })
     }
 
-    fn yields(&mut self, id: u64) -> Vec<Output> {
+    fn release_yielding(&mut self, id: u64) -> Vec<Output> {
         self.step(Input::Dequeue {
             holder: HolderId(id),
             release: Release::Yield,
@@ -176,35 +176,35 @@ const fn invalidate(to: State) -> Output {
 
 #[test]
 fn a_glock_is_acquired_cached_demoted_reacquired_and_freed() {
-    let mut play = Play::new();
-    assert!(play.glock.is_free());
+    let mut node = TestNode::new();
+    assert!(node.glock.is_free());
     assert_eq!(
-        play.enqueue(1, State::Ex, PLAIN),
+        node.enqueue(1, State::Ex, PLAIN),
         [request(Mode::Ex, NONE, 1)]
     );
-    assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
-    assert_eq!(play.instantiated(), [granted(1)]);
-    assert_eq!(play.release(1), [], "the lock stays cached");
+    assert_eq!(node.granted(Mode::Ex), [Output::Instantiate]);
+    assert_eq!(node.instantiated(), [granted(1)]);
+    assert_eq!(node.release(1), [], "the lock stays cached");
     assert_eq!(
-        play.enqueue(2, State::Sh, PLAIN),
+        node.enqueue(2, State::Sh, PLAIN),
         [granted(2)],
         "a cached lock needs no message"
     );
-    assert_eq!(play.release(2), []);
-    assert_eq!(play.callback(Mode::Ex), [Output::Sync]);
-    assert_eq!(play.hook_done(), [invalidate(State::Un)]);
-    assert_eq!(play.hook_done(), [convert(Mode::Nl, NONE, 0)]);
-    assert_eq!(play.granted(Mode::Nl), []);
-    assert!(!play.glock.is_free(), "the NL lock is kept");
+    assert_eq!(node.release(2), []);
+    assert_eq!(node.callback(Mode::Ex), [Output::Sync]);
+    assert_eq!(node.hook_done(), [invalidate(State::Un)]);
+    assert_eq!(node.hook_done(), [convert(Mode::Nl, NONE, 0)]);
+    assert_eq!(node.granted(Mode::Nl), []);
+    assert!(!node.glock.is_free(), "the NL lock is kept");
     assert_eq!(
-        play.enqueue(3, State::Sh, PLAIN),
+        node.enqueue(3, State::Sh, PLAIN),
         [convert(Mode::Pr, QUECVT, 3)]
     );
-    assert_eq!(play.granted(Mode::Pr), [Output::Instantiate]);
-    assert_eq!(play.instantiated(), [granted(3)]);
-    assert_eq!(play.release(3), []);
-    assert_eq!(play.step(Input::Free), [invalidate(State::Un)]);
-    assert_eq!(play.hook_done(), [UNLOCK]);
-    assert_eq!(play.reply(Status::Unlocked, None), []);
-    assert!(play.glock.is_free());
+    assert_eq!(node.granted(Mode::Pr), [Output::Instantiate]);
+    assert_eq!(node.instantiated(), [granted(3)]);
+    assert_eq!(node.release(3), []);
+    assert_eq!(node.step(Input::Free), [invalidate(State::Un)]);
+    assert_eq!(node.hook_done(), [UNLOCK]);
+    assert_eq!(node.reply(Status::Unlocked, None), []);
+    assert!(node.glock.is_free());
 }

@@ -90,7 +90,7 @@ impl Glock {
             self.phase = GlockPhase::Invalidating(change);
             out.push(Output::Invalidate { to: change.to });
         } else {
-            self.ask(change, out);
+            self.send_request(change, out);
         }
     }
 
@@ -98,7 +98,7 @@ impl Glock {
     pub(super) fn hook_done(&mut self, now: Tick, out: &mut Outputs) {
         match self.phase {
             GlockPhase::Syncing(change) | GlockPhase::Invalidating(change)
-                if self.unwanted(change) =>
+                if self.is_unneeded(change) =>
             {
                 // The waiter is gone. The needless write-back or invalidation is harmless.
                 self.phase = GlockPhase::Idle;
@@ -111,19 +111,19 @@ impl Glock {
             GlockPhase::Invalidating(mut change) => {
                 change.invalidated = true;
                 self.instantiated &= change.to != State::Un;
-                self.ask(change, out);
+                self.send_request(change, out);
             }
             _ => self.lost_hook_done(out),
         }
     }
 
     /// Returns whether the change is a promotion that the first waiter, if any, does not need.
-    fn unwanted(&self, change: Transition) -> bool {
+    fn is_unneeded(&self, change: Transition) -> bool {
         let wanted = |first: &super::Holder| first.state == change.to;
         change.why == Why::Promote && !self.queue.first_waiter().is_some_and(wanted)
     }
 
-    fn ask(&mut self, change: Transition, out: &mut Outputs) {
+    fn send_request(&mut self, change: Transition, out: &mut Outputs) {
         let (mode, from) = (change.to.mode(), self.state);
         let (flags, owner, may_wait) = match self.queue.first_waiter() {
             Some(first) if change.why == Why::Promote => {
@@ -140,9 +140,9 @@ impl Glock {
         };
         let flags = flags | self.value_flags(mode);
         // If a request for a new lock has starved, take the lock in NL first and convert it afterwards.
-        let joins = may_wait && !self.linked && self.newcomer == Newcomer::Joins;
-        let may_wait = may_wait && !joins;
-        let message = if joins {
+        let requests_nl = may_wait && !self.linked && self.newcomer == Newcomer::Joins;
+        let may_wait = may_wait && !requests_nl;
+        let message = if requests_nl {
             Message::Request {
                 mode: Mode::Nl,
                 flags: RequestFlags::EXPEDITE,
@@ -150,7 +150,7 @@ impl Glock {
             }
         } else if !self.linked {
             Message::Request { mode, flags, owner }
-        } else if self.forget && change.to == State::Un && !self.queue.any_waiter() {
+        } else if self.wants_unlock && change.to == State::Un && !self.queue.any_waiter() {
             Message::Unlock
         } else {
             Message::Convert { mode, flags, owner }
@@ -165,9 +165,9 @@ impl Glock {
 
     /// Handles the removal of a waiter. Cancels the pending request if it is no longer needed and may be queued at the
     /// master. The request still gets a reply: cancelled or granted.
-    pub(super) fn waiter_gone(&mut self, now: Tick, out: &mut Outputs) {
+    pub(super) fn waiter_removed(&mut self, now: Tick, out: &mut Outputs) {
         if let GlockPhase::Asking(asking) = self.phase {
-            if asking.may_wait && !asking.cancelled && self.unwanted(asking.change) {
+            if asking.may_wait && !asking.cancelled && self.is_unneeded(asking.change) {
                 self.phase = GlockPhase::Asking(Asking {
                     cancelled: true,
                     ..asking
@@ -191,14 +191,14 @@ impl Glock {
             return;
         };
         if mode == Some(Mode::Cr) {
-            return self.left_between(now, change, out);
+            return self.release_cr(now, change, out);
         }
         let Some(state) = State::of_mode(mode.unwrap_or(Mode::Nl)) else {
             self.session_lost(out);
             return;
         };
         self.phase = GlockPhase::Idle;
-        self.value_moved(state, status == Status::Granted, value);
+        self.update_value(state, status == Status::Granted, value);
         self.linked = mode.is_some();
         self.newcomer_answered();
         if state != self.state {
@@ -224,7 +224,7 @@ impl Glock {
             self.run(now, out);
         } else {
             self.hold.shorten();
-            self.missed(now, change, status, out);
+            self.handle_state_mismatch(now, change, status, out);
         }
     }
 
@@ -233,7 +233,7 @@ impl Glock {
     /// If the master is lost during a conversion between SH and DF, and the conversion then fails, the lock keeps CR,
     /// the mode that both imply. (fs/dlm recovers such conversions, and never replies this way.) CR excludes EX, so the
     /// cache is still valid, but it allows no local grant and blocks other nodes.
-    fn left_between(&mut self, now: Tick, change: Transition, out: &mut Outputs) {
+    fn release_cr(&mut self, now: Tick, change: Transition, out: &mut Outputs) {
         self.phase = GlockPhase::Idle;
         self.hold.shorten();
         self.fix_due_after_reply(now);
@@ -251,11 +251,17 @@ impl Glock {
     }
 
     /// Handles a reply that leaves the glock in another state than requested.
-    fn missed(&mut self, now: Tick, change: Transition, status: Status, out: &mut Outputs) {
-        let tries = self.queue.first_waiter().is_some_and(super::Holder::is_try);
+    fn handle_state_mismatch(
+        &mut self,
+        now: Tick,
+        change: Transition,
+        status: Status,
+        out: &mut Outputs,
+    ) {
+        let first_is_try = self.queue.first_waiter().is_some_and(super::Holder::is_try);
         match change.why {
             Why::Promote if status == Status::Cancelled => self.run(now, out),
-            Why::Promote if status == Status::TryFailed || tries => {
+            Why::Promote if status == Status::TryFailed || first_is_try => {
                 self.fail_tries(out);
                 self.run(now, out);
             }

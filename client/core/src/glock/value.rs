@@ -45,9 +45,9 @@ impl GlockValue {
 
 /// The glock's copy of its value. It is boxed because most glocks have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Carried {
+pub(crate) struct CachedValue {
     /// `None` if no value has been set.
-    known: Option<Box<GlockValue>>,
+    cached: Option<Box<GlockValue>>,
     /// Whether this node has set the value and the lock manager does not have it yet.
     pub(crate) unstored: bool,
 }
@@ -59,8 +59,8 @@ impl Glock {
         if self.state == State::Un || self.is_lost() || !self.name.kind.has_value() {
             return GlockValue::NONE;
         }
-        let known = self.value.known.as_deref();
-        known.copied().unwrap_or(GlockValue::UNSET)
+        let cached = self.value.cached.as_deref();
+        cached.copied().unwrap_or(GlockValue::UNSET)
     }
 
     /// Sets the value, which goes to the lock manager with the message that gives up EX. Returns false and does nothing
@@ -69,33 +69,33 @@ impl Glock {
     pub fn set_value(&mut self, bytes: [u8; VALUE_BYTES]) -> bool {
         let held = self.queue.granted().next();
         let held = held.is_some_and(|holder| holder.state == State::Ex);
-        let takes = held && !self.is_lost() && self.name.kind.has_value();
-        if takes {
+        let may_set = held && !self.is_lost() && self.name.kind.has_value();
+        if may_set {
             self.value.set(GlockValue { bytes, valid: true });
             self.value.unstored = true;
         }
-        takes
+        may_set
     }
 
     /// Returns the value to send with the message just emitted: one that was set and that the lock manager lacks. Only
     /// a conversion down from EX or an unlock can have one, and then carries `VALBLK`.
     #[must_use]
     pub fn unstored_value(&self) -> Option<&[u8; VALUE_BYTES]> {
-        let known = self.value.known.as_deref();
-        known
+        let cached = self.value.cached.as_deref();
+        cached
             .filter(|_| self.value.unstored)
             .map(|value| &value.bytes)
     }
 
     /// Returns `VALBLK` if a change to `to` reads the value, or stores one that was set.
     pub(super) fn value_flags(&self, to: Mode) -> RequestFlags {
-        let moves = self.name.kind.has_value()
+        let transfers = self.name.kind.has_value()
             && match Transfer::of(self.mode(), to) {
                 Transfer::Read => true,
                 Transfer::Write => self.value.unstored,
                 Transfer::Nothing => false,
             };
-        if moves {
+        if transfers {
             RequestFlags::VALBLK
         } else {
             RequestFlags::empty()
@@ -104,10 +104,10 @@ impl Glock {
 
     /// Updates the value for a reply that changes the state to `to`. `read` is the value that a grant has read. Call it
     /// before changing the state.
-    pub(super) fn value_moved(&mut self, to: State, granted: bool, read: Option<GlockValue>) {
+    pub(super) fn update_value(&mut self, to: State, granted: bool, read: Option<GlockValue>) {
         if to == State::Un {
             // The next node to hold the lock may change the value.
-            self.value = Carried::default();
+            self.value = CachedValue::default();
             return;
         }
         if !granted {
@@ -116,7 +116,7 @@ impl Glock {
         match Transfer::of(self.mode(), to.mode()) {
             Transfer::Read => match read {
                 Some(read) => self.value.set(read),
-                None => self.value.known = None,
+                None => self.value.cached = None,
             },
             Transfer::Write => self.value.unstored = false,
             Transfer::Nothing => {}
@@ -129,11 +129,11 @@ impl Glock {
     }
 }
 
-impl Carried {
+impl CachedValue {
     fn set(&mut self, value: GlockValue) {
-        match &mut self.known {
-            Some(known) => **known = value,
-            None => self.known = Some(Box::new(value)),
+        match &mut self.cached {
+            Some(cached) => **cached = value,
+            None => self.cached = Some(Box::new(value)),
         }
     }
 }

@@ -38,13 +38,19 @@ pub(super) struct BulkOp<T> {
 
 impl<T> BulkOp<T> {
     /// Returns whether a master may already have removed this lock for the operation.
-    pub(super) fn may_have_taken(&self, op: OpId, slot: SlotId, lock: &Lock, owner: Owner) -> bool {
-        self.sent.contains(&slot) && takes(self.kind, op, lock, owner)
+    pub(super) fn may_have_removed(
+        &self,
+        op: OpId,
+        slot: SlotId,
+        lock: &Lock,
+        owner: Owner,
+    ) -> bool {
+        self.sent.contains(&slot) && removes(self.kind, op, lock, owner)
     }
 }
 
 /// Returns whether bulk operation `op` removes this lock. It never removes one that was requested after it.
-fn takes(kind: EverywhereKind, op: OpId, lock: &Lock, owner: Owner) -> bool {
+fn removes(kind: EverywhereKind, op: OpId, lock: &Lock, owner: Owner) -> bool {
     let matches = match kind {
         EverywhereKind::OwnerEnded { owner: ended } => {
             owner == ended && !lock.orphan && !lock.flags.contains(RequestFlags::PERSISTENT)
@@ -75,7 +81,7 @@ impl<T: Tag> SessionMachine<T> {
         let missing: BTreeSet<SlotId> = SlotId::all()
             .filter(|&slot| self.book.in_slot(slot).next().is_some())
             .collect();
-        let one = BulkOp {
+        let bulk = BulkOp {
             tag,
             kind,
             missing,
@@ -83,7 +89,7 @@ impl<T: Tag> SessionMachine<T> {
             sent: BTreeSet::new(),
             locks: 0,
         };
-        self.bulk.insert(op, one);
+        self.bulk.insert(op, bulk);
         self.retry_pending = true;
     }
 
@@ -91,25 +97,25 @@ impl<T: Tag> SessionMachine<T> {
     pub(super) fn send_bulk(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let ops: Vec<OpId> = self.bulk.keys().copied().collect();
         for op in ops {
-            self.send_one(op, out);
-            let ended = |one: &BulkOp<T>| one.missing.is_empty();
+            self.send_to_masters(op, out);
+            let ended = |bulk: &BulkOp<T>| bulk.missing.is_empty();
             if self.bulk.get(&op).is_some_and(ended)
-                && let Some(one) = self.bulk.remove(&op)
+                && let Some(bulk) = self.bulk.remove(&op)
             {
-                self.bulk_ended(now, op, one, out);
+                self.bulk_ended(now, op, bulk, out);
             }
         }
     }
 
-    fn send_one(&mut self, op: OpId, out: &mut Vec<Action<T>>) {
-        let Some(one) = self.bulk.get(&op) else {
+    fn send_to_masters(&mut self, op: OpId, out: &mut Vec<Action<T>>) {
+        let Some(bulk) = self.bulk.get(&op) else {
             return;
         };
-        let (kind, missing) = (one.kind, one.missing.clone());
+        let (kind, missing) = (bulk.kind, bulk.missing.clone());
         let mut servers: BTreeMap<ServerId, Vec<(SlotId, Epoch)>> = BTreeMap::new();
         for slot in missing {
-            let place = self.map.slot(slot);
-            let (epoch, master) = (place.epoch, place.master.as_ref());
+            let state = self.map.slot(slot);
+            let (epoch, master) = (state.epoch, state.master.as_ref());
             let Some(server) = master.map(|master| master.server) else {
                 continue;
             };
@@ -120,14 +126,14 @@ impl<T: Tag> SessionMachine<T> {
             }
         }
         for (server, slots) in servers {
-            let Some(one) = self.bulk.get_mut(&op) else {
+            let Some(bulk) = self.bulk.get_mut(&op) else {
                 return;
             };
-            if one.under_way.contains_key(&server) {
+            if bulk.under_way.contains_key(&server) {
                 continue;
             }
-            one.sent.extend(slots.iter().map(|&(slot, _)| slot));
-            one.under_way.insert(server, slots);
+            bulk.sent.extend(slots.iter().map(|&(slot, _)| slot));
+            bulk.under_way.insert(server, slots);
             if let Some(stream) = self.streams.get_mut(&server) {
                 stream.send(|number| ToServer::Everywhere { number, op, kind }, out);
             }
@@ -141,8 +147,8 @@ impl<T: Tag> SessionMachine<T> {
 
     /// Handles a restarted server, which knows nothing of the messages to its previous process.
     pub(super) fn forget_bulk_sent_to(&mut self, server: ServerId) {
-        for one in self.bulk.values_mut() {
-            one.under_way.remove(&server);
+        for bulk in self.bulk.values_mut() {
+            bulk.under_way.remove(&server);
         }
     }
 
@@ -154,33 +160,34 @@ impl<T: Tag> SessionMachine<T> {
         locks: u32,
         out: &mut Vec<Action<T>>,
     ) {
-        let Some(one) = self.bulk.get_mut(&op) else {
+        let Some(bulk) = self.bulk.get_mut(&op) else {
             return;
         };
-        let Some(slots) = one.under_way.remove(&server) else {
+        let Some(slots) = bulk.under_way.remove(&server) else {
             return;
         };
-        one.locks += u64::from(locks);
-        let kind = one.kind;
+        bulk.locks += u64::from(locks);
+        let kind = bulk.kind;
         self.retry_pending = true;
         for (slot, epoch) in slots {
             if self.map.slot(slot).epoch != epoch {
                 continue;
             }
-            one.missing.remove(&slot);
+            bulk.missing.remove(&slot);
             let gone = self.book.in_slot(slot).filter(|&id| {
-                let taken = |lock: &Lock| !lock.pending.any() && takes(kind, op, lock, lock.owner);
-                self.book.get(id).is_some_and(taken)
+                let is_removed =
+                    |lock: &Lock| !lock.pending.any() && removes(kind, op, lock, lock.owner);
+                self.book.get(id).is_some_and(is_removed)
             });
             let gone: Vec<LockId> = gone.collect();
             report_gone(gone.into_iter().filter_map(|id| self.book.remove(id)), out);
         }
     }
 
-    fn bulk_ended(&mut self, now: Tick, op: OpId, one: BulkOp<T>, out: &mut Vec<Action<T>>) {
+    fn bulk_ended(&mut self, now: Tick, op: OpId, bulk: BulkOp<T>, out: &mut Vec<Action<T>>) {
         // The session still has the locks with a pending operation, and persistent ones whose `Orphaned` event is
         // late.
-        let gone = match one.kind {
+        let gone = match bulk.kind {
             EverywhereKind::OwnerEnded { owner } => self
                 .book
                 .take_listeners(|lock, since| lock.owner == owner && since < op),
@@ -190,8 +197,8 @@ impl<T: Tag> SessionMachine<T> {
             EverywhereKind::PurgeOrphans { .. } => Vec::new(),
         };
         report_gone(gone, out);
-        let (tag, locks) = (one.tag, one.locks);
-        if let EverywhereKind::LeaveLockspace { lockspace } = one.kind {
+        let (tag, locks) = (bulk.tag, bulk.locks);
+        if let EverywhereKind::LeaveLockspace { lockspace } = bulk.kind {
             let call = Call::LeaveLockspace {
                 session: self.id,
                 nonce: self.config.nonce,

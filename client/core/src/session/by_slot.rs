@@ -10,25 +10,28 @@ use dlm_core::SlotId;
 use dlm_core::slot::SLOTS;
 
 /// Lists up to this length are not compacted until all their entries are stale.
-const LEFT_ALONE_MAX: usize = 16;
+const UNCOMPACTED_MAX: usize = 16;
 
 /// A list for each slot.
 #[derive(Clone, Debug)]
 pub(super) struct BySlot<T> {
-    slots: Vec<Listed<T>>,
+    slots: Vec<List<T>>,
 }
 
 #[derive(Clone, Debug)]
-struct Listed<T> {
-    all: Vec<T>,
+struct List<T> {
+    entries: Vec<T>,
     /// The number of stale entries.
-    gone: usize,
+    stale: usize,
 }
 
 impl<T> Default for BySlot<T> {
     fn default() -> Self {
-        let (all, gone) = (Vec::new, 0);
-        let slots = (0..SLOTS).map(|_| Listed { all: all(), gone });
+        let empty = |_| List {
+            entries: Vec::new(),
+            stale: 0,
+        };
+        let slots = (0..SLOTS).map(empty);
         Self {
             slots: slots.collect(),
         }
@@ -36,32 +39,32 @@ impl<T> Default for BySlot<T> {
 }
 
 impl<T: Copy> BySlot<T> {
-    pub(super) fn add(&mut self, slot: SlotId, one: T) {
-        self.slots[slot.index()].all.push(one);
+    pub(super) fn add(&mut self, slot: SlotId, entry: T) {
+        self.slots[slot.index()].entries.push(entry);
     }
 
-    /// Counts a removal. `is_there` identifies the live entries if the list is compacted.
-    pub(super) fn went(&mut self, slot: SlotId, is_there: impl Fn(T) -> bool) {
-        let listed = &mut self.slots[slot.index()];
-        listed.gone += 1;
-        if listed.gone == listed.all.len() {
-            listed.all.clear();
-            listed.gone = 0;
-        } else if listed.all.len() > LEFT_ALONE_MAX && 2 * listed.gone > listed.all.len() {
-            listed.all.retain(|&one| is_there(one));
-            listed.gone = 0;
+    /// Counts a removal. `is_live` identifies the live entries if the list is compacted.
+    pub(super) fn note_removal(&mut self, slot: SlotId, is_live: impl Fn(T) -> bool) {
+        let list = &mut self.slots[slot.index()];
+        list.stale += 1;
+        if list.stale == list.entries.len() {
+            list.entries.clear();
+            list.stale = 0;
+        } else if list.entries.len() > UNCOMPACTED_MAX && 2 * list.stale > list.entries.len() {
+            list.entries.retain(|&entry| is_live(entry));
+            list.stale = 0;
         }
     }
 
     /// Returns a slot's entries, including stale ones.
     pub(super) fn of(&self, slot: SlotId) -> impl Iterator<Item = T> {
-        self.slots[slot.index()].all.iter().copied()
+        self.slots[slot.index()].entries.iter().copied()
     }
 
     /// Returns the number of live entries.
     pub(super) fn len(&self) -> usize {
-        let there = |listed: &Listed<T>| listed.all.len() - listed.gone;
-        self.slots.iter().map(there).sum()
+        let live = |list: &List<T>| list.entries.len() - list.stale;
+        self.slots.iter().map(live).sum()
     }
 }
 
@@ -74,24 +77,24 @@ mod tests {
     fn compaction_drops_stale_entries_and_keeps_the_order() {
         let slot = SlotId::new(7).expect("a slot");
         let mut by_slot = BySlot::default();
-        let mut there = BTreeSet::new();
+        let mut live = BTreeSet::new();
         for number in 0..1000_u32 {
             by_slot.add(slot, number);
-            there.insert(number);
+            live.insert(number);
             // One in ten stays.
             if number % 10 != 0 {
-                there.remove(&number);
-                by_slot.went(slot, |one| there.contains(&one));
+                live.remove(&number);
+                by_slot.note_removal(slot, |entry| live.contains(&entry));
             }
-            assert_eq!(by_slot.len(), there.len());
-            let listed: Vec<u32> = by_slot.of(slot).collect();
-            assert!(listed.len() <= LEFT_ALONE_MAX.max(2 * there.len() + 1));
-            let listed = listed.into_iter().filter(|one| there.contains(one));
-            assert!(listed.eq(there.iter().copied()));
+            assert_eq!(by_slot.len(), live.len());
+            let list: Vec<u32> = by_slot.of(slot).collect();
+            assert!(list.len() <= UNCOMPACTED_MAX.max(2 * live.len() + 1));
+            let list = list.into_iter().filter(|entry| live.contains(entry));
+            assert!(list.eq(live.iter().copied()));
         }
-        while let Some(one) = there.pop_first() {
-            by_slot.went(slot, |one| there.contains(&one));
-            assert!(by_slot.of(slot).all(|other| other != one) || !there.is_empty());
+        while let Some(entry) = live.pop_first() {
+            by_slot.note_removal(slot, |entry| live.contains(&entry));
+            assert!(by_slot.of(slot).all(|other| other != entry) || !live.is_empty());
         }
         assert_eq!(by_slot.of(slot).count(), 0);
     }

@@ -1,4 +1,5 @@
-//! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries.
+//! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries. A *job* is
+//! the purpose of a call, such as a keepalive, and stays the same over its attempts.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -17,7 +18,7 @@ pub const ENDPOINTS_MAX: usize = 64;
 const REDIRECTS_MAX: u32 = 3;
 
 /// How many timed-out or failed attempts of a call are remembered, so that a late answer still counts.
-const GIVEN_UP_MAX: usize = 8;
+const ABANDONED_MAX: usize = 8;
 
 /// Why a call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +43,7 @@ struct Pending {
     redirects: u32,
     state: State,
     /// Earlier attempts, the newest first, and when each was sent.
-    given_up: Vec<(CallId, Tick)>,
+    abandoned: Vec<(CallId, Tick)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,27 +60,27 @@ pub(super) struct Calls {
     at: usize,
     leader: Option<Endpoint>,
     next: u64,
-    pub(super) pause: Pause,
+    pub(super) backoff: Backoff,
 }
 
 /// A randomized exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Pause(u64);
+pub(super) struct Backoff(u64);
 
-impl Pause {
+impl Backoff {
     pub(super) const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Returns a random pause between half and all of a bound that doubles with each failure, up to a limit.
-    pub(super) fn after(&mut self, timing: &Timing, failed: u32) -> u64 {
+    pub(super) fn delay_us(&mut self, timing: &Timing, failed: u32) -> u64 {
         let doubled = timing.reconnect_us_min.saturating_mul(1 << failed.min(20));
-        let whole = doubled.min(timing.reconnect_us_max).max(2);
+        let bound = doubled.min(timing.reconnect_us_max).max(2);
         // SplitMix64: spreads well, and needs one word.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        whole / 2 + (mixed ^ (mixed >> 31)) % (whole / 2)
+        bound / 2 + (mixed ^ (mixed >> 31)) % (bound / 2)
     }
 }
 
@@ -91,7 +92,7 @@ impl Calls {
             at: 0,
             leader: None,
             next: 1,
-            pause: Pause::new(seed),
+            backoff: Backoff::new(seed),
         }
     }
 
@@ -102,12 +103,12 @@ impl Calls {
             failed: 0,
             redirects: 0,
             state: State::Due(now),
-            given_up: Vec::new(),
+            abandoned: Vec::new(),
         });
     }
 
     /// Returns whether the job's call is in progress or due.
-    pub(super) fn makes(&self, job: Job) -> bool {
+    pub(super) fn is_pending(&self, job: Job) -> bool {
         self.jobs.contains_key(&job)
     }
 
@@ -180,7 +181,7 @@ impl Calls {
             .jobs
             .iter()
             .find_map(|(&job, pending)| match pending.state {
-                State::UnderWay { call: its, sent } if its == call => Some((job, sent)),
+                State::UnderWay { call: id, sent } if id == call => Some((job, sent)),
                 _ => None,
             });
         let Some((job, sent)) = under_way else {
@@ -189,7 +190,7 @@ impl Calls {
         match answer {
             CallAnswer::Failed | CallAnswer::NotLeader(None) => self.failed(now, timing, job),
             CallAnswer::NotLeader(Some(leader)) => self.redirected(now, timing, job, leader),
-            answer if fits(job, &answer) => {
+            answer if is_answer_to(job, &answer) => {
                 self.jobs.remove(&job);
                 return Some((job, sent, answer));
             }
@@ -206,10 +207,10 @@ impl Calls {
         answer: CallAnswer,
     ) -> Option<(Job, Tick, CallAnswer)> {
         let (job, sent) = self.jobs.iter().find_map(|(&job, pending)| {
-            let attempt = pending.given_up.iter().find(|(its, _)| *its == call)?;
+            let attempt = pending.abandoned.iter().find(|(id, _)| *id == call)?;
             Some((job, attempt.1))
         })?;
-        if !fits(job, &answer) || matches!(answer, CallAnswer::Refused(_)) {
+        if !is_answer_to(job, &answer) || matches!(answer, CallAnswer::Refused(_)) {
             return None;
         }
         self.jobs.remove(&job);
@@ -234,10 +235,10 @@ impl Calls {
         self.leader = None;
         self.at = (self.at + 1) % self.endpoints.len().max(1);
         if let Some(pending) = self.jobs.get_mut(&job) {
-            let pause_us = self.pause.after(timing, pending.failed);
+            let pause_us = self.backoff.delay_us(timing, pending.failed);
             if let State::UnderWay { call, sent } = pending.state {
-                pending.given_up.truncate(GIVEN_UP_MAX - 1);
-                pending.given_up.insert(0, (call, sent));
+                pending.abandoned.truncate(ABANDONED_MAX - 1);
+                pending.abandoned.insert(0, (call, sent));
             }
             pending.failed += 1;
             pending.redirects = 0;
@@ -256,7 +257,7 @@ impl Calls {
 }
 
 /// Returns whether the answer is of the right kind for the job.
-const fn fits(job: Job, answer: &CallAnswer) -> bool {
+const fn is_answer_to(job: Job, answer: &CallAnswer) -> bool {
     matches!(
         (job, answer),
         (_, CallAnswer::Refused(_))

@@ -83,7 +83,7 @@ fn ops_indexed<T: Tag>(session: &SessionMachine<T>) -> bool {
     session.ops.values().for_each(|op| counts.add(&op.kind, 1));
     session.ops.len() == session.by_slot.len()
         && counts == session.op_counts
-        && ops.all(|(&op, entry)| session.by_slot.of(entry.slot).any(|one| one == op))
+        && ops.all(|(&op, entry)| session.by_slot.of(entry.slot).any(|listed| listed == op))
         && session.unsent.iter().copied().all(is_in)
 }
 

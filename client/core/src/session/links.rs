@@ -17,7 +17,7 @@ use super::{Ops, SessionMachine, SessionPhase};
 impl<T: Tag> SessionMachine<T> {
     fn server_of(&self, stream: StreamId) -> Option<ServerId> {
         let mut streams = self.streams.iter();
-        let found = streams.find(|(_, one)| one.id() == Some(stream));
+        let found = streams.find(|(_, state)| state.id() == Some(stream));
         found.map(|(&server, _)| server)
     }
 
@@ -78,12 +78,12 @@ impl<T: Tag> SessionMachine<T> {
             self.break_stream(now, server, out);
             return;
         }
-        let same = stream.incarnation == Some(welcome.incarnation);
-        let greeted = stream.welcome(id, &welcome, out);
-        if !same {
+        let is_same_process = stream.incarnation == Some(welcome.incarnation);
+        let resumed = stream.welcome(id, &welcome, out);
+        if !is_same_process {
             self.forget_bulk_sent_to(server);
         }
-        match greeted {
+        match resumed {
             Ok(()) => self.take_map(now, welcome.map, out),
             Err(_) => self.lose(Loss::Numbers, out),
         }
@@ -111,10 +111,10 @@ impl<T: Tag> SessionMachine<T> {
             Sequence::Repeated => return,
             Sequence::New => {}
         }
-        let number = taken_number(&event, &self.ops);
+        let number = confirmed_number(&event, &self.ops);
         // The server has the message that this event answers, so the stream need not keep it for resending.
         if number.is_some() || matches!(event, Event::Purged { .. } | Event::ClaimsTaken { .. }) {
-            stream.has(number, |message| answers(&event, message));
+            stream.confirm_receipt(number, |message| answers(&event, message));
         }
         stream.acknowledge(now, out);
         // The claims to the current master supersede all events of earlier epochs.
@@ -146,7 +146,7 @@ impl<T: Tag> SessionMachine<T> {
     /// Merges a slot map from a call or a stream.
     pub(super) fn take_map(&mut self, now: Tick, map: SlotMap, out: &mut Vec<Action<T>>) {
         self.retry_pending = true;
-        let moved = self.map.take(map);
+        let moved = self.map.merge(map);
         for moved in &moved {
             for stream in self.streams.values_mut() {
                 stream.claiming.remove(&moved.slot);
@@ -166,7 +166,7 @@ impl<T: Tag> SessionMachine<T> {
             .map
             .slots()
             .filter_map(|(_, slot)| slot.master.as_ref());
-        let mut left = Vec::new();
+        let mut restarted = Vec::new();
         for master in masters {
             self.calls.learn(&master.endpoint);
             let stream = self
@@ -180,12 +180,14 @@ impl<T: Tag> SessionMachine<T> {
             let stale = stream
                 .incarnation
                 .is_some_and(|known| known < master.incarnation);
-            if stale && matches!(stream.state, State::Open { .. }) && !left.contains(&master.server)
+            if stale
+                && matches!(stream.state, State::Open { .. })
+                && !restarted.contains(&master.server)
             {
-                left.push(master.server);
+                restarted.push(master.server);
             }
         }
-        for server in left {
+        for server in restarted {
             self.break_stream(now, server, out);
         }
     }
@@ -204,12 +206,12 @@ impl<T: Tag> SessionMachine<T> {
 
     fn stream_down(&mut self, now: Tick, server: ServerId) {
         if let Some(stream) = self.streams.get_mut(&server) {
-            let pause_us = self.calls.pause.after(&self.timing, stream.failed);
+            let pause_us = self.calls.backoff.delay_us(&self.timing, stream.failed);
             stream.down(now.plus(pause_us));
         }
     }
 
-    fn masters_any(&self, server: ServerId) -> bool {
+    fn is_master(&self, server: ServerId) -> bool {
         let mut slots = self.map.slots();
         slots.any(|(_, slot)| {
             slot.master
@@ -219,34 +221,34 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     /// Opens the streams that are due, gives up those that take too long, acknowledges events.
-    pub(super) fn tend_streams(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
-        let mut others = false;
+    pub(super) fn maintain_streams(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+        let mut any_not_open = false;
         for stream in self.streams.values_mut() {
             match stream.state {
                 State::Open { .. } => stream.acknowledge(now, out),
-                State::Opening { .. } | State::Down { .. } => others = true,
+                State::Opening { .. } | State::Down { .. } => any_not_open = true,
             }
         }
         // Usually all streams are open.
-        if others {
-            self.tend_others(now, out);
+        if any_not_open {
+            self.reopen_streams(now, out);
         }
     }
 
     /// Handles the streams that are not open: gives up slow connection attempts, and starts those that are due.
-    fn tend_others(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+    fn reopen_streams(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let servers: Vec<ServerId> = self.streams.keys().copied().collect();
         for server in servers {
             let stream = &self.streams[&server];
             match stream.state {
                 State::Opening { since, .. }
-                    if now.since(since) >= stream.patience_us(self.timing.call_us_max) =>
+                    if now.since(since) >= stream.open_timeout_us(self.timing.call_us_max) =>
                 {
                     self.break_stream(now, server, out);
                 }
                 // A server without slots needs no stream. Its state is kept, because its process continues the same
                 // message numbers if it gets a slot again.
-                State::Down { due } if due <= now && self.masters_any(server) => {
+                State::Down { due } if due <= now && self.is_master(server) => {
                     self.open(now, server, out);
                 }
                 State::Open { .. } | State::Opening { .. } | State::Down { .. } => {}
@@ -284,7 +286,7 @@ impl<T: Tag> SessionMachine<T> {
         }
         let streams = self.streams.iter();
         let times = streams.filter_map(|(&server, stream)| match stream.state {
-            State::Down { due } => self.masters_any(server).then_some(due),
+            State::Down { due } => self.is_master(server).then_some(due),
             _ => stream.wake_at(self.timing.call_us_max),
         });
         times.min()
@@ -305,7 +307,7 @@ impl<T: Tag> SessionMachine<T> {
 ///
 /// Returns `None` if the operation was sent more than once. Its reply may then belong to an earlier message, or come
 /// from a table that moved from another server, while the last message is still in transit.
-fn taken_number<T>(event: &Event, ops: &Ops<T>) -> Option<u64> {
+fn confirmed_number<T>(event: &Event, ops: &Ops<T>) -> Option<u64> {
     let op = match event {
         Event::Done(done) => Some(done.op),
         Event::Queued { op, .. } => Some(*op),
@@ -313,7 +315,7 @@ fn taken_number<T>(event: &Event, ops: &Ops<T>) -> Option<u64> {
         _ => None,
     };
     let entry = ops.get(&op?)?;
-    (entry.times == 1).then_some(entry.number)
+    (entry.send_count == 1).then_some(entry.number)
 }
 
 /// Returns whether the event answers the message.
@@ -329,12 +331,12 @@ fn answers(event: &Event, message: &ToServer) -> bool {
         (
             Event::ClaimsTaken { slot, epoch },
             ToServer::Claims {
-                slot: its_slot,
-                epoch: its_epoch,
+                slot: sent_slot,
+                epoch: sent_epoch,
                 done: true,
                 ..
             },
-        ) => slot == its_slot && epoch == its_epoch,
+        ) => slot == sent_slot && epoch == sent_epoch,
         _ => false,
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Lock {
     pub(super) flags: RequestFlags,
     pub(super) granted: Option<Mode>,
     /// The mode in the last answer. A claim may have weakened `granted` since.
-    pub(super) told: Option<Mode>,
+    pub(super) answered_mode: Option<Mode>,
     /// Whether a blocking callback has arrived.
     pub(super) wanted: bool,
     pub(super) token: Token,
@@ -61,9 +61,9 @@ impl Pending {
 
     #[inline]
     pub(super) fn ended(&mut self, op: OpId) {
-        for place in [&mut self.main, &mut self.cancel, &mut self.unlock] {
-            if *place == Some(op) {
-                *place = None;
+        for pending in [&mut self.main, &mut self.cancel, &mut self.unlock] {
+            if *pending == Some(op) {
+                *pending = None;
             }
         }
     }
@@ -87,7 +87,7 @@ impl Lock {
     pub(super) fn done(&mut self, kind: &OperationKind, done: &Done) {
         match *kind {
             OperationKind::Request { flags, owner, .. } => {
-                (self.granted, self.told) = (done.mode, done.mode);
+                (self.granted, self.answered_mode) = (done.mode, done.mode);
                 self.accepted(flags, owner, done);
             }
             OperationKind::Convert { flags, owner, .. } => {
@@ -102,11 +102,11 @@ impl Lock {
                     // During recovery, a master answers a try without looking at the lock.
                     _ => {
                         self.granted = done.mode.or(self.granted);
-                        self.told = done.mode.or(self.told);
+                        self.answered_mode = done.mode.or(self.answered_mode);
                     }
                 }
                 if done.status == Status::Granted {
-                    self.stored(kind, from, done);
+                    self.remember_stored(kind, from, done);
                 }
             }
             OperationKind::Unlock { .. } => {
@@ -144,8 +144,8 @@ impl Lock {
     }
 
     /// Remembers the value that a granted conversion from `from` has stored.
-    fn stored(&mut self, kind: &OperationKind, from: Option<Mode>, done: &Done) {
-        if let Some(Stores::Value(bytes)) = converts(kind, from, done.mode) {
+    fn remember_stored(&mut self, kind: &OperationKind, from: Option<Mode>, done: &Done) {
+        if let Some(ValueEffect::Value(bytes)) = conversion_effect(kind, from, done.mode) {
             self.value = Some(Box::new(KnownValue {
                 sequence: done.value_sequence,
                 bytes,
@@ -157,48 +157,48 @@ impl Lock {
 
 /// An operation's effect on the resource's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Stores {
+pub(super) enum ValueEffect {
     Value(dlm_core::ValueBlock),
     Invalid,
 }
 
 /// Returns the effect of a conversion from `from` to `to` on the value. Only the conversion's own flags count.
-pub(super) fn converts(
+pub(super) fn conversion_effect(
     kind: &OperationKind,
     from: Option<Mode>,
     to: Option<Mode>,
-) -> Option<Stores> {
+) -> Option<ValueEffect> {
     use dlm_core::value::Transfer;
     let OperationKind::Convert { flags, value, .. } = kind else {
         return None;
     };
     let writes = Transfer::of(Some(from?), to?) == Transfer::Write;
-    writes.then(|| stores(*flags, value.as_ref())).flatten()
+    writes.then(|| effect_of(*flags, value.as_ref())).flatten()
 }
 
 /// Returns the effect of an unlock from `from` on the value. As in fs/dlm, the flags of the last accepted request or
 /// conversion (`before`) count too, and a value is stored only if the lock has ever used `VALBLK` (`uses_values`).
-pub(super) fn unlocks(
+pub(super) fn unlock_effect(
     kind: &OperationKind,
     from: Option<Mode>,
     before: RequestFlags,
     uses_values: bool,
-) -> Option<Stores> {
+) -> Option<ValueEffect> {
     let OperationKind::Unlock { flags, value, .. } = kind else {
         return None;
     };
     if !matches!(from, Some(Mode::Pw | Mode::Ex)) {
         return None;
     }
-    stores(*flags | before, value.as_ref().filter(|_| uses_values))
+    effect_of(*flags | before, value.as_ref().filter(|_| uses_values))
 }
 
-fn stores(flags: RequestFlags, value: Option<&dlm_core::ValueBlock>) -> Option<Stores> {
+fn effect_of(flags: RequestFlags, value: Option<&dlm_core::ValueBlock>) -> Option<ValueEffect> {
     if flags.contains(RequestFlags::IVVALBLK) {
-        return Some(Stores::Invalid);
+        return Some(ValueEffect::Invalid);
     }
     let value = value.filter(|_| flags.contains(RequestFlags::VALBLK))?;
-    Some(Stores::Value(value.clone()))
+    Some(ValueEffect::Value(value.clone()))
 }
 
 #[derive(Clone, Debug)]
@@ -221,7 +221,7 @@ impl<L: Clone> Entry<L> {
 type Locks<L> = IdMap<LockId, Box<Entry<L>>>;
 
 /// Returns whether the lock that request `first` created still exists. Its id may have been reused.
-fn is_there<L>(locks: &Locks<L>, (first, id): (OpId, LockId)) -> bool {
+fn is_live<L>(locks: &Locks<L>, (first, id): (OpId, LockId)) -> bool {
     locks
         .get(&id)
         .is_some_and(|entry| entry.lock.first == first)
@@ -284,9 +284,9 @@ impl<L: Clone> Book<L> {
     pub(super) fn name(&mut self, name: &[u8]) -> Box<[u8]> {
         let spare = self.spare.last_mut();
         match spare.map(|entry| core::mem::take(&mut entry.lock.name)) {
-            Some(mut place) if place.len() == name.len() => {
-                place.copy_from_slice(name);
-                place
+            Some(mut boxed) if boxed.len() == name.len() => {
+                boxed.copy_from_slice(name);
+                boxed
             }
             _ => name.into(),
         }
@@ -294,17 +294,17 @@ impl<L: Clone> Book<L> {
 
     pub(super) fn insert(&mut self, id: LockId, lock: Lock) {
         self.by_slot.add(lock.slot, (lock.first, id));
-        let place = match self.spare.pop() {
-            Some(mut place) => {
-                place.lock = lock;
-                place
+        let boxed = match self.spare.pop() {
+            Some(mut boxed) => {
+                boxed.lock = lock;
+                boxed
             }
             None => Box::new(Entry {
                 lock,
                 listener: None,
             }),
         };
-        self.locks.insert(id, place);
+        self.locks.insert(id, boxed);
     }
 
     /// Removes a lock and returns its listener.
@@ -312,7 +312,8 @@ impl<L: Clone> Book<L> {
         let mut entry = self.locks.remove(&id)?;
         fit(&mut self.locks);
         let locks = &self.locks;
-        self.by_slot.went(entry.lock.slot, |of| is_there(locks, of));
+        self.by_slot
+            .note_removal(entry.lock.slot, |key| is_live(locks, key));
         let listener = entry.take_listener();
         if self.spare.len() < SPARE_MAX {
             entry.lock.value = None;
@@ -323,16 +324,16 @@ impl<L: Clone> Book<L> {
 
     /// Returns a slot's locks in the order of their requests.
     pub(super) fn in_slot(&self, slot: SlotId) -> impl Iterator<Item = LockId> {
-        let its = self.by_slot.of(slot);
-        let its = its.filter(|&of| is_there(&self.locks, of));
-        its.map(|(_, lock)| lock)
+        let listed = self.by_slot.of(slot);
+        let listed = listed.filter(|&key| is_live(&self.locks, key));
+        listed.map(|(_, lock)| lock)
     }
 
     /// Returns whether the table and the index by slot agree.
     pub(super) fn is_indexed(&self) -> bool {
         let is_listed = |(id, lock): (LockId, &Lock)| {
-            let mut its = self.by_slot.of(lock.slot);
-            its.any(|of| of == (lock.first, id))
+            let mut listed = self.by_slot.of(lock.slot);
+            listed.any(|key| key == (lock.first, id))
         };
         self.by_slot.len() == self.locks.len() && self.iter().all(is_listed)
     }

@@ -66,19 +66,19 @@ impl Map {
     }
 
     /// Merges the newer parts of a map, and returns the slots that have a new epoch.
-    pub(super) fn take(&mut self, map: SlotMap) -> Vec<Moved> {
+    pub(super) fn merge(&mut self, map: SlotMap) -> Vec<Moved> {
         let mut moved = Vec::new();
         if map.index < self.joined {
             return moved;
         }
         self.index = self.index.max(map.index);
         for place in map.slots {
-            moved.extend(self.take_slot(map.index, place));
+            moved.extend(self.merge_slot(map.index, place));
         }
         moved
     }
 
-    fn take_slot(&mut self, index: LogIndex, place: SlotPlace) -> Option<Moved> {
+    fn merge_slot(&mut self, index: LogIndex, place: SlotPlace) -> Option<Moved> {
         let slot = &mut self.slots[place.slot.index()];
         // Index and epoch grow together. Ignore a message that lowers either.
         if index < slot.index || place.epoch < slot.epoch {
@@ -101,9 +101,9 @@ impl Map {
         //
         // A planned move leaves `owes_claims` as it is: it hands the table over, and happens only while the slot is
         // served.
-        let asked = place.since > self.joined && !(is_first && place.serving);
+        let is_awaited = place.since > self.joined && !(is_first && place.serving);
         if lost {
-            slot.owes_claims = asked;
+            slot.owes_claims = is_awaited;
         }
         Some(Moved {
             slot: place.slot,
@@ -128,23 +128,23 @@ mod tests {
         }
     }
 
-    fn take(map: &mut Map, index: u64, place: SlotPlace) -> usize {
+    fn merge(map: &mut Map, index: u64, place: SlotPlace) -> usize {
         let (index, slots) = (LogIndex(index), vec![place]);
-        map.take(SlotMap { index, slots }).len()
+        map.merge(SlotMap { index, slots }).len()
     }
 
     #[test]
     fn newest_map_wins_and_maps_from_before_the_join_are_ignored() {
         let mut map = Map::new(LogIndex(10));
         let slot = SlotId::new(3).expect("a slot");
-        assert_eq!(take(&mut map, 9, place(4, 9, PlaceOrigin::Lost)), 0);
+        assert_eq!(merge(&mut map, 9, place(4, 9, PlaceOrigin::Lost)), 0);
         assert_eq!(map.slot(slot).epoch, Epoch(0));
-        assert_eq!(take(&mut map, 12, place(4, 9, PlaceOrigin::Lost)), 1);
+        assert_eq!(merge(&mut map, 12, place(4, 9, PlaceOrigin::Lost)), 1);
         assert!(!map.slot(slot).owes_claims, "joined after the epoch began");
-        assert_eq!(take(&mut map, 20, place(5, 20, PlaceOrigin::Lost)), 1);
+        assert_eq!(merge(&mut map, 20, place(5, 20, PlaceOrigin::Lost)), 1);
         assert!(map.slot(slot).owes_claims);
-        assert_eq!(take(&mut map, 15, place(4, 9, PlaceOrigin::Lost)), 0);
+        assert_eq!(merge(&mut map, 15, place(4, 9, PlaceOrigin::Lost)), 0);
         assert_eq!(map.slot(slot).epoch, Epoch(5));
-        assert_eq!(take(&mut map, 21, place(5, 20, PlaceOrigin::Lost)), 0);
+        assert_eq!(merge(&mut map, 21, place(5, 20, PlaceOrigin::Lost)), 0);
     }
 }

@@ -126,7 +126,7 @@ pub struct SessionMachine<T: Tag> {
     phase: SessionPhase,
     id: SessionId,
     /// No `Join` was sent before this time.
-    begun: Tick,
+    join_started: Tick,
     /// The log entry of the join, while the session waits for the keepalive that confirms it.
     unconfirmed: Option<LogIndex>,
     lease: Option<Lease>,
@@ -174,7 +174,7 @@ impl<T: Tag> SessionMachine<T> {
             timing: config.timing,
             phase: SessionPhase::Joining,
             id: SessionId(0),
-            begun: now,
+            join_started: now,
             unconfirmed: None,
             lease: None,
             pause_us_max: 0,
@@ -430,8 +430,8 @@ impl<T: Tag> SessionMachine<T> {
     /// Handles the answer to `Join`. If it was slow, a keepalive must first confirm that the session still lives.
     fn joined(&mut self, now: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.map = Map::new(joined);
-        if now.since(self.begun) < self.timing.keepalive_us {
-            self.begins(now, self.begun, joined, out);
+        if now.since(self.join_started) < self.timing.keepalive_us {
+            self.become_live(now, self.join_started, joined, out);
         } else {
             self.unconfirmed = Some(joined);
             self.keep_alive(now);
@@ -462,7 +462,7 @@ impl<T: Tag> SessionMachine<T> {
             }
             (Job::KeepAlive, CallAnswer::Alive { .. }) if self.phase == SessionPhase::Joining => {
                 if let Some(joined) = self.unconfirmed.take() {
-                    self.begins(now, sent, joined, out);
+                    self.become_live(now, sent, joined, out);
                 }
             }
             (Job::KeepAlive, CallAnswer::Alive { map_index, replays }) => {
@@ -519,9 +519,9 @@ impl<T: Tag> SessionMachine<T> {
     /// Makes the session live, with a lease counted from `since`.
     ///
     /// The cluster counts the first lease from the first `Join` that it executes; repeats do not renew it. The client
-    /// only knows that this `Join` was sent after `begun`. So it counts from `begun` if the answer was quick. Otherwise
-    /// it counts from a keepalive and does not use the session before that.
-    fn begins(&mut self, now: Tick, since: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
+    /// only knows that this `Join` was sent after `join_started`. So it counts from then if the answer was quick.
+    /// Otherwise it counts from a keepalive and does not use the session before that.
+    fn become_live(&mut self, now: Tick, since: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.lease = Some(Lease::new(&self.timing, since));
         self.phase = SessionPhase::Live;
         self.keepalive_at = since.plus(self.timing.keepalive_us);
@@ -594,8 +594,8 @@ impl<T: Tag> SessionMachine<T> {
             return;
         }
         // Most steps are one of many at the same moment, and leave nothing to do.
-        let again = self.advanced_at.replace(now) == Some(now);
-        if again && !self.retry_pending && self.calls.is_empty() && self.keepalive_at > now {
+        let same_tick = self.advanced_at.replace(now) == Some(now);
+        if same_tick && !self.retry_pending && self.calls.is_empty() && self.keepalive_at > now {
             return;
         }
         if self.phase == SessionPhase::Live {
@@ -604,7 +604,7 @@ impl<T: Tag> SessionMachine<T> {
                 self.keep_alive(now);
                 self.keepalive_at = now.plus(self.timing.keepalive_us);
             }
-            self.tend_streams(now, out);
+            self.maintain_streams(now, out);
             if core::mem::take(&mut self.retry_pending) {
                 self.claim_all(out);
                 self.send_unsent(out);

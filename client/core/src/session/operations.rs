@@ -28,7 +28,7 @@ pub(super) struct Op<T> {
     /// Whether a master may have applied it or received it in a claim.
     pub(super) sent: bool,
     /// How many times it was sent, to any master.
-    pub(super) times: u32,
+    pub(super) send_count: u32,
     /// The number of the message in which it was sent last.
     pub(super) number: u64,
     /// Its position in the resource's queue, if the master has reported one.
@@ -100,7 +100,7 @@ impl<T: Tag> SessionMachine<T> {
             kind = OperationKind::Cancel { lock };
         }
         let op = OpId(self.next_op);
-        let slot = match self.enter(op, &mut kind) {
+        let slot = match self.record(op, &mut kind) {
             Ok(slot) => slot,
             Err(refusal) => {
                 let completion = Completion {
@@ -123,7 +123,7 @@ impl<T: Tag> SessionMachine<T> {
             kind,
             slot,
             sent: false,
-            times: 0,
+            send_count: 0,
             number: 0,
             serial: None,
             moved: false,
@@ -143,7 +143,7 @@ impl<T: Tag> SessionMachine<T> {
 
     /// Records an operation in the lock book. Refuses impossible or conflicting operations as the master would, so that
     /// a lock's claim is always unambiguous and valid.
-    fn enter(&mut self, op: OpId, kind: &mut OperationKind) -> Result<SlotId, Refusal> {
+    fn record(&mut self, op: OpId, kind: &mut OperationKind) -> Result<SlotId, Refusal> {
         let is_full = self.book.len() >= LOCKS_MAX;
         let id = kind.lock();
         let known = self.book.get_mut(id);
@@ -178,26 +178,26 @@ impl<T: Tag> SessionMachine<T> {
             *value = fitted.ok_or(Refusal::ValueLength)?;
         }
         // As in fs/dlm, invalid flags take precedence over `Busy`.
-        let fits = match kind {
+        let has_valid_flags = match kind {
             OperationKind::Convert { flags, .. } => flags.fit_conversion(),
             OperationKind::Unlock { flags, .. } => flags.fit_unlock(),
             _ => true,
         };
         let pending = &mut lock.pending;
-        if !fits && pending.any() {
+        if !has_valid_flags && pending.any() {
             return Err(Refusal::Flags);
         }
-        let place = match kind {
+        let field = match kind {
             OperationKind::Convert { .. } if pending.any() => return Err(Refusal::Busy),
             OperationKind::Cancel { .. } if pending.unlock.is_some() => return Err(Refusal::Busy),
             OperationKind::Convert { .. } => &mut pending.main,
             OperationKind::Cancel { .. } => &mut pending.cancel,
             _ => &mut pending.unlock,
         };
-        if place.is_some() {
+        if field.is_some() {
             return Err(Refusal::Busy);
         }
-        *place = Some(op);
+        *field = Some(op);
         Ok(lock.slot)
     }
 
@@ -212,8 +212,8 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     pub(super) fn ops_in(&self, slot: SlotId) -> Vec<OpId> {
-        let its = self.by_slot.of(slot);
-        its.filter(|op| self.ops.contains_key(op)).collect()
+        let listed = self.by_slot.of(slot);
+        listed.filter(|op| self.ops.contains_key(op)).collect()
     }
 
     /// Sends the unsent operations of all slots whose masters are reachable.
@@ -233,11 +233,11 @@ impl<T: Tag> SessionMachine<T> {
         }
         let waiting = self.unsent.range((slot, OpId(0))..=(slot, OpId(u64::MAX)));
         let waiting: Vec<(SlotId, OpId)> = waiting.copied().collect();
-        for of in waiting {
-            self.unsent.remove(&of);
-            if let Some(mut entry) = self.ops.remove(&of.1) {
-                self.transmit(of.1, &mut entry, out);
-                self.ops.insert(of.1, entry);
+        for (_, op) in waiting {
+            self.unsent.remove(&(slot, op));
+            if let Some(mut entry) = self.ops.remove(&op) {
+                self.transmit(op, &mut entry, out);
+                self.ops.insert(op, entry);
             }
         }
     }
@@ -248,7 +248,7 @@ impl<T: Tag> SessionMachine<T> {
         let epoch = self.map.slot(slot).epoch;
         if let Some(stream) = self.stream_of(slot) {
             entry.sent = true;
-            entry.times = entry.times.saturating_add(1);
+            entry.send_count = entry.send_count.saturating_add(1);
             let kind = entry.kind.clone();
             let message = |number| ToServer::Operation {
                 number,
@@ -270,7 +270,8 @@ impl<T: Tag> SessionMachine<T> {
         fit(&mut self.ops);
         self.op_counts.add(&op.kind, -1);
         let ops = &self.ops;
-        self.by_slot.went(op.slot, |op| ops.contains_key(&op));
+        self.by_slot
+            .note_removal(op.slot, |op| ops.contains_key(&op));
         self.unsent.remove(&(op.slot, done.op));
         let lock = op.kind.lock();
         let mut mode = None;
@@ -369,7 +370,7 @@ impl<T: Tag> SessionMachine<T> {
     /// event may still arrive later.
     pub(super) fn orphan_purged(&mut self, lock: LockId, out: &mut Vec<Action<T>>) {
         if let Some(entry) = self.book.entry(lock) {
-            (entry.lock.granted, entry.lock.told) = (None, None);
+            (entry.lock.granted, entry.lock.answered_mode) = (None, None);
             report_gone(entry.take_listener(), out);
             self.forget_if_gone(lock);
         }
@@ -400,7 +401,7 @@ fn new_lock(
         owner,
         flags: RequestFlags::empty(),
         granted: None,
-        told: None,
+        answered_mode: None,
         token: Token(0),
         orphan: false,
         wanted: false,

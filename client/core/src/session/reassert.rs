@@ -13,7 +13,7 @@ use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId};
 
 use super::event::{Action, LockNotice, Tag};
 use super::link::{OperationKind, ToServer};
-use super::locks::{Lock, Stores, converts, unlocks};
+use super::locks::{Lock, ValueEffect, conversion_effect, unlock_effect};
 use super::operations::Op;
 use super::{SessionMachine, report_gone};
 use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
@@ -33,7 +33,7 @@ struct Reassertion {
     /// Operations that the claim names: the master answers them.
     named: Vec<OpId>,
     /// Whether the lock counts as removed by an unanswered *bulk* operation on many locks, such as leaving a lockspace.
-    taken: bool,
+    removed_by_bulk: bool,
 }
 
 impl<T: Tag> SessionMachine<T> {
@@ -54,10 +54,10 @@ impl<T: Tag> SessionMachine<T> {
 
     fn claim_slot(&mut self, slot: SlotId, out: &mut Vec<Action<T>>) {
         let claims = self.claims_of(slot, out);
-        let place = self.map.slot_mut(slot);
-        place.owes_claims = false;
-        place.floor = place.epoch;
-        let epoch = place.epoch;
+        let state = self.map.slot_mut(slot);
+        state.owes_claims = false;
+        state.floor = state.epoch;
+        let epoch = state.epoch;
         let Some(stream) = self.stream_of(slot) else {
             return;
         };
@@ -67,14 +67,14 @@ impl<T: Tag> SessionMachine<T> {
         }
         let mut claims = claims.into_iter().peekable();
         loop {
-            let some: Vec<Claim> = claims.by_ref().take(CLAIMS_PER_MESSAGE_MAX).collect();
+            let batch: Vec<Claim> = claims.by_ref().take(CLAIMS_PER_MESSAGE_MAX).collect();
             let done = claims.peek().is_none();
             stream.send(
                 |number| ToServer::Claims {
                     number,
                     slot,
                     epoch,
-                    claims: some,
+                    claims: batch,
                     done,
                 },
                 out,
@@ -107,7 +107,7 @@ impl<T: Tag> SessionMachine<T> {
                 lock.value = claim.value.clone().map(Box::new);
             }
             claims.extend(reassertion.claim);
-            if reassertion.taken {
+            if reassertion.removed_by_bulk {
                 report_gone(self.book.remove(id), out);
                 continue;
             }
@@ -149,26 +149,26 @@ impl<T: Tag> SessionMachine<T> {
         let owner = main.map_or(lock.owner, |(_, op)| {
             owner_of(&op.kind).unwrap_or(lock.owner)
         });
-        let mut taken = self.bulk.iter();
-        let taken = taken.find(|(op, one)| one.may_have_taken(**op, slot, lock, owner));
-        let mut claim = plain(id, lock, main.map(|(_, op)| op), owner);
-        let given_up = unlock
+        let mut bulk_ops = self.bulk.iter();
+        let remover = bulk_ops.find(|(op, bulk)| bulk.may_have_removed(**op, slot, lock, owner));
+        let mut claim = base_claim(id, lock, main.map(|(_, op)| op), owner);
+        let released_by = unlock
             .map(|(op, _)| op)
-            .or_else(|| taken.map(|(&op, _)| op));
-        if let Some(op) = given_up {
+            .or_else(|| remover.map(|(&op, _)| op));
+        if let Some(op) = released_by {
             let ends = main.map(|(op, _)| op);
             claim.stands = Stands::Unlocked { op, ends };
             // A down-conversion before the unlock counts as done.
             let main = main.map(|(_, op)| &op.kind);
             let down = main.filter(|kind| lock.granted.is_some_and(|from| goes_down(kind, from)));
             let wanted = down.and_then(wanted_of);
-            let converted = down.and_then(|kind| converts(kind, lock.granted, wanted));
-            store(&mut claim, converted);
+            let converted = down.and_then(|kind| conversion_effect(kind, lock.granted, wanted));
+            apply_effect(&mut claim, converted);
             let from = wanted.or(lock.granted);
             let (before, uses_values) = (claim.flags, claim.uses_values);
-            let stored = unlock.map(|(_, op)| unlocks(&op.kind, from, before, uses_values));
-            let invalid = matches!(from, Some(Mode::Pw | Mode::Ex)).then_some(Stores::Invalid);
-            store(&mut claim, stored.unwrap_or(invalid));
+            let stored = unlock.map(|(_, op)| unlock_effect(&op.kind, from, before, uses_values));
+            let invalid = matches!(from, Some(Mode::Pw | Mode::Ex)).then_some(ValueEffect::Invalid);
+            apply_effect(&mut claim, stored.unwrap_or(invalid));
             if let Some((_, op)) = unlock
                 && let OperationKind::Unlock { flags, .. } = &op.kind
             {
@@ -178,7 +178,7 @@ impl<T: Tag> SessionMachine<T> {
                 claim: Some(claim),
                 held: lock.granted,
                 named: ends.into_iter().chain([op]).collect(),
-                taken: taken.is_some() && unlock.is_none(),
+                removed_by_bulk: remover.is_some() && unlock.is_none(),
             };
         }
         reassert_kept(claim, lock, main)
@@ -236,8 +236,8 @@ fn reassert_conversion<T>(
             mode: wanted,
             unanswered: Some(op),
         };
-        let stored = converts(&entry.kind, Some(from), Some(wanted));
-        store(&mut claim, stored);
+        let stored = conversion_effect(&entry.kind, Some(from), Some(wanted));
+        apply_effect(&mut claim, stored);
         return reassertion(Some(claim), Some(wanted), Some(op));
     }
     let held = surely_held(from, wanted, *flags);
@@ -265,12 +265,12 @@ fn reassertion(claim: Option<Claim>, held: Option<Mode>, named: Option<OpId>) ->
         claim,
         held,
         named: named.into_iter().collect(),
-        taken: false,
+        removed_by_bulk: false,
     }
 }
 
 /// Builds the common part of a claim. The caller must still set the field `stands`.
-fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Claim {
+fn base_claim<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Claim {
     let flags = main.and_then(|op| flags_of(&op.kind)).unwrap_or(lock.flags);
     Claim {
         lock: id,
@@ -282,7 +282,7 @@ fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Clai
             mode: Mode::Nl,
             unanswered: None,
         },
-        granted: lock.told,
+        granted: lock.answered_mode,
         token: lock.token,
         orphan: lock.orphan,
         uses_values: lock.uses_values
@@ -294,13 +294,13 @@ fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Clai
 }
 
 /// Applies an unanswered operation's change of the value block to the claim, with the value's next sequence number.
-fn store(claim: &mut Claim, stored: Option<Stores>) {
+fn apply_effect(claim: &mut Claim, stored: Option<ValueEffect>) {
     let Some(stored) = stored else {
         return;
     };
     let sequence = claim.value_sequence + 1;
     claim.value_sequence = sequence;
-    if let Stores::Value(bytes) = stored {
+    if let ValueEffect::Value(bytes) = stored {
         claim.value = Some(KnownValue {
             sequence,
             bytes,

@@ -29,7 +29,7 @@ pub(super) struct Replays {
 impl<T: Tag> SessionMachine<T> {
     /// Makes a keepalive due at once, to fetch new orders.
     pub(super) fn keep_alive_soon(&mut self, now: Tick) {
-        self.replays.outdated = self.calls.makes(Job::KeepAlive);
+        self.replays.outdated = self.calls.is_pending(Job::KeepAlive);
         self.keepalive_at = now;
     }
 
@@ -76,7 +76,7 @@ impl<T: Tag> SessionMachine<T> {
         out: &mut Vec<Action<T>>,
     ) {
         self.replays.owed.remove(&replay);
-        self.replays.outdated |= self.calls.makes(Job::KeepAlive);
+        self.replays.outdated |= self.calls.is_pending(Job::KeepAlive);
         let answer = Outcome::Replayed;
         self.answer_caller(job, answer, out);
     }

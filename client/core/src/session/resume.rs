@@ -109,7 +109,7 @@ impl<T: Tag> SessionMachine<T> {
         let mode = lock.granted?;
         Some(Grant {
             mode,
-            told: lock.told.unwrap_or(mode),
+            told: lock.answered_mode.unwrap_or(mode),
             token: lock.token,
             flags: lock.flags,
             uses_values: lock.uses_values,
@@ -128,7 +128,7 @@ fn restored(first: OpId, saved: SavedLock) -> Lock {
         owner: saved.owner,
         flags: grant.flags,
         granted: Some(grant.mode),
-        told: Some(grant.told),
+        answered_mode: Some(grant.told),
         wanted: false,
         token: grant.token,
         orphan: saved.orphan,

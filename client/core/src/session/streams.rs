@@ -48,7 +48,7 @@ pub(super) struct Stream {
     pub(super) claiming: BTreeSet<SlotId>,
     /// Whether an earlier process of this resumed session may have received events from this server process. The first
     /// event that arrives here may then follow a gap.
-    continues: bool,
+    is_resumed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Stream {
             acknowledge_at: None,
             map_index: LogIndex(0),
             claiming: BTreeSet::new(),
-            continues: false,
+            is_resumed: false,
         }
     }
 
@@ -121,11 +121,11 @@ impl Stream {
         if self.incarnation != Some(welcome.incarnation) {
             // A new server process knows nothing of the messages to the previous one. But the first server process that
             // a resumed session meets may have received messages from the session's earlier process.
-            let continues = self.incarnation.is_none() && stream.0 >> RUN_SHIFT > 0;
+            let is_resumed = self.incarnation.is_none() && stream.0 >> RUN_SHIFT > 0;
             *self = Self {
                 incarnation: Some(welcome.incarnation),
-                number: if continues { welcome.last_number } else { 0 },
-                continues,
+                number: if is_resumed { welcome.last_number } else { 0 },
+                is_resumed,
                 ..Self::new(self.endpoint.clone(), Tick(0))
             };
         }
@@ -142,8 +142,8 @@ impl Stream {
         self.state = State::Open { stream };
         self.failed = 0;
         self.map_index = self.map_index.max(welcome.map.index);
-        let again = self.unanswered.iter().cloned();
-        out.extend(again.map(|message| Action::Send { stream, message }));
+        let resent = self.unanswered.iter().cloned();
+        out.extend(resent.map(|message| Action::Send { stream, message }));
         // The hello has acknowledged these events.
         self.acknowledged = self.after;
         self.acknowledge_at = None;
@@ -177,20 +177,24 @@ impl Stream {
         }
     }
 
-    /// Notes that the server has received the message that `is_it` matches, and drops it and all earlier ones from
+    /// Notes that the server has received the message that `is_match` selects, and drops it and all earlier ones from
     /// `unanswered`. If its `number` is known, it is found by index: otherwise each late reply would scan the queue.
-    pub(super) fn has(&mut self, number: Option<u64>, is_it: impl Fn(&ToServer) -> bool) {
+    pub(super) fn confirm_receipt(
+        &mut self,
+        number: Option<u64>,
+        is_match: impl Fn(&ToServer) -> bool,
+    ) {
         let first = self.number + 1 - self.unanswered.len() as u64;
-        let place = match number {
+        let index = match number {
             Some(number) => {
-                let place = number.checked_sub(first).map(|place| place as usize);
-                place.filter(|&place| self.unanswered.get(place).is_some_and(is_it))
+                let index = number.checked_sub(first).map(|index| index as usize);
+                index.filter(|&index| self.unanswered.get(index).is_some_and(is_match))
             }
-            None => self.unanswered.iter().position(is_it),
+            None => self.unanswered.iter().position(is_match),
         };
-        if let Some(place) = place {
-            // Usually `place` is 0.
-            for _ in 0..=place {
+        if let Some(index) = index {
+            // Usually `index` is 0.
+            for _ in 0..=index {
                 self.unanswered.pop_front();
             }
         }
@@ -203,7 +207,7 @@ impl Stream {
             return Sequence::Repeated;
         }
         if sequence > self.after + 1 {
-            if !self.continues || self.after > 0 {
+            if !self.is_resumed || self.after > 0 {
                 return Sequence::Gap;
             }
             self.acknowledged = sequence - 1;
@@ -242,7 +246,7 @@ impl Stream {
 
     /// Returns how long opening may take: longer after failures, or thousands of sessions would keep a busy server
     /// sending welcomes that come too late.
-    pub(super) fn patience_us(&self, call_us_max: u64) -> u64 {
+    pub(super) fn open_timeout_us(&self, call_us_max: u64) -> u64 {
         call_us_max.saturating_mul(self.failed.clamp(1, 3).into())
     }
 
@@ -250,7 +254,7 @@ impl Stream {
     pub(super) fn wake_at(&self, call_us_max: u64) -> Option<Tick> {
         match self.state {
             State::Down { .. } => None,
-            State::Opening { since, .. } => Some(since.plus(self.patience_us(call_us_max))),
+            State::Opening { since, .. } => Some(since.plus(self.open_timeout_us(call_us_max))),
             State::Open { .. } => self.acknowledge_at,
         }
     }

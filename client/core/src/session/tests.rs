@@ -1,9 +1,9 @@
 //! Helpers for scripted tests of the client's session state machine. A test plays the lock servers: it feeds inputs to
-//! a session through `Stage`, and checks the outputs.
+//! a session through `TestClient`, and checks the outputs.
 
 mod broken;
+mod bulk;
 mod cluster;
-mod everywhere;
 mod joining;
 mod life;
 mod random;
@@ -140,7 +140,7 @@ fn map(index: u64, epoch: u32, origin: PlaceOrigin, server: u64) -> SlotMap {
 }
 
 /// A session under test, with its clock and its outputs.
-struct Stage {
+struct TestClient {
     now: Tick,
     session: Session,
     out: Vec<Output>,
@@ -149,18 +149,18 @@ struct Stage {
     sequence: u64,
 }
 
-impl Stage {
+impl TestClient {
     fn new() -> Self {
         let now = Tick(0);
-        let mut stage = Self {
+        let mut client = Self {
             now,
             session: Session::new(now, config(1)),
             out: Vec::new(),
             log: Vec::new(),
             sequence: 0,
         };
-        stage.input(Input::Clock);
-        stage
+        client.input(Input::Clock);
+        client
     }
 
     /// Sets the clock.
@@ -182,13 +182,13 @@ impl Stage {
     }
 
     /// Returns the id and endpoint of the first matching call of the last step.
-    fn call(&self, is_it: impl Fn(&Call) -> bool) -> (CallId, Endpoint) {
+    fn call(&self, is_match: impl Fn(&Call) -> bool) -> (CallId, Endpoint) {
         let mut calls = self.out.iter().filter_map(|output| match output {
             Output::Call {
                 call,
                 endpoint,
                 request,
-            } if is_it(request) => Some((*call, endpoint.clone())),
+            } if is_match(request) => Some((*call, endpoint.clone())),
             _ => None,
         });
         calls
@@ -212,15 +212,15 @@ impl Stage {
 
     /// Creates a session that has joined and opened a lockspace, with all slots at server 1.
     fn ready() -> Self {
-        let mut stage = Self::new();
-        stage.joined();
-        let (call, _) = stage.call(|call| *call == Call::Map);
-        stage.answer(call, CallAnswer::Map(map(10, 1, PlaceOrigin::Lost, 1)));
-        stage.welcome(1, 0, map(10, 1, PlaceOrigin::Lost, 1));
-        stage.input(open_space(99));
-        let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
-        stage.answer(call, opened());
-        stage
+        let mut client = Self::new();
+        client.joined();
+        let (call, _) = client.call(|call| *call == Call::Map);
+        client.answer(call, CallAnswer::Map(map(10, 1, PlaceOrigin::Lost, 1)));
+        client.welcome(1, 0, map(10, 1, PlaceOrigin::Lost, 1));
+        client.input(open_space(99));
+        let (call, _) = client.call(|call| matches!(call, Call::OpenLockspace { .. }));
+        client.answer(call, opened());
+        client
     }
 
     /// Sends the server's welcome on the stream that the last step opened.

@@ -6,7 +6,7 @@ mod world;
 use glock_core::{Failure, HolderFlags, Input, Release, State};
 use proptest::prelude::*;
 
-use world::{Fate, GLOCKS, NODES, World};
+use world::{GLOCKS, NODES, Phase, World};
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -92,12 +92,12 @@ fn act(world: &mut World, action: Action) {
             flags,
         } => world.enqueue(node, glock, state, flags),
         Action::Release { which, release } => {
-            if let Some(&id) = world.having(Fate::Holds).get(which) {
+            if let Some(&id) = world.tasks_in(Phase::Holds).get(which) {
                 world.release(id, release);
             }
         }
         Action::Interrupt { which } => {
-            if let Some(&id) = world.having(Fate::Waits).get(which) {
+            if let Some(&id) = world.tasks_in(Phase::Waits).get(which) {
                 world.interrupt(id);
             }
         }
@@ -115,12 +115,12 @@ fn act(world: &mut World, action: Action) {
 /// holder.
 fn settle(world: &mut World) {
     world.settle();
-    for id in world.having(Fate::Waits) {
+    for id in world.tasks_in(Phase::Waits) {
         let waiter = world.tasks[&id];
         let tries = HolderFlags::TRY | HolderFlags::TRY_1CB | HolderFlags::NOBLOCK;
         assert!(!waiter.flags.intersects(tries), "a try waits for a holder");
         let held = world
-            .having(Fate::Holds)
+            .tasks_in(Phase::Holds)
             .iter()
             .any(|id| world.tasks[id].glock == waiter.glock);
         assert!(
@@ -139,22 +139,22 @@ fn run(actions: Vec<Action>) {
     let tasks = world.tasks.len();
     for _ in 0..=tasks {
         settle(&mut world);
-        for id in world.having(Fate::Holds) {
+        for id in world.tasks_in(Phase::Holds) {
             world.release(id, Release::Normal);
         }
     }
     for task in world.tasks.values() {
-        let served = match task.fate {
-            Fate::Gone | Fate::Failed(Failure::Interrupted) => true,
-            Fate::Failed(Failure::TryFailed) => task
+        let served = match task.phase {
+            Phase::Released | Phase::Failed(Failure::Interrupted) => true,
+            Phase::Failed(Failure::TryFailed) => task
                 .flags
                 .intersects(HolderFlags::TRY | HolderFlags::TRY_1CB | HolderFlags::NOBLOCK),
-            Fate::Failed(_) | Fate::Waits | Fate::Holds => false,
+            Phase::Failed(_) | Phase::Waits | Phase::Holds => false,
         };
         assert!(
             served,
             "{} on node {}: {:?}",
-            task.state, task.node, task.fate
+            task.state, task.node, task.phase
         );
     }
     for node in 0..NODES {
@@ -186,11 +186,11 @@ fn a_stream_of_local_holders_does_not_starve_another_node() {
         world.enqueue(0, 0, State::Sh, flags);
         world.settle();
         world.enqueue(1, 0, State::Ex, flags);
-        let writer = *world.having(Fate::Waits).first().unwrap();
+        let writer = *world.tasks_in(Phase::Waits).first().unwrap();
         for round in 0.. {
             assert!(round < 100, "the other node starves");
             // There is always a holder: a new one comes before the old one goes.
-            let old = world.having(Fate::Holds);
+            let old = world.tasks_in(Phase::Holds);
             world.enqueue(0, 0, State::Sh, flags);
             for id in old {
                 world.release(id, Release::Normal);
@@ -201,7 +201,7 @@ fn a_stream_of_local_holders_does_not_starve_another_node() {
                 world.return_hook(node);
             }
             world.advance(100);
-            if world.tasks[&writer].fate == Fate::Holds {
+            if world.tasks[&writer].phase == Phase::Holds {
                 break;
             }
         }
@@ -217,7 +217,7 @@ fn two_upgrades_at_once_are_both_served() {
         world.enqueue(node, 0, State::Sh, HolderFlags::empty());
     }
     world.settle();
-    for id in world.having(Fate::Holds) {
+    for id in world.tasks_in(Phase::Holds) {
         world.release(id, Release::Normal);
     }
     for node in 0..2 {
@@ -225,9 +225,9 @@ fn two_upgrades_at_once_are_both_served() {
     }
     for _ in 0..2 {
         settle(&mut world);
-        let holds = world.having(Fate::Holds);
+        let holds = world.tasks_in(Phase::Holds);
         assert_eq!(holds.len(), 1);
         world.release(holds[0], Release::Normal);
     }
-    assert_eq!(world.having(Fate::Waits), []);
+    assert_eq!(world.tasks_in(Phase::Waits), []);
 }

@@ -30,13 +30,13 @@ enum Hook {
     Instantiate,
 }
 
-/// The state of a task's request for a glock. `Gone` means released.
+/// How far a task's request for a glock has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum Phase {
     Waits,
     Holds,
     Failed(Failure),
-    Gone,
+    Released,
 }
 
 #[derive(Clone, Copy)]
@@ -45,7 +45,7 @@ pub(crate) struct Task {
     pub(crate) glock: usize,
     pub(crate) state: State,
     pub(crate) flags: HolderFlags,
-    pub(crate) fate: Fate,
+    pub(crate) phase: Phase,
 }
 
 struct Cached {
@@ -139,7 +139,7 @@ impl World {
             glock,
             state,
             flags,
-            fate: Fate::Waits,
+            phase: Phase::Waits,
         };
         self.tasks.insert(id, task);
         let (holder, owner) = (HolderId(id), Owner(id));
@@ -154,7 +154,7 @@ impl World {
 
     pub(crate) fn release(&mut self, id: u64, release: Release) {
         let task = self.tasks.get_mut(&id).unwrap();
-        task.fate = Fate::Gone;
+        task.phase = Phase::Released;
         let Task { node, glock, .. } = *task;
         let holder = HolderId(id);
         self.step(node, glock, Input::Dequeue { holder, release });
@@ -164,14 +164,14 @@ impl World {
         let Task { node, glock, .. } = self.tasks[&id];
         let holder = HolderId(id);
         self.step(node, glock, Input::CancelWait { holder });
-        assert_eq!(self.tasks[&id].fate, Fate::Failed(Failure::Interrupted));
+        assert_eq!(self.tasks[&id].phase, Phase::Failed(Failure::Interrupted));
     }
 
-    /// Returns the ids of the tasks with this fate.
-    pub(crate) fn having(&self, fate: Fate) -> Vec<u64> {
+    /// Returns the ids of the tasks in this phase.
+    pub(crate) fn tasks_in(&self, phase: Phase) -> Vec<u64> {
         self.tasks
             .iter()
-            .filter(|(_, task)| task.fate == fate)
+            .filter(|(_, task)| task.phase == phase)
             .map(|(&id, _)| id)
             .collect()
     }
@@ -308,23 +308,27 @@ impl World {
     }
 
     fn act(&mut self, node: usize, glock: usize, output: Output) {
-        let here = &mut self.nodes[node];
+        let local = &mut self.nodes[node];
         match output {
             Output::Granted { holder, .. } => {
                 let task = self.tasks.get_mut(&holder.0).unwrap();
-                assert_eq!(task.fate, Fate::Waits, "granted twice, or after it failed");
-                task.fate = Fate::Holds;
-                self.use_it(node, glock, holder.0);
+                assert_eq!(
+                    task.phase,
+                    Phase::Waits,
+                    "granted twice, or after it failed"
+                );
+                task.phase = Phase::Holds;
+                self.do_io(node, glock, holder.0);
             }
             Output::Failed { holder, why } => {
                 let task = self.tasks.get_mut(&holder.0).unwrap();
-                assert_eq!(task.fate, Fate::Waits, "failed after it was answered");
-                task.fate = Fate::Failed(why);
+                assert_eq!(task.phase, Phase::Waits, "failed after it was answered");
+                task.phase = Phase::Failed(why);
             }
-            Output::Sync => here.hooks.push_back((glock, Hook::Sync)),
-            Output::Invalidate { to } => here.hooks.push_back((glock, Hook::Invalidate(to))),
-            Output::Instantiate => here.hooks.push_back((glock, Hook::Instantiate)),
-            Output::ArmTimer { at } => here.timers[glock] = Some(at),
+            Output::Sync => local.hooks.push_back((glock, Hook::Sync)),
+            Output::Invalidate { to } => local.hooks.push_back((glock, Hook::Invalidate(to))),
+            Output::Instantiate => local.hooks.push_back((glock, Hook::Instantiate)),
+            Output::ArmTimer { at } => local.timers[glock] = Some(at),
             Output::Dlm(message) => self.send(node, glock, message),
         }
     }
@@ -335,13 +339,13 @@ impl World {
             self.nodes[node].locks[glock] = LockId(op.0);
         }
         let session = SessionId(node as u64);
-        let here = &mut self.nodes[node];
-        let lock = here.locks[glock];
-        let value = here.glocks[glock].unstored_value();
+        let local = &mut self.nodes[node];
+        let lock = local.locks[glock];
+        let value = local.glocks[glock].unstored_value();
         let value = value.map(|bytes| ValueBlock::new(bytes).unwrap());
-        here.to_table.push_back(match message {
+        local.to_table.push_back(match message {
             Message::Request { mode, flags, owner } => {
-                let name = here.glocks[glock].name().resource();
+                let name = local.glocks[glock].name().resource();
                 let lockspace = SPACE;
                 TableInput::Request {
                     session,
@@ -374,7 +378,7 @@ impl World {
                 value,
             },
             Message::Cancel => {
-                here.cancels.insert(op);
+                local.cancels.insert(op);
                 TableInput::Cancel { session, op, lock }
             }
         });
@@ -382,18 +386,18 @@ impl World {
 
     /// Does a task's I/O at its grant: reads through the cache (SH), also writes to it (EX), or writes to the disk
     /// (DF).
-    fn use_it(&mut self, node: usize, glock: usize, id: u64) {
+    fn do_io(&mut self, node: usize, glock: usize, id: u64) {
         let Task { state, .. } = self.tasks[&id];
-        let here = &mut self.nodes[node].glocks[glock];
+        let local = &mut self.nodes[node].glocks[glock];
         assert_eq!(
-            here.value(),
+            local.value(),
             self.values[glock],
             "{state} sees an old value"
         );
         let set = &mut self.values[glock];
         let mut bytes = [0; VALUE_BYTES];
         bytes[..8].copy_from_slice(&id.to_le_bytes());
-        if here.set_value(bytes) {
+        if local.set_value(bytes) {
             *set = GlockValue { bytes, valid: true };
         }
         assert_eq!(set.bytes == bytes, state == State::Ex, "{state}");
@@ -428,7 +432,7 @@ impl World {
         let holds: Vec<&Task> = self
             .tasks
             .values()
-            .filter(|task| task.glock == glock && task.fate == Fate::Holds)
+            .filter(|task| task.glock == glock && task.phase == Phase::Holds)
             .collect();
         for (at, a) in holds.iter().enumerate() {
             for b in &holds[..at] {

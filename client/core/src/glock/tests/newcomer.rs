@@ -1,13 +1,13 @@
 //! Tests that other nodes' conversions cannot starve a glock's request for a new lock.
 //!
 //! The lock manager grants conversions first. So after `NEWCOMER_WAITS_US_MAX` the glock cancels its request, takes the
-//! lock in NL, and converts it. `Play` drives one glock, and each of its steps returns the glock's outputs.
+//! lock in NL, and converts it. `TestNode` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 use crate::limits::NEWCOMER_WAITS_US_MAX;
 
 /// The request for NL, which the lock manager grants regardless of waiters.
-const JOIN: Output = Output::Dlm(Message::Request {
+const NL_REQUEST: Output = Output::Dlm(Message::Request {
     mode: Mode::Nl,
     flags: RequestFlags::EXPEDITE,
     owner: Owner(1),
@@ -15,35 +15,35 @@ const JOIN: Output = Output::Dlm(Message::Request {
 
 #[test]
 fn a_long_waiting_request_is_retried_as_a_conversion_from_nl() {
-    let mut play = Play::new();
-    play.enqueue(1, State::Ex, PLAIN);
-    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX - 1).timer(), []);
-    assert_eq!(play.after(1).timer(), [CANCEL]);
-    assert_eq!(play.timer(), []);
-    assert_eq!(play.reply(Status::Cancelled, None), [JOIN]);
-    assert_eq!(play.granted(Mode::Nl), [convert(Mode::Ex, QUECVT, 1)]);
-    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX).timer(), []);
-    assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
+    let mut node = TestNode::new();
+    node.enqueue(1, State::Ex, PLAIN);
+    assert_eq!(node.after(NEWCOMER_WAITS_US_MAX - 1).timer(), []);
+    assert_eq!(node.after(1).timer(), [CANCEL]);
+    assert_eq!(node.timer(), []);
+    assert_eq!(node.reply(Status::Cancelled, None), [NL_REQUEST]);
+    assert_eq!(node.granted(Mode::Nl), [convert(Mode::Ex, QUECVT, 1)]);
+    assert_eq!(node.after(NEWCOMER_WAITS_US_MAX).timer(), []);
+    assert_eq!(node.granted(Mode::Ex), [Output::Instantiate]);
 }
 
 #[test]
 fn a_grant_that_overtakes_the_cancel_is_used() {
-    let mut play = Play::new();
-    play.enqueue(1, State::Ex, PLAIN);
-    assert_eq!(play.after(NEWCOMER_WAITS_US_MAX).timer(), [CANCEL]);
-    assert_eq!(play.granted(Mode::Ex), [Output::Instantiate]);
+    let mut node = TestNode::new();
+    node.enqueue(1, State::Ex, PLAIN);
+    assert_eq!(node.after(NEWCOMER_WAITS_US_MAX).timer(), [CANCEL]);
+    assert_eq!(node.granted(Mode::Ex), [Output::Instantiate]);
 }
 
 #[test]
 fn no_nl_request_is_sent_if_the_waiter_has_left() {
-    let mut play = Play::new();
-    play.enqueue(1, State::Ex, PLAIN);
-    play.after(NEWCOMER_WAITS_US_MAX).timer();
-    assert_eq!(play.release(1), []);
-    assert_eq!(play.reply(Status::Cancelled, None), []);
-    assert!(play.glock.is_free());
+    let mut node = TestNode::new();
+    node.enqueue(1, State::Ex, PLAIN);
+    node.after(NEWCOMER_WAITS_US_MAX).timer();
+    assert_eq!(node.release(1), []);
+    assert_eq!(node.reply(Status::Cancelled, None), []);
+    assert!(node.glock.is_free());
     assert_eq!(
-        play.enqueue(2, State::Ex, PLAIN),
+        node.enqueue(2, State::Ex, PLAIN),
         [request(Mode::Ex, NONE, 2)]
     );
 }
@@ -51,15 +51,15 @@ fn no_nl_request_is_sent_if_the_waiter_has_left() {
 /// A try sends its own request and skips the NL step, because its waits must be bounded.
 #[test]
 fn a_try_skips_the_nl_request() {
-    let mut play = Play::new();
-    play.enqueue(1, State::Ex, PLAIN);
-    play.after(NEWCOMER_WAITS_US_MAX).timer();
-    play.release(1);
-    play.enqueue(2, State::Ex, HolderFlags::TRY);
+    let mut node = TestNode::new();
+    node.enqueue(1, State::Ex, PLAIN);
+    node.after(NEWCOMER_WAITS_US_MAX).timer();
+    node.release(1);
+    node.enqueue(2, State::Ex, HolderFlags::TRY);
     let tries = request(Mode::Ex, RequestFlags::NOQUEUE, 2);
-    assert_eq!(play.reply(Status::Cancelled, None), [tries]);
+    assert_eq!(node.reply(Status::Cancelled, None), [tries]);
     assert_eq!(
-        play.reply(Status::TryFailed, None),
+        node.reply(Status::TryFailed, None),
         [failed(2, Failure::TryFailed)]
     );
 }

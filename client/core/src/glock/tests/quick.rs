@@ -1,5 +1,5 @@
 //! Tests that a glock's fast path (`hold_at_once`, `let_go_at_once`) has the same effect as `Glock::step`, or declines
-//! and changes nothing. `Play` is the harness that drives one glock.
+//! and changes nothing. `TestNode` is the harness that drives one glock.
 
 use alloc::vec;
 
@@ -19,19 +19,19 @@ const FLAGS: [HolderFlags; 8] = [
 ];
 
 /// Returns glocks in various states, some of which block a new holder.
-fn glocks() -> Vec<Play> {
-    let mut all = vec![Play::new()];
+fn glocks() -> Vec<TestNode> {
+    let mut all = vec![TestNode::new()];
     for state in [State::Sh, State::Df, State::Ex] {
-        let cached = || Play::cached_with_hold(state, HoldTime::GLOCKWORK);
+        let cached = || TestNode::cached_with_hold(state, HoldTime::GLOCKWORK);
         all.push(cached());
         for held in STATES {
             let with = |inputs: &[Input]| {
-                let mut play = cached();
-                play.enqueue(1, held, PLAIN);
+                let mut node = cached();
+                node.enqueue(1, held, PLAIN);
                 for &input in inputs {
-                    play.step(input);
+                    node.step(input);
                 }
-                play
+                node
             };
             all.push(with(&[]));
             all.push(with(&[Input::Callback { wanted: Mode::Ex }]));
@@ -40,9 +40,9 @@ fn glocks() -> Vec<Play> {
             all.push(with(&[Input::SessionLost]));
         }
         for input in [Input::Free, Input::Demote, Input::SessionLost] {
-            let mut play = cached();
-            play.step(input);
-            all.push(play);
+            let mut node = cached();
+            node.step(input);
+            all.push(node);
         }
     }
     all
@@ -50,50 +50,52 @@ fn glocks() -> Vec<Play> {
 
 #[test]
 fn the_fast_path_matches_step() {
-    let mut short = 0;
-    for play in glocks() {
+    let mut fast_grants = 0;
+    for node in glocks() {
         for (state, flags) in STATES
             .map(|state| FLAGS.map(|flags| (state, flags)))
             .concat()
         {
             for owner in [0, 1, 2].map(Owner) {
-                let (mut long, mut quick, mut out) =
-                    (play.glock.clone(), play.glock.clone(), vec![]);
+                let (mut stepped, mut fast, mut out) =
+                    (node.glock.clone(), node.glock.clone(), vec![]);
                 let holder = HolderId(7);
-                let Some(token) = quick.hold_at_once(play.now, holder, (state, flags, owner))
-                else {
-                    assert_eq!(quick, play.glock);
+                let Some(token) = fast.hold_at_once(node.now, holder, (state, flags, owner)) else {
+                    assert_eq!(fast, node.glock);
                     continue;
                 };
-                short += 1;
-                long.step(play.now, enqueue(holder.0, state, flags, owner), &mut out);
+                fast_grants += 1;
+                stepped.step(node.now, enqueue(holder.0, state, flags, owner), &mut out);
                 assert_eq!(out, [Output::Granted { holder, token }]);
-                assert_eq!(quick, long);
+                assert_eq!(fast, stepped);
 
                 out.clear();
-                let before = quick.clone();
+                let before = fast.clone();
                 let release = Release::Normal;
-                if quick.let_go_at_once(holder) {
-                    long.step(play.now, Input::Dequeue { holder, release }, &mut out);
+                if fast.let_go_at_once(holder) {
+                    stepped.step(node.now, Input::Dequeue { holder, release }, &mut out);
                     assert_eq!(out, []);
-                    assert_eq!(quick, long);
+                    assert_eq!(fast, stepped);
                 } else {
-                    assert_eq!(quick, before);
+                    assert_eq!(fast, before);
                 }
             }
         }
     }
-    assert!(short > 100, "{short}");
+    assert!(fast_grants > 100, "{fast_grants}");
 }
 
 /// The fast path would skip the pending demotion.
 #[test]
 fn a_pending_demand_disables_the_fast_path() {
-    let mut play = Play::cached(State::Ex);
-    play.enqueue(1, State::Ex, PLAIN);
-    play.step(Input::Callback { wanted: Mode::Ex });
-    assert!(!play.glock.let_go_at_once(HolderId(1)));
-    let asks = (State::Sh, PLAIN, Owner(5));
-    assert_eq!(play.glock.hold_at_once(play.now, HolderId(2), asks), None);
-    assert!(!play.glock.let_go_at_once(HolderId(3)), "no such holder");
+    let mut node = TestNode::cached(State::Ex);
+    node.enqueue(1, State::Ex, PLAIN);
+    node.step(Input::Callback { wanted: Mode::Ex });
+    assert!(!node.glock.let_go_at_once(HolderId(1)));
+    let request = (State::Sh, PLAIN, Owner(5));
+    assert_eq!(
+        node.glock.hold_at_once(node.now, HolderId(2), request),
+        None
+    );
+    assert!(!node.glock.let_go_at_once(HolderId(3)), "no such holder");
 }

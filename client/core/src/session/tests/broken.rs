@@ -4,16 +4,16 @@ use super::*;
 
 /// Builds a session with one held lock and one pending operation.
 fn busy() -> Session {
-    let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, NONE);
-    stage.operate(2, request(2, "b", Mode::Ex, NONE));
-    stage.session
+    let mut client = TestClient::ready();
+    client.hold(1, Mode::Ex, NONE);
+    client.operate(2, request(2, "b", Mode::Ex, NONE));
+    client.session
 }
 
 #[test]
 fn each_invariant_detects_its_violation() {
-    type Break = fn(&mut Session);
-    let breaks: [(&str, Break); 9] = [
+    type Corruption = fn(&mut Session);
+    let cases: [(&str, Corruption); 9] = [
         ("silent-when-over", |session| {
             session.phase = Phase::Over;
             session.lease = None;
@@ -43,9 +43,9 @@ fn each_invariant_detects_its_violation() {
         }),
     ];
     assert_eq!(invariants::check(&busy()), Ok(()));
-    for (invariant, breaks) in breaks {
+    for (invariant, corrupt) in cases {
         let mut session = busy();
-        breaks(&mut session);
+        corrupt(&mut session);
         assert_eq!(
             invariants::check(&session),
             Err(invariants::Violation { invariant })

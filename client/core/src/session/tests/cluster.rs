@@ -14,9 +14,9 @@ use dlm_core::recovery::Stands;
 pub(super) type Server = u64;
 
 /// A seeded random number generator (xorshift).
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct Rng(pub(super) u64);
 
-impl Dice {
+impl Rng {
     pub(super) fn below(&mut self, end: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -64,7 +64,7 @@ struct Process {
 }
 
 pub(super) struct Cluster {
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     servers: BTreeMap<Server, Process>,
     /// The cluster's log. Each entry assigns one slot to a master.
     log: Vec<SlotPlace>,
@@ -84,7 +84,7 @@ const JOINED: u64 = 10;
 impl Cluster {
     pub(super) fn new(seed: u64, slots: &[SlotId]) -> Self {
         let mut cluster = Self {
-            dice: Dice(seed * 2 + 1),
+            rng: Rng(seed * 2 + 1),
             servers: BTreeMap::new(),
             log: Vec::new(),
             tables: BTreeMap::new(),
@@ -101,7 +101,7 @@ impl Cluster {
         }
         for (number, &slot) in slots.iter().enumerate() {
             cluster.tables.insert(slot, Table::default());
-            cluster.place(slot, number as u64 % 3 + 1, PlaceOrigin::Lost);
+            cluster.assign(slot, number as u64 % 3 + 1, PlaceOrigin::Lost);
         }
         cluster
     }
@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Appends a log entry that assigns a slot to the server `to`, in the slot's next epoch.
-    fn place(&mut self, slot: SlotId, to: Server, origin: PlaceOrigin) {
+    fn assign(&mut self, slot: SlotId, to: Server, origin: PlaceOrigin) {
         let epoch = self.current(slot).map_or(1, |place| place.epoch.0 + 1);
         let since = LogIndex(JOINED + 1 + self.log.len() as u64);
         self.log.push(SlotPlace {
@@ -142,8 +142,8 @@ impl Cluster {
         });
     }
 
-    fn other(&mut self, server: Server) -> Server {
-        (server + self.dice.below(2)) % 3 + 1
+    fn other_server(&mut self, server: Server) -> Server {
+        (server + self.rng.below(2)) % 3 + 1
     }
 
     /// Replaces a server's process with a new one. The tables of its slots are lost.
@@ -155,12 +155,12 @@ impl Cluster {
             let place = self.current(slot).expect("a place").clone();
             let master = place.master.expect("a master");
             // A slot is lost if the dead process was its master, or had not yet handed its table over.
-            let previous = self.log.iter().rev().filter(|one| one.slot == slot).nth(1);
-            let from = previous.and_then(|one| one.master.as_ref());
-            let leaves = place.origin == PlaceOrigin::Planned
+            let previous = self.log.iter().rev().filter(|it| it.slot == slot).nth(1);
+            let from = previous.and_then(|entry| entry.master.as_ref());
+            let was_leaving = place.origin == PlaceOrigin::Planned
                 && from.is_some_and(|from| from.incarnation == dead)
                 && self.tables[&slot].epoch != place.epoch;
-            if master.incarnation == dead || leaves {
+            if master.incarnation == dead || was_leaving {
                 self.reassign_lost(slot, server);
             }
         }
@@ -171,8 +171,8 @@ impl Cluster {
         let place = self.current(slot).expect("a place").clone();
         if self.tables[&slot].epoch == place.epoch {
             let from = place.master.expect("a master").server.0;
-            let to = self.other(from);
-            self.place(slot, to, PlaceOrigin::Planned);
+            let to = self.other_server(from);
+            self.assign(slot, to, PlaceOrigin::Planned);
             self.moves += 1;
         }
     }
@@ -184,11 +184,11 @@ impl Cluster {
     }
 
     fn reassign_lost(&mut self, slot: SlotId, from: Server) {
-        let to = self.other(from);
+        let to = self.other_server(from);
         let table = self.tables.get_mut(&slot).expect("a table");
         table.waiting.clear();
         table.claims.clear();
-        self.place(slot, to, PlaceOrigin::Lost);
+        self.assign(slot, to, PlaceOrigin::Lost);
     }
 
     /// Makes a server apply the next log entry.
@@ -234,8 +234,8 @@ impl Cluster {
         let table = self.tables.get_mut(&slot).expect("a table");
         let epoch = table.epoch;
         let waiting = core::mem::take(&mut table.waiting);
-        for (its, op, kind) in waiting {
-            if its == epoch {
+        for (sent_in, op, kind) in waiting {
+            if sent_in == epoch {
                 self.operation(server, op, slot, kind);
             }
         }
@@ -257,8 +257,8 @@ impl Cluster {
     }
 
     fn break_streams(&mut self, server: Server) {
-        let its = |(_, its): &(&StreamId, &Server)| **its == server;
-        let broken: Vec<StreamId> = self.streams.iter().filter(its).map(|(&id, _)| id).collect();
+        let streams = self.streams.iter().filter(|(_, to)| **to == server);
+        let broken: Vec<StreamId> = streams.map(|(&id, _)| id).collect();
         for stream in broken {
             self.break_stream(stream);
         }
@@ -318,7 +318,7 @@ impl Cluster {
     }
 
     /// Makes the server process the next message of a stream.
-    pub(super) fn take(&mut self, stream: StreamId) {
+    pub(super) fn process_message(&mut self, stream: StreamId) {
         let queue = self.to_server.get_mut(&stream).expect("a queue");
         let Some(message) = queue.pop_front() else {
             return;
@@ -395,7 +395,7 @@ impl Cluster {
         );
         if table.epoch > epoch {
             // The master is stale, so the operation does not affect the slot's real table.
-            self.stale(server, (slot, epoch), op, kind.lock());
+            self.answer_as_stale_master(server, (slot, epoch), op, kind.lock());
         } else if table.epoch == epoch {
             self.operation(server, op, slot, kind);
         } else {
@@ -404,7 +404,13 @@ impl Cluster {
     }
 
     /// Answers for a master that does not know yet that it was replaced. It grants every operation in EX.
-    fn stale(&mut self, server: Server, at: (SlotId, Epoch), op: OpId, lock: LockId) {
+    fn answer_as_stale_master(
+        &mut self,
+        server: Server,
+        at: (SlotId, Epoch),
+        op: OpId,
+        lock: LockId,
+    ) {
         self.next_token += 1;
         let event = granted(op.0, lock.0, Mode::Ex, self.next_token);
         self.emit(server, at.0, at.1, event);
@@ -442,17 +448,17 @@ impl Cluster {
             self.emit(server, slot, epoch, event);
             return;
         }
-        let now = self.dice.one_in(2);
+        let now = self.rng.one_in(2);
         let locks = &mut self.tables.get_mut(&slot).expect("a table").locks;
         match kind {
             OperationKind::Request { mode, flags, .. } => {
                 assert!(!locks.contains_key(&lock), "{lock:?} is in use");
-                self.wants(at, (op, lock), mode, (flags, now));
+                self.request_mode(at, (op, lock), mode, (flags, now));
             }
             OperationKind::Convert { mode, flags, .. } => {
                 let held = locks[&lock].granted.expect("a lock that is held");
                 let now = now || held.is_down_to(mode);
-                self.wants(at, (op, lock), mode, (flags, now));
+                self.request_mode(at, (op, lock), mode, (flags, now));
             }
             OperationKind::Unlock { .. } => {
                 let Some(held) = locks.remove(&lock) else {
@@ -476,7 +482,7 @@ impl Cluster {
     }
 
     /// Handles a request or conversion: grants it if `now`, and otherwise queues it or fails the try.
-    fn wants(
+    fn request_mode(
         &mut self,
         (server, slot): (Server, SlotId),
         (op, lock): (OpId, LockId),
@@ -535,7 +541,7 @@ impl Cluster {
             return;
         }
         let claims = core::mem::take(&mut table.claims);
-        let truth = core::mem::take(&mut table.locks);
+        let old_locks = core::mem::take(&mut table.locks);
         table.recorded.clear();
         table.epoch = epoch;
         self.recoveries += 1;
@@ -543,12 +549,12 @@ impl Cluster {
         let mut named: Vec<(OpId, LockId, Option<Status>)> = Vec::new();
         for claim in &claims {
             let lock = claim.lock;
-            let granted = truth.get(&lock).and_then(|held| held.granted);
+            let granted = old_locks.get(&lock).and_then(|held| held.granted);
             if let Some(held) = claim.held() {
-                let all = granted.is_some_and(|granted| granted.is_down_to(held));
+                let is_covered = granted.is_some_and(|granted| granted.is_down_to(held));
                 // The claim may be weaker than the grant: a down-conversion counts even if the old master never saw it.
                 assert!(
-                    all,
+                    is_covered,
                     "{lock:?} is claimed in {held:?}, granted was {granted:?}"
                 );
                 assert_ne!(claim.token, Token(0));

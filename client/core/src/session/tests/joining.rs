@@ -1,11 +1,11 @@
-//! Tests of a session's first lease, which the cluster does not renew for a repeated `Join`. `Stage` drives the
-//! session; its `at` sets the clock in milliseconds.
+//! Tests of a session's first lease, which the cluster does not renew for a repeated `Join`. `TestClient` drives the
+//! session; `at` and `tick` set its clock in milliseconds.
 //!
 //! Run one seed again with `GLOCKWORK_SEED=17 cargo test -p glock-core --lib session::tests::joining`.
 
 use glockwork_testing::seeds;
 
-use super::cluster::Dice;
+use super::cluster::Rng;
 use super::*;
 use dlm_core::cluster::CommandRefusal;
 
@@ -13,9 +13,9 @@ const fn is_join(call: &Call) -> bool {
     matches!(call, Call::Join { .. })
 }
 
-fn begun(stage: &Stage) -> bool {
+fn has_joined(client: &TestClient) -> bool {
     let joined = |output: &Output| matches!(output, Output::Joined { .. });
-    stage.out.iter().any(joined)
+    client.out.iter().any(joined)
 }
 
 /// The default lease as the client counts it: 5 s, minus the safety margin and the clock drift.
@@ -24,49 +24,49 @@ const HELD_US: u64 = 5_000_000 - 500_000 - 5_000;
 /// The cluster may have executed the first `Join`, and its answer may have been lost.
 #[test]
 fn a_lease_is_counted_from_the_first_join() {
-    let mut stage = Stage::new();
-    stage.tick(500);
-    stage.tick(520);
-    stage.at(600).joined();
-    assert!(begun(&stage));
-    assert_eq!(stage.session.lease_ends(), Some(Tick(HELD_US)));
-    assert_eq!(stage.session.wake_at(), Some(Tick(1_000_000)));
+    let mut client = TestClient::new();
+    client.tick(500);
+    client.tick(520);
+    client.at(600).joined();
+    assert!(has_joined(&client));
+    assert_eq!(client.session.lease_ends(), Some(Tick(HELD_US)));
+    assert_eq!(client.session.wake_at(), Some(Tick(1_000_000)));
 }
 
 #[test]
 fn a_session_whose_first_join_is_long_ago_waits_for_a_keepalive() {
-    let mut stage = Stage::new();
-    let (call, _) = stage.call(is_join);
-    stage.at(500).answer(call, CallAnswer::Failed);
-    stage.tick(4900).joined();
-    assert!(!begun(&stage));
-    assert_eq!(stage.session.phase(), Phase::Joining);
-    assert_eq!(stage.session.lease_ends(), None);
-    let call = stage.keepalive();
-    stage.input(open_space(1));
+    let mut client = TestClient::new();
+    let (call, _) = client.call(is_join);
+    client.at(500).answer(call, CallAnswer::Failed);
+    client.tick(4900).joined();
+    assert!(!has_joined(&client));
+    assert_eq!(client.session.phase(), Phase::Joining);
+    assert_eq!(client.session.lease_ends(), None);
+    let call = client.keepalive();
+    client.input(open_space(1));
     let failed = Answer::Failed(Failure::NotJoined);
-    assert_eq!(stage.answers(), vec![(1, failed)]);
-    stage.at(5100).answer(call, alive(10));
-    assert!(begun(&stage));
-    assert_eq!(stage.session.lease_ends(), Some(Tick(4_900_000 + HELD_US)));
+    assert_eq!(client.answers(), vec![(1, failed)]);
+    client.at(5100).answer(call, alive(10));
+    assert!(has_joined(&client));
+    assert_eq!(client.session.lease_ends(), Some(Tick(4_900_000 + HELD_US)));
 }
 
 #[test]
 fn a_session_declared_dead_while_joining_never_becomes_live() {
-    let mut stage = Stage::new();
-    let (call, _) = stage.call(is_join);
-    stage.at(500).answer(call, CallAnswer::Failed);
-    stage.tick(4900).joined();
-    let call = stage.keepalive();
+    let mut client = TestClient::new();
+    let (call, _) = client.call(is_join);
+    client.at(500).answer(call, CallAnswer::Failed);
+    client.tick(4900).joined();
+    let call = client.keepalive();
     let why = CommandRefusal::SessionDead;
-    stage.answer(call, CallAnswer::Refused(why.clone()));
+    client.answer(call, CallAnswer::Refused(why.clone()));
     let why = Loss::Join(why);
-    assert_eq!(stage.out, vec![Output::Lost { why }]);
+    assert_eq!(client.out, vec![Output::Lost { why }]);
 }
 
 /// A model of the leader and its network. Calls and answers are delayed, reordered or lost.
 struct Leader {
-    dice: Dice,
+    rng: Rng,
     /// When the leader may declare the session dead.
     expires: Option<Tick>,
     calls: Vec<(CallId, Call)>,
@@ -93,23 +93,23 @@ impl Leader {
         }
     }
 
-    /// Delivers a random call or answer, or a clock tick. One in `loses` calls and answers is lost.
-    fn happen(&mut self, now: Tick, session: &mut Session, loses: u64) {
+    /// Delivers a random call or answer, or a clock tick. On average, one in `lose_every` messages is lost.
+    fn random_step(&mut self, now: Tick, session: &mut Session, lose_every: u64) {
         let mut out = Vec::new();
-        let dice = &mut self.dice;
+        let rng = &mut self.rng;
         let (calls, answers) = (self.calls.len() as u64, self.answers.len() as u64);
-        match dice.below(3) {
+        match rng.below(3) {
             0 if calls > 0 => {
-                let (call, asked) = self.calls.swap_remove(dice.below(calls) as usize);
-                if !self.dice.one_in(loses) {
+                let (call, asked) = self.calls.swap_remove(rng.below(calls) as usize);
+                if !self.rng.one_in(lose_every) {
                     let answer = self.execute(now, &asked);
-                    if !self.dice.one_in(loses) {
+                    if !self.rng.one_in(lose_every) {
                         self.answers.push((call, answer));
                     }
                 }
             }
             1 if answers > 0 => {
-                let at = dice.below(answers) as usize;
+                let at = rng.below(answers) as usize;
                 let (call, answer) = self.answers.swap_remove(at);
                 session.step(now, Input::Answered { call, answer }, &mut out);
             }
@@ -126,7 +126,7 @@ impl Leader {
 /// Runs one seed. Returns whether the session began, and whether that was more than a lease after its first `Join`.
 fn run(seed: u64) -> (bool, bool) {
     let mut leader = Leader {
-        dice: Dice(seed * 2 + 1),
+        rng: Rng(seed * 2 + 1),
         expires: None,
         calls: Vec::new(),
         answers: Vec::new(),
@@ -134,12 +134,16 @@ fn run(seed: u64) -> (bool, bool) {
     let mut now = Tick(0);
     let mut session = Session::new(now, config(seed));
     let (mut began, mut late) = (false, false);
-    let loses = 1 + leader.dice.below(4);
+    let lose_every = 1 + leader.rng.below(4);
     for _ in 0..400 {
-        now = now.plus(leader.dice.below(150_000));
+        now = now.plus(leader.rng.below(150_000));
         // The network improves after 6 s. Otherwise a run that loses every message would never join.
-        let loses = if now < Tick(6_000_000) { loses } else { 20 };
-        leader.happen(now, &mut session, loses);
+        let lose_every = if now < Tick(6_000_000) {
+            lose_every
+        } else {
+            20
+        };
+        leader.random_step(now, &mut session, lose_every);
         if let (Phase::Live, Some(ends)) = (session.phase(), session.lease_ends()) {
             late |= !began && now > Tick(5_000_000);
             began = true;

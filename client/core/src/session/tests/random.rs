@@ -23,12 +23,12 @@ struct World {
     /// Streams that the session is opening.
     opening: Vec<(StreamId, u64, link::Hello)>,
     /// The tickets (numbers) of unanswered requests.
-    asked: BTreeSet<u64>,
+    unanswered: BTreeSet<u64>,
     next_ticket: u64,
     answered: u64,
     /// Whether all calls fail from now on.
     silent: bool,
-    over: bool,
+    is_lost: bool,
 }
 
 impl World {
@@ -42,11 +42,11 @@ impl World {
             calls: Vec::new(),
             expires: Tick(0),
             opening: Vec::new(),
-            asked: BTreeSet::new(),
+            unanswered: BTreeSet::new(),
             next_ticket: 1,
             answered: 0,
             silent: false,
-            over: false,
+            is_lost: false,
         };
         world.input(Input::Clock);
         world
@@ -64,7 +64,7 @@ impl World {
                     ..
                 }
             );
-            assert!(!self.over || refused, "{output:?} after the end");
+            assert!(!self.is_lost || refused, "{output:?} after the end");
             self.output(output);
         }
         let lives = self.session.phase() == Phase::Live;
@@ -92,13 +92,13 @@ impl World {
             }
             Output::Close { stream } => self.cluster.break_stream(stream),
             Output::Answer { ticket, answer } => {
-                let known = self.asked.remove(&ticket.0);
+                let known = self.unanswered.remove(&ticket.0);
                 assert!(known, "{ticket:?} is answered twice: {answer:?}");
                 self.answered += 1;
             }
             Output::Lost { why } => {
                 assert_eq!(why, Loss::Lease);
-                self.over = true;
+                self.is_lost = true;
             }
             _ => {}
         }
@@ -120,8 +120,8 @@ impl World {
             self.expires = self.expires.max(Timing::DEFAULT.session_expires(sent));
         }
         self.input(Input::Answered { call, answer });
-        if joins && !self.over {
-            self.asked.insert(0);
+        if joins && !self.is_lost {
+            self.unanswered.insert(0);
             self.input(open_space(0));
         }
     }
@@ -147,22 +147,22 @@ impl World {
     fn any_stream(&mut self) -> Option<StreamId> {
         let streams: Vec<StreamId> = self.cluster.streams.keys().copied().collect();
         let count = streams.len() as u64;
-        (count > 0).then(|| streams[self.cluster.dice.below(count) as usize])
+        (count > 0).then(|| streams[self.cluster.rng.below(count) as usize])
     }
 
     fn any_slot(&mut self) -> SlotId {
-        let resource = RESOURCES[self.cluster.dice.below(6) as usize];
+        let resource = RESOURCES[self.cluster.rng.below(6) as usize];
         SlotId::of(SPACE, &name(resource))
     }
 
     fn operate(&mut self) {
-        let dice = &mut self.cluster.dice;
-        let lock = dice.below(12);
-        let mode = Mode::ALL[dice.below(6) as usize];
+        let rng = &mut self.cluster.rng;
+        let lock = rng.below(12);
+        let mode = Mode::ALL[rng.below(6) as usize];
         let tries = RequestFlags::NOQUEUE;
-        let flags = if dice.one_in(3) { tries } else { NONE };
+        let flags = if rng.one_in(3) { tries } else { NONE };
         let resource = RESOURCES[lock as usize % 6];
-        let kind = match dice.below(8) {
+        let kind = match rng.below(8) {
             0..=2 => request(lock, resource, mode, flags),
             3..=5 => convert(lock, mode, flags),
             6 => unlock(lock),
@@ -170,24 +170,24 @@ impl World {
         };
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        self.asked.insert(ticket);
+        self.unanswered.insert(ticket);
         let ticket = Ticket(ticket);
         self.input(Input::Operate { ticket, kind });
     }
 
-    /// Performs one random step. With `trouble`, that may be a new operation, a move of a slot (shard) or a failure.
-    fn happen(&mut self, trouble: bool) {
-        self.now = self.now.plus(self.cluster.dice.below(2000));
-        let wrong = trouble && self.cluster.dice.one_in(6);
-        let what = self.cluster.dice.below(100);
-        match what {
+    /// Performs one random step. If `with_faults`, that may be a new operation, a move of a slot (shard) or a failure.
+    fn random_step(&mut self, with_faults: bool) {
+        self.now = self.now.plus(self.cluster.rng.below(2000));
+        let fails = with_faults && self.cluster.rng.one_in(6);
+        let choice = self.cluster.rng.below(100);
+        match choice {
             0..=14 if !self.calls.is_empty() => {
-                let at = self.cluster.dice.below(self.calls.len() as u64);
-                self.answer_call(at as usize, wrong || self.silent);
+                let at = self.cluster.rng.below(self.calls.len() as u64);
+                self.answer_call(at as usize, fails || self.silent);
             }
             15..=24 if !self.opening.is_empty() => {
-                let at = self.cluster.dice.below(self.opening.len() as u64);
-                self.open(at as usize, wrong);
+                let at = self.cluster.rng.below(self.opening.len() as u64);
+                self.open(at as usize, fails);
             }
             25..=49 => {
                 if let Some(stream) = self.any_stream() {
@@ -196,32 +196,32 @@ impl World {
             }
             50..=69 => {
                 if let Some(stream) = self.any_stream() {
-                    self.cluster.take(stream);
+                    self.cluster.process_message(stream);
                 }
             }
             70..=77 => {
-                let server = self.cluster.dice.below(3) + 1;
+                let server = self.cluster.rng.below(3) + 1;
                 self.cluster.apply(server);
             }
             78..=81 => {
                 let slot = self.any_slot();
                 self.cluster.grant(slot);
             }
-            82..=89 if trouble => self.operate(),
-            90 if wrong => {
-                let server = self.cluster.dice.below(3) + 1;
+            82..=89 if with_faults => self.operate(),
+            90 if fails => {
+                let server = self.cluster.rng.below(3) + 1;
                 self.cluster.kill(server);
                 // `close_dead_streams` reports the server's broken streams to the session.
             }
-            91 if trouble => {
+            91 if with_faults => {
                 let slot = self.any_slot();
                 self.cluster.move_slot(slot);
             }
-            92 if wrong => {
+            92 if fails => {
                 let slot = self.any_slot();
                 self.cluster.recover_slot(slot);
             }
-            93 if wrong => {
+            93 if fails => {
                 if let Some(stream) = self.any_stream() {
                     self.cluster.break_stream(stream);
                     self.input(Input::Closed { stream });
@@ -235,7 +235,7 @@ impl World {
     /// Reports to the session that its streams to dead servers are closed.
     fn close_dead_streams(&mut self) {
         for stream in self.session.streams_open() {
-            let opening = self.opening.iter().any(|&(one, ..)| one == stream);
+            let opening = self.opening.iter().any(|&(id, ..)| id == stream);
             if !opening && !self.cluster.streams.contains_key(&stream) {
                 self.input(Input::Closed { stream });
             }
@@ -261,25 +261,29 @@ fn run(seed: u64) -> [u64; 4] {
     let mut world = World::new(seed);
     for at in 0..3000 {
         world.silent = at > 1500 && seed.is_multiple_of(ONE_FALLS_SILENT_IN);
-        world.happen(true);
+        world.random_step(true);
     }
     for _ in 0..20_000 {
-        let silent = world.silent && !world.over;
-        if !silent && world.asked.is_empty() {
+        let silent = world.silent && !world.is_lost;
+        if !silent && world.unanswered.is_empty() {
             break;
         }
-        world.happen(false);
+        world.random_step(false);
     }
-    assert!(world.asked.is_empty(), "{:?} are not answered", world.asked);
+    assert!(
+        world.unanswered.is_empty(),
+        "{:?} are not answered",
+        world.unanswered
+    );
     assert_eq!(
-        world.over, world.silent,
+        world.is_lost, world.silent,
         "the session is lost exactly if the cluster is silent"
     );
-    if !world.over {
+    if !world.is_lost {
         world.compare();
     }
-    let (cluster, over) = (&world.cluster, u64::from(world.over));
-    [world.answered, cluster.recoveries, cluster.moves, over]
+    let (cluster, is_lost) = (&world.cluster, u64::from(world.is_lost));
+    [world.answered, cluster.recoveries, cluster.moves, is_lost]
 }
 
 #[test]
@@ -292,7 +296,7 @@ fn every_operation_is_applied_once_and_answered_once() {
         }
     }
     std::println!("operations, recoveries, moves, losses: {sums:?}");
-    let least = [1000, 100, 100, 5];
-    let enough = sums.iter().zip(least).all(|(&sum, least)| sum > least);
+    let minimums = [1000, 100, 100, 5];
+    let enough = sums.iter().zip(minimums).all(|(&sum, min)| sum > min);
     assert!(seeds::given().is_some() || enough, "{sums:?}");
 }

@@ -1,29 +1,29 @@
 //! Tests of a client session whose slots (shards of the lock resources) move to another master.
 //!
 //! In a planned move the lock table moves too. If it is lost, the session sends the new master a *claim* for each lock,
-//! whose `Stands` says whether the lock is granted, waiting, converting or unlocked. `Stage` drives the session.
+//! whose `Stands` says whether the lock is granted, waiting, converting or unlocked. `TestClient` drives the session.
 
 use super::*;
 use dlm_core::recovery::Stands;
 
 /// Moves all slots to server 2 and opens its stream.
-fn moves(stage: &mut Stage, origin: PlaceOrigin) {
-    stage.receive_move(origin);
-    stage.welcome(2, 0, map(20, 2, origin, 2));
-    stage.sequence = 0;
+fn move_slots(client: &mut TestClient, origin: PlaceOrigin) {
+    client.receive_move(origin);
+    client.welcome(2, 0, map(20, 2, origin, 2));
+    client.sequence = 0;
 }
 
-fn claims(stage: &Stage, resource: &str) -> Vec<Claim> {
-    let its = SlotId::of(SPACE, &name(resource));
+fn claims(client: &TestClient, resource: &str) -> Vec<Claim> {
+    let wanted_slot = SlotId::of(SPACE, &name(resource));
     let mut found = Vec::new();
-    for message in stage.sent() {
+    for message in client.sent() {
         if let ToServer::Claims {
             slot,
             claims,
             epoch,
             ..
         } = message
-            && slot == its
+            && slot == wanted_slot
         {
             assert_eq!(epoch, Epoch(2));
             found.extend(claims);
@@ -34,8 +34,8 @@ fn claims(stage: &Stage, resource: &str) -> Vec<Claim> {
 
 /// Acknowledges all claims and returns the messages sent. The session claims some slots only after earlier claims are
 /// acknowledged.
-fn take_all(stage: &mut Stage) -> Vec<ToServer> {
-    let mut all = stage.sent();
+fn acknowledge_claims(client: &mut TestClient) -> Vec<ToServer> {
+    let mut all = client.sent();
     let mut at = 0;
     while at < all.len() {
         if let ToServer::Claims {
@@ -45,10 +45,10 @@ fn take_all(stage: &mut Stage) -> Vec<ToServer> {
             ..
         } = all[at]
         {
-            stage.sequence += 1;
+            client.sequence += 1;
             let event = Event::ClaimsTaken { slot, epoch };
-            stage.receive_event(2, stage.sequence, Some((slot, epoch)), event);
-            all.extend(stage.sent());
+            client.receive_event(2, client.sequence, Some((slot, epoch)), event);
+            all.extend(client.sent());
         }
         at += 1;
     }
@@ -58,29 +58,29 @@ fn take_all(stage: &mut Stage) -> Vec<ToServer> {
 /// Holds a lock in `mode`, starts an operation on it, and loses the master. Returns the claims, the resent operations
 /// and the `Weakened` outputs.
 fn claimed(mode: Mode, kind: OperationKind) -> (Vec<Claim>, Vec<u64>, Vec<Output>) {
-    let mut stage = Stage::ready();
-    stage.hold(1, mode, NONE);
-    stage.operate(2, kind);
-    moves(&mut stage, PlaceOrigin::Lost);
-    let all = take_all(&mut stage);
-    let mut said = stage.log;
-    said.retain(|output| matches!(output, Output::Weakened { .. }));
+    let mut client = TestClient::ready();
+    client.hold(1, mode, NONE);
+    client.operate(2, kind);
+    move_slots(&mut client, PlaceOrigin::Lost);
+    let all = acknowledge_claims(&mut client);
+    let mut weakened = client.log;
+    weakened.retain(|output| matches!(output, Output::Weakened { .. }));
     let mut found = Vec::new();
-    let mut again = Vec::new();
+    let mut resent = Vec::new();
     for message in all {
         match message {
             ToServer::Claims { claims, .. } => found.extend(claims),
-            ToServer::Operation { op, .. } => again.push(op.0),
+            ToServer::Operation { op, .. } => resent.push(op.0),
             _ => {}
         }
     }
-    (found, again, said)
+    (found, resent, weakened)
 }
 
 fn stands(mode: Mode, kind: OperationKind) -> (Option<Stands>, Vec<u64>) {
-    let (claims, again, _) = claimed(mode, kind);
+    let (claims, resent, _) = claimed(mode, kind);
     assert!(claims.len() <= 1);
-    (claims.into_iter().next().map(|claim| claim.stands), again)
+    (claims.into_iter().next().map(|claim| claim.stands), resent)
 }
 
 const fn converting(held: Mode, wanted: Mode) -> Option<Stands> {
@@ -104,8 +104,8 @@ fn unanswered_operations_are_claimed_according_to_their_kind() {
     assert_eq!(up, (converting(Mode::Pr, Mode::Ex), vec![]));
     let down = stands(Mode::Ex, convert(1, Mode::Pr, NONE));
     assert_eq!(down, (holds(Mode::Pr, op), vec![]));
-    let aside = stands(Mode::Pr, convert(1, Mode::Cw, NONE));
-    assert_eq!(aside, (converting(Mode::Cr, Mode::Cw), vec![]));
+    let sideways = stands(Mode::Pr, convert(1, Mode::Cw, NONE));
+    assert_eq!(sideways, (converting(Mode::Cr, Mode::Cw), vec![]));
     let tried = stands(Mode::Pr, convert(1, Mode::Cw, RequestFlags::NOQUEUE));
     assert_eq!(tried, (holds(Mode::Cr, None), vec![2]));
     let deadlock = stands(Mode::Pr, convert(1, Mode::Ex, RequestFlags::CONVDEADLK));
@@ -119,21 +119,21 @@ fn unanswered_operations_are_claimed_according_to_their_kind() {
 
 #[test]
 fn lock_weakened_by_its_claim_is_reported() {
-    let (_, _, said) = claimed(Mode::Pr, convert(1, Mode::Cw, NONE));
+    let (_, _, weakened) = claimed(Mode::Pr, convert(1, Mode::Cw, NONE));
     let (lock, mode) = (LockId(1), Mode::Cr);
-    assert_eq!(said, vec![Output::Weakened { lock, mode }]);
-    let (_, _, said) = claimed(Mode::Ex, convert(1, Mode::Nl, NONE));
-    assert_eq!(said, vec![], "the holder asked for the weaker mode");
+    assert_eq!(weakened, vec![Output::Weakened { lock, mode }]);
+    let (_, _, weakened) = claimed(Mode::Ex, convert(1, Mode::Nl, NONE));
+    assert_eq!(weakened, vec![], "the holder asked for the weaker mode");
 }
 
 #[test]
 fn claims_cover_every_slot_and_the_old_master_is_ignored() {
-    let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, NONE));
+    let mut client = TestClient::ready();
+    client.operate(1, request(1, "a", Mode::Ex, NONE));
     let (op, lock, serial) = (OpId(1), LockId(1), 77);
-    stage.event(1, ("a", 1), Event::Queued { op, lock, serial });
-    moves(&mut stage, PlaceOrigin::Lost);
-    let all = take_all(&mut stage);
+    client.event(1, ("a", 1), Event::Queued { op, lock, serial });
+    move_slots(&mut client, PlaceOrigin::Lost);
+    let all = acknowledge_claims(&mut client);
     let done = |message: &&ToServer| matches!(message, ToServer::Claims { done: true, .. });
     assert_eq!(all.iter().filter(done).count(), 256);
     let numbers: Vec<u64> = all
@@ -157,10 +157,10 @@ fn claims_cover_every_slot_and_the_old_master_is_ignored() {
     });
     assert!(waits, "{all:?}");
     // The old master's grant arrives late.
-    stage.numbered(1, 2, ("a", 1), granted(1, 1, Mode::Ex, 9));
-    assert_eq!(stage.answers(), vec![]);
-    stage.event(2, ("a", 2), granted(1, 1, Mode::Ex, 99));
-    assert_eq!(stage.statuses(), vec![(1, Status::Granted)]);
+    client.numbered(1, 2, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    assert_eq!(client.answers(), vec![]);
+    client.event(2, ("a", 2), granted(1, 1, Mode::Ex, 99));
+    assert_eq!(client.statuses(), vec![(1, Status::Granted)]);
 }
 
 #[test]
@@ -173,13 +173,13 @@ fn a_value_stored_by_a_down_conversion_is_claimed_in_every_recovery() {
         owner: Owner(1),
         value: Some(value.clone()),
     };
-    let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, NONE);
-    stage.operate(2, kind);
-    moves(&mut stage, PlaceOrigin::Lost);
-    take_all(&mut stage);
+    let mut client = TestClient::ready();
+    client.hold(1, Mode::Ex, NONE);
+    client.operate(2, kind);
+    move_slots(&mut client, PlaceOrigin::Lost);
+    acknowledge_claims(&mut client);
     for _ in 0..2 {
-        let claim = stage.claims().remove(0);
+        let claim = client.claims().remove(0);
         assert_eq!(claim.value_sequence, 1);
         let known = claim.value.expect("the stored value");
         let filled = value.clone().fitted(ValueLength::default());
@@ -204,16 +204,16 @@ fn value_claimed(
         owner: Owner(1),
         value: value(text),
     };
-    let mut stage = Stage::ready();
-    stage.hold(1, Mode::Ex, asked);
+    let mut client = TestClient::ready();
+    client.hold(1, Mode::Ex, asked);
     let mut op = 2;
     if let Some((flags, status)) = converted {
-        stage.operate(op, convert(1, Mode::Ex, flags));
-        stage.event(1, ("a", 1), done(op, 1, status, Some(Mode::Ex), 9));
+        client.operate(op, convert(1, Mode::Ex, flags));
+        client.event(1, ("a", 1), done(op, 1, status, Some(Mode::Ex), 9));
         op += 1;
     }
     if let Some(flags) = down {
-        stage.operate(op, with(Mode::Pr, flags, b"down"));
+        client.operate(op, with(Mode::Pr, flags, b"down"));
         op += 1;
     }
     let unlock = OperationKind::Unlock {
@@ -222,9 +222,9 @@ fn value_claimed(
         value: value(b"last"),
         quiet: false,
     };
-    stage.operate(op, unlock);
-    moves(&mut stage, PlaceOrigin::Lost);
-    let claim = stage.claims().remove(0);
+    client.operate(op, unlock);
+    move_slots(&mut client, PlaceOrigin::Lost);
+    let claim = client.claims().remove(0);
     assert!(matches!(claim.stands, Stands::Unlocked { .. }));
     let known = claim.value.map(|known| {
         assert_eq!(known.sequence, claim.value_sequence);
@@ -273,41 +273,41 @@ fn unlock_after_a_pending_down_conversion_stores_no_value() {
 
 #[test]
 fn a_planned_move_resends_operations_with_the_same_id() {
-    let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, NONE));
-    moves(&mut stage, PlaceOrigin::Planned);
-    assert_eq!(claims(&stage, "a"), vec![]);
-    assert_eq!(stage.operations(), vec![(1, 1)]);
+    let mut client = TestClient::ready();
+    client.operate(1, request(1, "a", Mode::Ex, NONE));
+    move_slots(&mut client, PlaceOrigin::Planned);
+    assert_eq!(claims(&client, "a"), vec![]);
+    assert_eq!(client.operations(), vec![(1, 1)]);
     let blocking = Event::Blocking {
         lock: LockId(1),
         mode: Mode::Pr,
     };
-    stage.event(2, ("a", 2), blocking);
+    client.event(2, ("a", 2), blocking);
     // The old master's late reply is valid, so the new master's is a duplicate.
-    stage.numbered(1, 1, ("a", 1), granted(1, 1, Mode::Ex, 9));
-    assert_eq!(stage.statuses(), vec![(1, Status::Granted)]);
+    client.numbered(1, 1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    assert_eq!(client.statuses(), vec![(1, Status::Granted)]);
     let (lock, mode) = (LockId(1), Mode::Pr);
     assert_eq!(
-        stage.out.last(),
+        client.out.last(),
         Some(&Output::Blocking { lock, mode }),
         "the callback is repeated after the answer"
     );
-    stage.event(2, ("a", 2), granted(1, 1, Mode::Ex, 9));
-    assert_eq!(stage.answers(), vec![]);
+    client.event(2, ("a", 2), granted(1, 1, Mode::Ex, 9));
+    assert_eq!(client.answers(), vec![]);
 }
 
 /// A recovering master answers a try without looking at the lock.
 #[test]
 fn failed_try_during_recovery_reports_the_weakened_mode() {
-    let mut stage = Stage::ready();
-    stage.hold(1, Mode::Pr, NONE);
-    stage.operate(2, convert(1, Mode::Cw, RequestFlags::NOQUEUE));
-    moves(&mut stage, PlaceOrigin::Lost);
-    take_all(&mut stage);
+    let mut client = TestClient::ready();
+    client.hold(1, Mode::Pr, NONE);
+    client.operate(2, convert(1, Mode::Cw, RequestFlags::NOQUEUE));
+    move_slots(&mut client, PlaceOrigin::Lost);
+    acknowledge_claims(&mut client);
     let status = Status::TryFailed;
-    stage.event(2, ("a", 2), done(2, 1, status, None, 0));
-    let Some((2, Answer::Lock(completion))) = stage.answers().pop() else {
-        panic!("no answer in {:?}", stage.out);
+    client.event(2, ("a", 2), done(2, 1, status, None, 0));
+    let Some((2, Answer::Lock(completion))) = client.answers().pop() else {
+        panic!("no answer in {:?}", client.out);
     };
     assert_eq!(
         (completion.status, completion.mode),
@@ -318,38 +318,38 @@ fn failed_try_during_recovery_reports_the_weakened_mode() {
 /// The lock's claim records an answered cancel, so that a new master refuses a second cancel too.
 #[test]
 fn a_cancel_is_remembered() {
-    let mut stage = Stage::ready();
-    stage.hold(1, Mode::Pr, NONE);
-    stage.operate(2, OperationKind::Cancel { lock: LockId(1) });
+    let mut client = TestClient::ready();
+    client.hold(1, Mode::Pr, NONE);
+    client.operate(2, OperationKind::Cancel { lock: LockId(1) });
     let status = Status::NothingToCancel;
-    stage.event(1, ("a", 1), done(2, 1, status, Some(Mode::Pr), 9));
-    let claim = stage.claims().remove(0);
+    client.event(1, ("a", 1), done(2, 1, status, Some(Mode::Pr), 9));
+    let claim = client.claims().remove(0);
     assert_eq!(claim.flags, RequestFlags::CANCEL);
 }
 
 /// An operator purges the orphan. Its pending operation ends with the master's reply.
 #[test]
 fn an_orphan_that_was_purged_is_not_claimed() {
-    let mut stage = Stage::ready();
+    let mut client = TestClient::ready();
     let (owner, persistent) = (Owner(1), RequestFlags::PERSISTENT);
     for lock in 1..=3 {
-        stage.hold(lock, Mode::Pr, persistent);
+        client.hold(lock, Mode::Pr, persistent);
     }
     for lock in [1, 2].map(LockId) {
-        stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
+        client.event(1, ("a", 1), Event::Orphaned { lock, owner });
     }
-    stage.operate(4, unlock(2));
+    client.operate(4, unlock(2));
     for lock in [1, 2].map(LockId) {
-        stage.event(1, ("a", 1), Event::OrphanPurged { lock });
+        client.event(1, ("a", 1), Event::OrphanPurged { lock });
     }
     let status = Status::Refused(dlm_core::Refusal::NoSuchLock);
-    stage.event(1, ("a", 1), done(4, 2, status, None, 0));
-    assert_eq!(stage.statuses(), vec![(4, status)]);
+    client.event(1, ("a", 1), done(4, 2, status, None, 0));
+    assert_eq!(client.statuses(), vec![(4, status)]);
     // After a move, the purge event is repeated and the earlier `Orphaned` event arrives late.
     let lock = LockId(1);
-    stage.event(1, ("a", 1), Event::OrphanPurged { lock });
-    stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
-    let claims = stage.claims();
+    client.event(1, ("a", 1), Event::OrphanPurged { lock });
+    client.event(1, ("a", 1), Event::Orphaned { lock, owner });
+    let claims = client.claims();
     let claimed: Vec<LockId> = claims.iter().map(|claim| claim.lock).collect();
     assert_eq!(claimed, [LockId(3)]);
 }

@@ -1,7 +1,7 @@
 //! Tests of how a client session receives and reports the cluster's orders to replay a dead session's journal.
 //!
 //! Orders come with the answer to a keepalive. A *hint* (`KeepAliveWanted`) asks the session to send a keepalive at
-//! once. `Stage` drives the session; its `at` sets the clock in milliseconds.
+//! once. `TestClient` drives the session; `at` and `tick` set its clock in milliseconds.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, NamedReplay, ReplayOrder};
 
@@ -18,24 +18,24 @@ fn order() -> ReplayOrder {
 }
 
 /// Builds a keepalive's answer that orders a replay.
-fn alive_and_owes() -> CallAnswer {
+fn alive_with_order() -> CallAnswer {
     CallAnswer::Alive {
         map_index: LogIndex(10),
         replays: vec![order()],
     }
 }
 
-impl Stage {
+impl TestClient {
     /// Returns the replay orders that the last step emitted.
-    fn wanted(&self) -> Vec<ReplayOrder> {
-        let wanted = self.out.iter().filter_map(|output| match output {
+    fn orders(&self) -> Vec<ReplayOrder> {
+        let orders = self.out.iter().filter_map(|output| match output {
             Output::ReplayWanted(order) => Some(order.clone()),
             _ => None,
         });
-        wanted.collect()
+        orders.collect()
     }
 
-    fn reports(&mut self, ticket: u64) -> CallId {
+    fn report_replay(&mut self, ticket: u64) -> CallId {
         let ticket = Ticket(ticket);
         self.input(Input::Replayed {
             ticket,
@@ -55,95 +55,95 @@ impl Stage {
 
 #[test]
 fn stream_hint_triggers_a_keepalive_and_each_order_is_emitted_once() {
-    let mut stage = Stage::ready();
-    stage
+    let mut client = TestClient::ready();
+    client
         .at(300)
         .receive(StreamId(1), FromServer::KeepAliveWanted);
-    let call = stage.keepalive();
-    stage.at(301).answer(call, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![order()]);
-    stage.tick(1301);
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![]);
-    let call = stage.reports(1);
-    stage.answer(call, CallAnswer::Done);
-    assert_eq!(stage.answers(), vec![(1, Answer::Replayed)]);
+    let call = client.keepalive();
+    client.at(301).answer(call, alive_with_order());
+    assert_eq!(client.orders(), vec![order()]);
+    client.tick(1301);
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    assert_eq!(client.orders(), vec![]);
+    let call = client.report_replay(1);
+    client.answer(call, CallAnswer::Done);
+    assert_eq!(client.answers(), vec![(1, Answer::Replayed)]);
 }
 
 #[test]
 fn without_a_hint_the_order_arrives_with_the_next_keepalive() {
-    let mut stage = Stage::ready();
-    stage.tick(1000);
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![order()]);
+    let mut client = TestClient::ready();
+    client.tick(1000);
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    assert_eq!(client.orders(), vec![order()]);
 }
 
 /// The leader may have answered the earlier keepalive before the order existed.
 #[test]
 fn hint_during_a_keepalive_triggers_another_keepalive() {
-    let mut stage = Stage::ready();
-    stage.tick(1000);
-    let before = stage.keepalive();
-    stage.receive(StreamId(1), FromServer::KeepAliveWanted);
-    assert_eq!(stage.out, vec![]);
-    stage.answer(before, alive(10));
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![order()]);
+    let mut client = TestClient::ready();
+    client.tick(1000);
+    let before = client.keepalive();
+    client.receive(StreamId(1), FromServer::KeepAliveWanted);
+    assert_eq!(client.out, vec![]);
+    client.answer(before, alive(10));
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    assert_eq!(client.orders(), vec![order()]);
 }
 
 /// A journal must not be replayed twice, because other sessions may hold the dead session's locks by then.
 #[test]
 fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
-    let mut stage = Stage::ready();
-    stage.tick(1000);
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    let reported = stage.at(1900).reports(1);
-    stage.tick(2000);
-    let before = stage.keepalive();
-    stage.answer(reported, CallAnswer::Done);
-    stage.answer(before, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![]);
-    let after = stage.keepalive();
-    stage.answer(after, alive(10));
-    assert_eq!(stage.wanted(), vec![]);
+    let mut client = TestClient::ready();
+    client.tick(1000);
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    let reported = client.at(1900).report_replay(1);
+    client.tick(2000);
+    let before = client.keepalive();
+    client.answer(reported, CallAnswer::Done);
+    client.answer(before, alive_with_order());
+    assert_eq!(client.orders(), vec![]);
+    let after = client.keepalive();
+    client.answer(after, alive(10));
+    assert_eq!(client.orders(), vec![]);
 }
 
 #[test]
 fn retried_report_succeeds_and_a_report_without_an_order_is_refused() {
     let refused = || CallAnswer::Refused(CommandRefusal::NoSuchReplay);
-    let mut stage = Stage::ready();
-    stage.tick(1000);
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    let call = stage.reports(1);
-    stage.answer(call, CallAnswer::Failed);
-    stage.tick(1100);
-    let (call, _) = stage.call(|call| matches!(call, Call::Replayed { .. }));
-    stage.answer(call, refused());
-    assert_eq!(stage.answers(), vec![(1, Answer::Replayed)]);
-    let call = stage.reports(2);
-    stage.answer(call, refused());
+    let mut client = TestClient::ready();
+    client.tick(1000);
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    let call = client.report_replay(1);
+    client.answer(call, CallAnswer::Failed);
+    client.tick(1100);
+    let (call, _) = client.call(|call| matches!(call, Call::Replayed { .. }));
+    client.answer(call, refused());
+    assert_eq!(client.answers(), vec![(1, Answer::Replayed)]);
+    let call = client.report_replay(2);
+    client.answer(call, refused());
     let failure = Failure::Refused(CommandRefusal::NoSuchReplay);
-    assert_eq!(stage.answers(), vec![(2, Answer::Failed(failure))]);
+    assert_eq!(client.answers(), vec![(2, Answer::Failed(failure))]);
 }
 
 /// The answer to opening a lockspace only names the dead sessions. An immediate keepalive fetches the orders.
 #[test]
 fn opening_a_lockspace_with_pending_replays_fetches_the_orders() {
-    let mut stage = Stage::ready();
-    stage.input(open_space(1));
-    let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
+    let mut client = TestClient::ready();
+    client.input(open_space(1));
+    let (call, _) = client.call(|call| matches!(call, Call::OpenLockspace { .. }));
     let opened = CallAnswer::Opened {
         lockspace: SPACE,
         options: ClusterOptions::default(),
         replays: vec![DEAD],
     };
-    stage.answer(call, opened);
-    let call = stage.keepalive();
-    stage.answer(call, alive_and_owes());
-    assert_eq!(stage.wanted(), vec![order()]);
+    client.answer(call, opened);
+    let call = client.keepalive();
+    client.answer(call, alive_with_order());
+    assert_eq!(client.orders(), vec![order()]);
 }
