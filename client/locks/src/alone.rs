@@ -103,12 +103,12 @@ impl LocalTable {
         let State { locks, lockspaces } = &mut *self.state();
         let (name, count) = (String::from(name), lockspaces.len());
         if count >= LOCKSPACES_OF_SESSION_MAX && !lockspaces.contains_key(&name) {
-            return refused(CommandRefusal::LockspacesOfSession);
+            return refusal(CommandRefusal::LockspacesOfSession);
         }
         let new = (LockspaceId(count as u32 + 1), wanted.unwrap_or_default());
         let (lockspace, options) = *lockspaces.entry(name).or_insert(new);
         if wanted.is_some_and(|wanted| wanted != options) {
-            return refused(CommandRefusal::Options(options));
+            return refusal(CommandRefusal::Options(options));
         }
         locks.configure_lockspace(lockspace, options.locks);
         locks.open_lockspace(session, lockspace);
@@ -129,7 +129,7 @@ impl LocalTable {
     }
 }
 
-const fn refused(why: CommandRefusal) -> Outcome {
+const fn refusal(why: CommandRefusal) -> Outcome {
     Outcome::Failed(Failure::Refused(why))
 }
 
@@ -190,7 +190,7 @@ impl LocalDriver {
                 return self.answer(op, self.table.open(session, name, options));
             }
             Request::Replayed { .. } => {
-                return self.answer(op, refused(CommandRefusal::NoSuchReplay));
+                return self.answer(op, refusal(CommandRefusal::NoSuchReplay));
             }
         };
         let outputs = self.table.operate(&Operation {

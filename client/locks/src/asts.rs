@@ -107,7 +107,7 @@ impl Asts {
         owner: Owner,
     ) -> Result<Ticket, LockError> {
         let name = ResourceName::new(name.as_ref()).map_err(LockError::Refused)?;
-        self.ask(Request::Lock(OperationKind::Request {
+        self.submit(Request::Lock(OperationKind::Request {
             lockspace: lockspace.id,
             lock,
             name,
@@ -129,8 +129,8 @@ impl Asts {
         owner: Owner,
         value: Option<&[u8]>,
     ) -> Result<Ticket, LockError> {
-        let value = block(value)?;
-        self.ask(Request::Lock(OperationKind::Convert {
+        let value = value_block(value)?;
+        self.submit(Request::Lock(OperationKind::Convert {
             lock,
             mode,
             flags,
@@ -149,8 +149,8 @@ impl Asts {
         flags: RequestFlags,
         value: Option<&[u8]>,
     ) -> Result<Ticket, LockError> {
-        let value = block(value)?;
-        self.ask(Request::Lock(OperationKind::Unlock {
+        let value = value_block(value)?;
+        self.submit(Request::Lock(OperationKind::Unlock {
             lock,
             flags,
             value,
@@ -163,7 +163,7 @@ impl Asts {
     /// # Errors
     /// As [`Asts::request`].
     pub fn cancel(&self, lock: LockId) -> Result<Ticket, LockError> {
-        self.ask(Request::Lock(OperationKind::Cancel { lock }))
+        self.submit(Request::Lock(OperationKind::Cancel { lock }))
     }
 
     /// Ends a task: its locks are released or become orphans. Do not pass a task of a glock table: that would release a
@@ -172,7 +172,7 @@ impl Asts {
     /// # Errors
     /// As [`Asts::request`].
     pub fn owner_ended(&self, owner: Owner) -> Result<Ticket, LockError> {
-        self.ask(Request::Bulk(EverywhereKind::OwnerEnded { owner }))
+        self.submit(Request::Bulk(EverywhereKind::OwnerEnded { owner }))
     }
 
     /// Releases the session's orphans in a lockspace: all, or those of `owner`.
@@ -185,7 +185,7 @@ impl Asts {
         owner: Option<Owner>,
     ) -> Result<Ticket, LockError> {
         let lockspace = lockspace.id;
-        self.ask(Request::Bulk(EverywhereKind::PurgeOrphans {
+        self.submit(Request::Bulk(EverywhereKind::PurgeOrphans {
             lockspace,
             owner,
         }))
@@ -205,9 +205,9 @@ impl Asts {
         self.client.session.purge(kind).await.map(drop)
     }
 
-    fn ask(&self, request: Request) -> Result<Ticket, LockError> {
+    fn submit(&self, request: Request) -> Result<Ticket, LockError> {
         let session = &self.client.session;
-        session.room_without_clock()?;
+        session.check_room_without_clock()?;
         let ticket = session.new_ticket();
         let reply_to = ReplyTo::Lock(Listener::Asts(Arc::clone(&self.queue), ticket));
         session.send(Command::Submit { request, reply_to });
@@ -215,6 +215,6 @@ impl Asts {
     }
 }
 
-fn block(value: Option<&[u8]>) -> Result<Option<ValueBlock>, Refusal> {
+fn value_block(value: Option<&[u8]>) -> Result<Option<ValueBlock>, Refusal> {
     value.map(ValueBlock::new).transpose()
 }

@@ -209,14 +209,14 @@ impl CachedGuard {
     /// Returns whether the session is lost. If so, the lock protects nothing any more.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.lock.lock.glocks.are_lost()
+        self.lock.lock.glocks.is_session_lost()
     }
 }
 
 impl Drop for CachedGuard {
     fn drop(&mut self) {
         let Lock { glocks, name, .. } = &*self.lock.lock;
-        glocks.let_go(*name, &self.held);
+        glocks.release_hold(*name, &self.held);
     }
 }
 

@@ -37,7 +37,7 @@ const LATE_US_MAX: u64 = 1_000_000;
 enum Health {
     Untried,
     /// The last call was answered.
-    Answers,
+    Healthy,
     /// All calls have timed out since this time.
     LateSince(Tick),
 }
@@ -80,7 +80,7 @@ impl Connection {
 pub(crate) struct Channels {
     tls: Option<Tls>,
     lease_us: u64,
-    kept: HashMap<Endpoint, (Arc<Connection>, Health)>,
+    connections: HashMap<Endpoint, (Arc<Connection>, Health)>,
 }
 
 impl Channels {
@@ -89,7 +89,7 @@ impl Channels {
         Self {
             tls,
             lease_us,
-            kept: HashMap::new(),
+            connections: HashMap::new(),
         }
     }
 
@@ -98,7 +98,7 @@ impl Channels {
     /// # Errors
     /// [`ConnectError::Endpoint`] if a server has named an invalid address.
     pub(crate) fn to(&mut self, endpoint: &Endpoint) -> Result<Arc<Connection>, ConnectError> {
-        if let Some((connection, _)) = self.kept.get(endpoint) {
+        if let Some((connection, _)) = self.connections.get(endpoint) {
             return Ok(Arc::clone(connection));
         }
         let dialer = endpoints::transport(endpoint, self.tls.as_ref())?;
@@ -110,31 +110,31 @@ impl Channels {
             silent_links: AtomicU32::new(0),
             lease_us: self.lease_us,
         });
-        if self.kept.len() >= CHANNELS_MAX {
+        if self.connections.len() >= CHANNELS_MAX {
             // Streams and calls in progress keep their connections alive.
-            self.kept.clear();
+            self.connections.clear();
         }
-        self.kept
+        self.connections
             .insert(endpoint.clone(), (Arc::clone(&connection), Health::Untried));
         Ok(connection)
     }
 
     /// Records a call's result, and drops a connection that has stopped answering.
-    pub(crate) fn called<T>(
+    pub(crate) fn record_result<T>(
         &mut self,
         now: Tick,
         endpoint: &Endpoint,
         answer: &Result<T, CallFailure>,
     ) {
-        let Some((_, health)) = self.kept.get_mut(endpoint) else {
+        let Some((_, health)) = self.connections.get_mut(endpoint) else {
             return;
         };
         match (answer, *health) {
-            (Ok(_), _) => *health = Health::Answers,
-            (Err(CallFailure::Late), Health::Answers) => *health = Health::LateSince(now),
+            (Ok(_), _) => *health = Health::Healthy,
+            (Err(CallFailure::Late), Health::Healthy) => *health = Health::LateSince(now),
             (Err(CallFailure::Late), Health::LateSince(since)) => {
                 if now.since(since) >= LATE_US_MAX {
-                    self.kept.remove(endpoint);
+                    self.connections.remove(endpoint);
                 }
             }
             (Err(_), _) => *health = Health::Untried,
@@ -167,7 +167,7 @@ pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, Call
     match render::call(call) {
         Kind::Join(mut request) => {
             request.lease_us = to.lease_us;
-            let answer = answered(client.join(request).await, convert::join_reply)?;
+            let answer = decode_reply(client.join(request).await, convert::join_reply)?;
             if let CallAnswer::Joined { lease_us, .. } = answer
                 && lease_us < to.lease_us
             {
@@ -181,27 +181,29 @@ pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, Call
             }
             Ok(answer)
         }
-        Kind::KeepAlive(request) => answered(
+        Kind::KeepAlive(request) => decode_reply(
             to.keepalives.send(&to.channel, request).await,
             convert::keepalive_reply,
         ),
-        Kind::Goodbye(request) => answered(client.goodbye(request).await, convert::plain_reply),
+        Kind::Goodbye(request) => decode_reply(client.goodbye(request).await, convert::plain_reply),
         Kind::OpenLockspace(request) => {
             let reply = client.open_lockspace(request).await;
-            answered(reply, convert::open_lockspace_reply)
+            decode_reply(reply, convert::open_lockspace_reply)
         }
         Kind::LeaveLockspace(request) => {
-            answered(client.leave_lockspace(request).await, convert::plain_reply)
+            decode_reply(client.leave_lockspace(request).await, convert::plain_reply)
         }
-        Kind::Replayed(request) => answered(client.replayed(request).await, convert::plain_reply),
-        Kind::Map(request) => answered(client.map(request).await, convert::map_reply),
+        Kind::Replayed(request) => {
+            decode_reply(client.replayed(request).await, convert::plain_reply)
+        }
+        Kind::Map(request) => decode_reply(client.map(request).await, convert::map_reply),
         Kind::Evict(_) | Kind::ConfirmFence(_) | Kind::AddServer(_) | Kind::RemoveServer(_) => Err(
             CallFailure::Failed("the call is not a session call".to_owned()),
         ),
     }
 }
 
-fn answered<W, T>(
+fn decode_reply<W, T>(
     reply: Result<Response<W>, Status>,
     read: impl FnOnce(W) -> Result<Answer<T>, WireError>,
 ) -> Result<CallAnswer, CallFailure>
@@ -287,9 +289,9 @@ mod tests {
     async fn unresponsive_connection_is_replaced_once() {
         let (mut channels, endpoint) = (Channels::new(None, 0), Endpoint::lossy("127.0.0.1:1"));
         let mut last = channels.to(&endpoint).unwrap();
-        channels.called(Tick(0), &endpoint, &Ok(()));
+        channels.record_result(Tick(0), &endpoint, &Ok(()));
         for late in 0..9 {
-            channels.called::<()>(
+            channels.record_result::<()>(
                 Tick(late * LATE_US_MAX / 2),
                 &endpoint,
                 &Err(CallFailure::Late),
@@ -307,7 +309,7 @@ mod tests {
             let endpoint = Endpoint::lossy(&format!("127.0.0.1:{port}"));
             assert!(channels.to(&endpoint).is_ok());
             assert!(channels.to(&endpoint).is_ok());
-            assert!(channels.kept.len() <= CHANNELS_MAX);
+            assert!(channels.connections.len() <= CHANNELS_MAX);
         }
         let error = channels.to(&Endpoint::lossy("nowhere")).err().unwrap();
         assert!(error.to_string().contains("nowhere"), "{error}");

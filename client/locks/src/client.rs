@@ -149,7 +149,7 @@ impl Client {
             why: error.to_string(),
         };
         static JOINS: Semaphore = Semaphore::const_new(JOINS_AT_ONCE_MAX);
-        let turn = JOINS.acquire().await;
+        let permit = JOINS.acquire().await;
         let drawn = draw().map_err(system)?;
         let alarm = Alarm::new().map_err(system)?;
 
@@ -195,9 +195,9 @@ impl Client {
         // The driver always sends a result, unless its runtime stops.
         let why = "its runtime has stopped".to_owned();
         let stopped = ConnectError::System { why };
-        let soon = timeout(JOIN_TURN_MAX, &mut joined).await;
-        drop(turn);
-        let joined = match soon {
+        let early_result = timeout(JOIN_TURN_MAX, &mut joined).await;
+        drop(permit);
+        let joined = match early_result {
             Ok(joined) => joined,
             Err(_) => joined.await,
         };

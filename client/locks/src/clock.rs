@@ -68,7 +68,7 @@ impl Alarm {
             at
         };
         let flags = TimerfdTimerFlags::ABSTIME;
-        timerfd_settime(&self.timer, flags, &once(at))?;
+        timerfd_settime(&self.timer, flags, &one_shot(at))?;
         self.set = Some(at);
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Alarm {
     }
 }
 
-fn once(at: Tick) -> Itimerspec {
+fn one_shot(at: Tick) -> Itimerspec {
     // Zero would disarm the timer.
     let at = boot_time(at).max(Duration::from_micros(1));
     Itimerspec {
@@ -111,11 +111,11 @@ mod tests {
     #[tokio::test]
     async fn alarm_does_not_ring_early() {
         let mut alarm = Alarm::new().unwrap();
-        let begun = now();
+        let start = now();
         for after_us in [0, 20_000] {
-            alarm.ring_by(begun.plus(after_us)).unwrap();
+            alarm.ring_by(start.plus(after_us)).unwrap();
             rings(&mut alarm).await;
-            assert!(now().since(begun) >= after_us);
+            assert!(now().since(start) >= after_us);
         }
     }
 
@@ -126,9 +126,9 @@ mod tests {
         alarm.ring_by(now()).unwrap();
         alarm.ring_by(Tick(u64::MAX)).unwrap();
         rings(&mut alarm).await;
-        let begun = now();
+        let start = now();
         alarm.ring_by(Tick(u64::MAX)).unwrap();
         let never = tokio::time::timeout(Duration::from_millis(20), rings(&mut alarm));
-        assert!(never.await.is_err() || now().0 / SLEEP_US_MAX > begun.0 / SLEEP_US_MAX);
+        assert!(never.await.is_err() || now().0 / SLEEP_US_MAX > start.0 / SLEEP_US_MAX);
     }
 }

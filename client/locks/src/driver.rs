@@ -33,12 +33,12 @@ use crate::limits::{LATE_ANSWER_MAX, STEPS_AT_ONCE_MAX, UNLOCKS_MAX};
 use crate::mailbox::{Batch, CallResult, Mailbox, StreamEvent, TaskSender};
 use crate::session::{AtomicCounters, Shared};
 use crate::stream::Stream;
-use sharing::Sharing;
+use unlock_delay::UnlockDelay;
 
-mod sharing;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod unlock_delay;
 
 /// The maximum number of unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a
 /// program can drop a million guards at once.
@@ -55,14 +55,14 @@ pub(crate) struct Driver {
     alarm: Alarm,
     channels: Channels,
     streams: IdMap<StreamId, Stream>,
-    sharing: Sharing,
+    unlock_delay: UnlockDelay,
     mailbox: Mailbox,
     sender: TaskSender,
     taken: Batch,
     /// The unread rest of a frame.
     reading: Option<(StreamId, VecDeque<FromServer>)>,
     /// Whether the last turn ended before it had run all commands that it could.
-    more: bool,
+    has_more_commands: bool,
     /// Commands that wait for a cancel of their lock. The cancelled operation is answered before the cancel, so its
     /// caller may send the next one while the machine would still refuse it as busy.
     behind_cancel: IdMap<LockId, VecDeque<Command>>,
@@ -73,7 +73,7 @@ pub(crate) struct Driver {
     /// Turns and machine steps since the driver last yielded.
     steps: usize,
     /// Whether the driver's task waits, or was woken and has not run yet.
-    sleeps: bool,
+    is_asleep: bool,
     /// The machine's next timer.
     due: Option<Tick>,
     /// The lease's end as last published in `shared`.
@@ -111,17 +111,17 @@ impl Driver {
             alarm: parts.alarm,
             channels: parts.channels,
             streams: IdMap::default(),
-            sharing: Sharing::default(),
+            unlock_delay: UnlockDelay::default(),
             sender: parts.mailbox.sender(),
             mailbox: parts.mailbox,
             taken: Batch::default(),
             reading: None,
-            more: false,
+            has_more_commands: false,
             behind_cancel: IdMap::default(),
             follow_ups: VecDeque::new(),
             now: clock::now(),
             steps: 0,
-            sleeps: false,
+            is_asleep: false,
             due: None,
             lease_ends: None,
             joining: Some(parts.joining),
@@ -195,7 +195,7 @@ impl Driver {
                 }
                 if let Some(stream) = self.streams.get_mut(&stream) {
                     stream.is_urgent = stream.is_urgent || !may_wait(&message, &self.machine);
-                    self.sharing.queued(stream.is_urgent);
+                    self.unlock_delay.queued(stream.is_urgent);
                     stream.send(message);
                 }
             }
@@ -215,7 +215,7 @@ impl Driver {
                 notice,
             } => {
                 if let LockNotice::Blocking(mode) = notice {
-                    self.sharing.hurry();
+                    self.unlock_delay.end();
                     AtomicCounters::add(&self.shared.counters.callbacks_received, 1);
                     if self.reports.is_some() {
                         self.report(Report::Blocking { lock, mode });
@@ -314,12 +314,12 @@ impl Driver {
                 Ok(to) => to,
                 Err(error) => return report(Err(CallFailure::Failed(error.to_string()))),
             };
-            let mut making = pin!(channels::call(&to, request));
-            if let Ok(answer) = timeout(call_max, &mut making).await {
+            let mut pending = pin!(channels::call(&to, request));
+            if let Ok(answer) = timeout(call_max, &mut pending).await {
                 return report(answer);
             }
             report(Err(CallFailure::Late));
-            if let Ok(Ok(answer)) = timeout(LATE_ANSWER_MAX, making).await {
+            if let Ok(Ok(answer)) = timeout(LATE_ANSWER_MAX, pending).await {
                 report(Ok(answer));
             }
         });
@@ -332,7 +332,7 @@ impl Driver {
             endpoint,
             answer,
         } = answered;
-        self.channels.called(self.now, &endpoint, &answer);
+        self.channels.record_result(self.now, &endpoint, &answer);
         if let Some(joining) = &mut self.joining {
             joining.tried(&endpoint, &answer);
         }
@@ -395,7 +395,7 @@ impl Driver {
                 let request = self.request_id(op).map(tracing::field::display);
                 tracing::trace!(target: "dlm_client::driver", request, ?event, "answered");
                 if matches!(event, Event::Done(_)) {
-                    self.shared.traces.ends(op);
+                    self.shared.traces.forget(op);
                 }
             }
             let purged = match &message {
@@ -417,7 +417,7 @@ impl Driver {
     fn run_commands(&mut self) {
         let until = self.steps + STEPS_AT_ONCE_MAX;
         let mut taken = 0;
-        self.more = false;
+        self.has_more_commands = false;
         while !self.is_over() && !self.end_announced && self.machine.counts().1 < OPERATIONS_MAX {
             let takes_commands = self.close_by.is_none()
                 && self.machine.has_room()
@@ -438,7 +438,7 @@ impl Driver {
                 Command::Abort { why } => self.fail(why),
             }
             if self.steps >= until {
-                self.more = true;
+                self.has_more_commands = true;
                 break;
             }
         }
@@ -453,14 +453,14 @@ impl Driver {
                 let commands = self.behind_cancel.entry(lock).or_default();
                 return commands.push_back(Command::Submit { request, reply_to });
             }
-            self.shared.traces.begins(lock, op);
+            self.shared.traces.assign_op(lock, op);
         }
         self.machine
             .submit(self.now, request, reply_to, &mut self.actions);
         self.finish_step();
         if self.machine.next_op() == op {
             // The machine sent no operation.
-            self.shared.traces.ends(op);
+            self.shared.traces.forget(op);
         }
     }
 
@@ -476,7 +476,7 @@ impl Driver {
             return;
         }
         let now = clock::now();
-        let gives_up = |joining: &Joining| joining.is_hopeless() || joining.until <= now;
+        let gives_up = |joining: &Joining| joining.are_all_unreachable() || joining.until <= now;
         if self.joining.as_ref().is_some_and(gives_up) {
             if let Some(joining) = self.joining.take() {
                 joining.given_up();

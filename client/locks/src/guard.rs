@@ -1,4 +1,5 @@
-//! The guard of an uncached lock: conversions, values and blocking callbacks.
+//! `Guard`, the handle of an ordinary lock, which is released on drop instead of staying cached: its conversions, value
+//! block and blocking callbacks.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,10 +43,10 @@ impl Guard {
         flags: RequestFlags,
         owner: Owner,
     ) -> Result<Self, LockError> {
-        session.room()?;
+        session.check_room()?;
         let lock = session.new_lock();
         let raw = Arc::new(RawLock::new(lock));
-        let answer = raw.ask(Busy::Waits);
+        let answer = raw.begin(Busy::Waits);
         let span = debug_span!(target: "dlm_client::guard", "lock", lockspace = lockspace_name, resource = name.to_string(), %mode);
         let kind = OperationKind::Request {
             lockspace,
@@ -176,7 +177,7 @@ impl Guard {
     /// # Errors
     /// [`LockError::TryFailed`], and as [`Guard::convert`].
     pub async fn convert_with(&mut self, mode: Mode, flags: RequestFlags) -> Result<(), LockError> {
-        self.change(mode, flags, None).await
+        self.send_conversion(mode, flags, None).await
     }
 
     /// Converts from PW or EX to the same or a weaker mode, and stores a value. The value is padded with zeros to the
@@ -192,24 +193,25 @@ impl Guard {
     ) -> Result<(), LockError> {
         let value = ValueBlock::new(value.as_ref())?;
         self.alive()?;
-        self.settled().await;
+        self.wait_until_idle().await;
         let from = self.mode();
         if Transfer::of(Some(from), mode) != Transfer::Write {
             return Err(LockError::StoresNothing { from, to: mode });
         }
-        self.change(mode, RequestFlags::VALBLK, Some(value)).await
+        self.send_conversion(mode, RequestFlags::VALBLK, Some(value))
+            .await
     }
 
-    async fn change(
+    async fn send_conversion(
         &mut self,
         mode: Mode,
         flags: RequestFlags,
         value: Option<ValueBlock>,
     ) -> Result<(), LockError> {
-        self.session.room()?;
+        self.session.check_room()?;
         self.alive()?;
-        self.settled().await;
-        let answer = self.raw.ask(Busy::Waits);
+        self.wait_until_idle().await;
+        let answer = self.raw.begin(Busy::Waits);
         self.with_value |= flags.contains(RequestFlags::VALBLK);
         let span = debug_span!(target: "dlm_client::guard", "convert", %mode);
         let kind = OperationKind::Convert {
@@ -229,7 +231,7 @@ impl Guard {
     /// # Errors
     /// [`LockError::Gone`] or [`LockError::SessionLost`].
     pub async fn unlock(self) -> Result<(), LockError> {
-        self.give_up(RequestFlags::empty(), None).await
+        self.unlock_with(RequestFlags::empty(), None).await
     }
 
     /// Unlocks, from PW or EX, and stores a value, as [`Guard::convert_storing`] does.
@@ -245,12 +247,12 @@ impl Guard {
         }
         let value = ValueBlock::new(value.as_ref())?;
         self.alive()?;
-        self.settled().await;
+        self.wait_until_idle().await;
         let from = self.mode();
         if from < Mode::Pw {
             return Err(LockError::StoresNothing { from, to: Mode::Nl });
         }
-        self.give_up(RequestFlags::VALBLK, Some(value)).await
+        self.unlock_with(RequestFlags::VALBLK, Some(value)).await
     }
 
     /// Unlocks, and marks the value as not valid if the lock is held in PW or EX. Use it if the value is out of date.
@@ -258,18 +260,18 @@ impl Guard {
     /// # Errors
     /// As [`Guard::unlock`].
     pub async fn unlock_invalidating(self) -> Result<(), LockError> {
-        self.give_up(RequestFlags::IVVALBLK, None).await
+        self.unlock_with(RequestFlags::IVVALBLK, None).await
     }
 
-    async fn give_up(
+    async fn unlock_with(
         self,
         flags: RequestFlags,
         value: Option<ValueBlock>,
     ) -> Result<(), LockError> {
         self.session.shared.alive()?;
         self.alive()?;
-        self.settled().await;
-        let answer = self.raw.ask(Busy::Unlocks);
+        self.wait_until_idle().await;
+        let answer = self.raw.begin(Busy::Unlocks);
         let lock = self.raw.lock();
         self.send(OperationKind::Unlock {
             lock,
@@ -285,8 +287,8 @@ impl Guard {
     }
 
     /// Waits for the answer of a conversion whose future was dropped.
-    async fn settled(&self) {
-        let Some(answer) = self.raw.settle() else {
+    async fn wait_until_idle(&self) {
+        let Some(answer) = self.raw.watch_pending() else {
             return;
         };
         // Any result, even an error, means that no operation is in progress.

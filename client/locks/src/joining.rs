@@ -77,7 +77,7 @@ impl Joining {
     }
 
     /// Returns whether all servers are unreachable.
-    pub(crate) fn is_hopeless(&self) -> bool {
+    pub(crate) fn are_all_unreachable(&self) -> bool {
         let mut servers = self.servers.endpoints().iter();
         !self.reached && servers.all(|server| self.unreachable.contains(server))
     }
@@ -103,7 +103,7 @@ impl Joining {
         if self.full {
             return self.refused(CommandRefusal::Sessions);
         }
-        let hopeless = self.is_hopeless();
+        let hopeless = self.are_all_unreachable();
         let mut tried: Vec<_> = self
             .tried
             .into_iter()
@@ -164,10 +164,10 @@ mod tests {
         Err(CallFailure::Failed("Connection refused".into()))
     }
 
-    fn said(mut joined: Joined) -> String {
-        let said = joined.try_recv().unwrap().unwrap_err().to_string();
-        assert_eq!(said.lines().count(), 1, "{said}");
-        said
+    fn error_text(mut joined: Joined) -> String {
+        let text = joined.try_recv().unwrap().unwrap_err().to_string();
+        assert_eq!(text.lines().count(), 1, "{text}");
+        text
     }
 
     #[test]
@@ -176,13 +176,13 @@ mod tests {
         let (a, b) = (Endpoint::lossy("a:1"), Endpoint::lossy("b:2"));
         joining.tried(&a, &refused());
         joining.tried(&a, &refused());
-        assert!(!joining.is_hopeless());
+        assert!(!joining.are_all_unreachable());
         joining.tried(&b, &refused());
-        assert!(joining.is_hopeless());
+        assert!(joining.are_all_unreachable());
         joining.given_up();
-        let said = said(joined);
+        let text = error_text(joined);
         let tried = "at a:1 (Connection refused), b:2 (Connection refused);";
-        assert!(said.contains(tried), "{said}");
+        assert!(text.contains(tried), "{text}");
     }
 
     #[test]
@@ -191,7 +191,7 @@ mod tests {
         let full = Ok(CallAnswer::Refused(CommandRefusal::Sessions));
         joining.tried(&Endpoint::lossy("a:1"), &full);
         joining.given_up();
-        assert!(said(joined).contains("refused the session"));
+        assert!(error_text(joined).contains("refused the session"));
     }
 
     #[test]
@@ -202,11 +202,11 @@ mod tests {
             joining.tried(&a, &answer);
             joining.tried(&b, &refused());
             joining.tried(&a, &refused());
-            assert!(!joining.is_hopeless());
+            assert!(!joining.are_all_unreachable());
             joining.tried(&a, &answer);
             joining.given_up();
-            let said = said(joined);
-            assert!(said.contains("within 10 s: a:1 (it "), "{said}");
+            let text = error_text(joined);
+            assert!(text.contains("within 10 s: a:1 (it "), "{text}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! Lockspaces, and all kinds of locks that are created from one.
+//! `Lockspace`, a namespace of locks that a session has opened: opening and leaving it, taking locks in it, and the
+//! orders to replay the journals of its dead sessions.
 
 use std::sync::Arc;
 
@@ -328,6 +329,6 @@ impl Glocks {
     pub fn new(lockspace: &Lockspace, objects: Arc<dyn Objects>, config: GlockConfig) -> Self {
         let session = Arc::clone(&lockspace.client.session);
         let value_length = lockspace.options.value_length;
-        Self::over(session, lockspace.id, value_length, objects, config)
+        Self::with_session(session, lockspace.id, value_length, objects, config)
     }
 }

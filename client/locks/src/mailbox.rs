@@ -47,7 +47,7 @@ pub(crate) enum StreamEvent {
 }
 
 /// The driver as its mailbox sees it.
-pub(crate) trait Turns: Send {
+pub(crate) trait EventLoop: Send {
     /// Works until it is idle. Returns true if the session is over, and false if the driver must yield.
     fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<bool>;
 
@@ -72,7 +72,7 @@ impl Queues for Queued {
 }
 
 /// Holds the queues and the driver itself, so that a stream's task can run the driver while the driver's task sleeps.
-type Cell = Arc<LoopCell<Queued, Box<dyn Turns>, 1>>;
+type Cell = Arc<LoopCell<Queued, Box<dyn EventLoop>, 1>>;
 
 /// The session's end of the mailbox. Dropping it closes the session.
 pub(crate) struct CommandSender(Cell);
@@ -138,7 +138,7 @@ impl TaskSender {
     }
 
     /// Runs the driver of this mailbox until the session is over.
-    pub(crate) async fn drive(&self, driver: Box<dyn Turns>) {
+    pub(crate) async fn drive(&self, driver: Box<dyn EventLoop>) {
         let _running = self.0.start(Box::new(driver));
         while !poll_fn(|context| self.0.with(|driver| driver.poll_turns(context))).await {
             yield_now().await;

@@ -162,7 +162,7 @@ impl RawLock {
     }
 
     /// Records a new operation and returns the receiver of its status. If the lock is lost, the receiver is closed.
-    pub(crate) fn ask(&self, busy: Busy) -> oneshot::Receiver<Status> {
+    pub(crate) fn begin(&self, busy: Busy) -> oneshot::Receiver<Status> {
         let mut state = self.state();
         if !state.lost {
             state.busy = busy;
@@ -171,7 +171,7 @@ impl RawLock {
     }
 
     /// Returns a receiver for the status of the operation in progress, if there is one.
-    pub(crate) fn settle(&self) -> Option<oneshot::Receiver<Status>> {
+    pub(crate) fn watch_pending(&self) -> Option<oneshot::Receiver<Status>> {
         let mut state = self.state();
         (state.busy != Busy::No).then(|| state.listen())
     }

@@ -33,7 +33,7 @@ pub(crate) fn start(
     sender: TaskSender,
     send: impl Fn(ToServerFrame) + Send + 'static,
 ) -> mpsc::Sender<Query> {
-    let (asks, mut queries) = mpsc::channel(2 * GLOCKS_QUERIES_MAX);
+    let (query_sender, mut queries) = mpsc::channel(2 * GLOCKS_QUERIES_MAX);
     tokio::spawn(async move {
         let mut dump = Dump::default();
         loop {
@@ -62,7 +62,7 @@ pub(crate) fn start(
             send(frame);
         }
     });
-    asks
+    query_sender
 }
 
 fn answer(shared: &Shared, query: Query, dump: &mut Dump) -> ToServerFrame {

@@ -123,7 +123,7 @@ impl Session {
         (Self { shared, commands }, mailbox)
     }
 
-    /// Queues a command regardless of the limits. Callers check [`Self::room`] first, unless the command releases
+    /// Queues a command regardless of the limits. Callers check [`Self::check_room`] first, unless the command releases
     /// something. If the session is lost, the command fails.
     pub(crate) fn send(&self, command: Command) {
         self.send_for(command, traces::current());
@@ -137,7 +137,7 @@ impl Session {
             if let Request::Lock(kind) = request
                 && let Some(trace) = trace
             {
-                self.shared.traces.asked(kind, trace);
+                self.shared.traces.record(kind, trace);
             }
         }
         // If the driver has stopped, fail the command here: the driver never saw it.
@@ -147,22 +147,22 @@ impl Session {
     }
 
     /// Checks that the session lives and has room for a new request.
-    pub(crate) fn room(&self) -> Result<(), NoRoom> {
-        self.room_at(clock::now())
+    pub(crate) fn check_room(&self) -> Result<(), NoRoom> {
+        self.check_room_at(clock::now())
     }
 
-    /// Like [`Self::room`], for a caller that has just read the clock.
-    pub(crate) fn room_at(&self, now: Tick) -> Result<(), NoRoom> {
-        self.room_unless(self.shared.lost_at(now))
+    /// Like [`Self::check_room`], for a caller that has just read the clock.
+    pub(crate) fn check_room_at(&self, now: Tick) -> Result<(), NoRoom> {
+        self.check_room_unless(self.shared.lost_at(now))
     }
 
     /// Skips the clock, for a caller that is notified of the session's end anyway. This is safe because the driver
     /// checks the lease before it sends.
-    pub(crate) fn room_without_clock(&self) -> Result<(), NoRoom> {
-        self.room_unless(self.shared.lost.get())
+    pub(crate) fn check_room_without_clock(&self) -> Result<(), NoRoom> {
+        self.check_room_unless(self.shared.lost.get())
     }
 
-    fn room_unless(&self, lost: Option<&SessionLost>) -> Result<(), NoRoom> {
+    fn check_room_unless(&self, lost: Option<&SessionLost>) -> Result<(), NoRoom> {
         if let Some(lost) = lost {
             return Err(NoRoom::Lost(lost.clone()));
         }
@@ -203,7 +203,7 @@ impl Session {
         request: Request,
         reply_to: fn(oneshot::Sender<Result<T, LockError>>) -> ReplyTo,
     ) -> Result<T, LockError> {
-        self.room()?;
+        self.check_room()?;
         let (sender, outcome) = oneshot::channel();
         let reply_to = reply_to(sender);
         self.send(Command::Submit { request, reply_to });
@@ -463,7 +463,7 @@ impl Replays {
 mod tests {
     use super::*;
 
-    fn ask(session: &Session) {
+    fn send_cancel(session: &Session) {
         session.send(Command::cancel(LockId(1)));
     }
 
@@ -473,18 +473,18 @@ mod tests {
         let now = clock::now();
         let publish_lease = |ends| session.shared.publish_lease(ends, 5_000_000, ends);
         publish_lease(now.plus(1_000_000_000));
-        assert!(session.room().is_ok());
+        assert!(session.check_room().is_ok());
         let lease = session.shared.lease().unwrap();
         assert_eq!(lease.whole, Duration::from_secs(5));
         assert!(lease.left() <= Duration::from_secs(1000));
         publish_lease(now);
         assert!(session.shared.lease().is_err());
-        let error = session.room().map_err(LockError::from).unwrap_err();
+        let error = session.check_room().map_err(LockError::from).unwrap_err();
         assert!(error.to_string().contains("a:1,b:2"), "{error}");
         assert!(error.to_string().contains("lease"), "{error}");
         // A late renewal does not revive the session.
         publish_lease(now.plus(1_000_000_000));
-        assert!(session.room().is_err());
+        assert!(session.check_room().is_err());
     }
 
     #[test]
@@ -492,7 +492,7 @@ mod tests {
         let (session, _commands) = Session::new("a:1".into());
         let shared = &session.shared;
         shared.publish_lease(clock::now(), 5_000_000, Tick(u64::MAX));
-        assert!(session.room().is_ok());
+        assert!(session.check_room().is_ok());
         assert_eq!(shared.lease().unwrap().left(), Duration::ZERO);
     }
 
@@ -500,20 +500,20 @@ mod tests {
     fn queued_and_in_flight_operations_are_limited() {
         let (session, _commands) = Session::new("nowhere".into());
         for _ in 0..OPERATIONS_QUEUED_MAX {
-            assert!(session.room().is_ok());
-            ask(&session);
+            assert!(session.check_room().is_ok());
+            send_cancel(&session);
         }
-        assert!(matches!(session.room(), Err(NoRoom::QueueFull)));
+        assert!(matches!(session.check_room(), Err(NoRoom::QueueFull)));
         session.shared.taken(OPERATIONS_QUEUED_MAX);
         for _ in OPERATIONS_QUEUED_MAX..OPERATIONS_IN_FLIGHT_MAX {
-            assert!(session.room().is_ok());
-            ask(&session);
+            assert!(session.check_room().is_ok());
+            send_cancel(&session);
             session.shared.taken(1);
         }
-        let error = session.room().map_err(LockError::from).unwrap_err();
+        let error = session.check_room().map_err(LockError::from).unwrap_err();
         assert_eq!(error, LockError::InFlight);
         assert!(error.to_string().contains("65536"), "{error}");
         session.shared.answered(1);
-        assert!(session.room().is_ok());
+        assert!(session.check_room().is_ok());
     }
 }

@@ -249,7 +249,7 @@ impl Reader {
 }
 
 fn frame(shared: &Shared, mut frame: ToServerFrame) -> ToServerFrame {
-    frame.traces = shared.traces.of(&frame.messages);
+    frame.traces = shared.traces.for_messages(&frame.messages);
     AtomicCounters::add(&shared.counters.frames_sent, 1);
     frame
 }

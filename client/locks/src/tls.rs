@@ -115,9 +115,9 @@ mod tests {
             (Tls::new("", Some(("x", "y"))), "client"),
             (read, "/nowhere/ca.pem"),
         ] {
-            let said = bad.unwrap_err().to_string();
-            assert!(said.contains(named), "{said}");
-            assert_eq!(said.lines().count(), 1, "{said}");
+            let message = bad.unwrap_err().to_string();
+            assert!(message.contains(named), "{message}");
+            assert_eq!(message.lines().count(), 1, "{message}");
         }
     }
 }

@@ -41,85 +41,85 @@ pub(crate) const fn current() -> Option<TraceContext> {
 /// The trace contexts of operations in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
-    /// The number of entries in `all`, readable without the mutex.
+    /// The number of entries in `contexts`, readable without the mutex.
     count: AtomicUsize,
-    all: Mutex<All>,
+    contexts: Mutex<Contexts>,
 }
 
 #[derive(Debug, Default)]
-struct All {
+struct Contexts {
     /// For operations that the session's driver task has not taken yet. A lock has one operation at a time.
-    asked: BTreeMap<LockId, TraceContext>,
+    by_lock: BTreeMap<LockId, TraceContext>,
     /// For submitted operations without an answer.
-    begun: BTreeMap<OpId, TraceContext>,
+    by_op: BTreeMap<OpId, TraceContext>,
 }
 
 impl Traces {
     /// Records the context of a request or conversion. Beyond [`TRACES_MAX`], drops the oldest.
-    pub(crate) fn asked(&self, kind: &OperationKind, trace: TraceContext) {
-        let is_lasting = matches!(
+    pub(crate) fn record(&self, kind: &OperationKind, trace: TraceContext) {
+        let may_wait = matches!(
             kind,
             OperationKind::Request { .. } | OperationKind::Convert { .. }
         );
-        if is_lasting {
-            let mut all = self.all();
-            all.asked.insert(kind.lock(), trace);
-            if all.asked.len() > TRACES_MAX {
-                all.asked.pop_first();
+        if may_wait {
+            let mut contexts = self.contexts();
+            contexts.by_lock.insert(kind.lock(), trace);
+            if contexts.by_lock.len() > TRACES_MAX {
+                contexts.by_lock.pop_first();
             }
-            self.recount(&all);
+            self.recount(&contexts);
         }
     }
 
     /// Moves a lock's context to the id that its operation is about to get.
-    pub(crate) fn begins(&self, lock: LockId, op: OpId) {
-        if self.are_none() {
+    pub(crate) fn assign_op(&self, lock: LockId, op: OpId) {
+        if self.is_empty() {
             return;
         }
-        let mut all = self.all();
-        if let Some(trace) = all.asked.remove(&lock) {
-            all.begun.insert(op, trace);
-            if all.begun.len() > TRACES_MAX {
-                all.begun.pop_first();
+        let mut contexts = self.contexts();
+        if let Some(trace) = contexts.by_lock.remove(&lock) {
+            contexts.by_op.insert(op, trace);
+            if contexts.by_op.len() > TRACES_MAX {
+                contexts.by_op.pop_first();
             }
         }
-        self.recount(&all);
+        self.recount(&contexts);
     }
 
     /// Forgets the context of an operation that was answered or never sent.
-    pub(crate) fn ends(&self, op: OpId) {
-        if self.are_none() {
+    pub(crate) fn forget(&self, op: OpId) {
+        if self.is_empty() {
             return;
         }
-        let mut all = self.all();
-        all.begun.remove(&op);
-        self.recount(&all);
+        let mut contexts = self.contexts();
+        contexts.by_op.remove(&op);
+        self.recount(&contexts);
     }
 
     /// Returns the contexts to send with these messages.
-    pub(crate) fn of(&self, messages: &[ToServer]) -> Vec<(OpId, TraceContext)> {
-        if self.are_none() {
+    pub(crate) fn for_messages(&self, messages: &[ToServer]) -> Vec<(OpId, TraceContext)> {
+        if self.is_empty() {
             return Vec::new();
         }
-        let all = self.all();
+        let contexts = self.contexts();
         let ops = messages.iter().filter_map(ToServer::op);
-        ops.filter_map(|op| Some((op, *all.begun.get(&op)?)))
+        ops.filter_map(|op| Some((op, *contexts.by_op.get(&op)?)))
             .collect()
     }
 
-    fn are_none(&self) -> bool {
+    fn is_empty(&self) -> bool {
         // The command queue orders the requester's store before the driver's load.
         self.count.load(Ordering::Relaxed) == 0
     }
 
-    fn recount(&self, all: &All) {
-        let count = all.asked.len() + all.begun.len();
+    fn recount(&self, contexts: &Contexts) {
+        let count = contexts.by_lock.len() + contexts.by_op.len();
         self.count.store(count, Ordering::Relaxed);
     }
 
-    fn all(&self) -> MutexGuard<'_, All> {
+    fn contexts(&self) -> MutexGuard<'_, Contexts> {
         // No panic can leave the map half changed.
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contexts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -153,20 +153,20 @@ mod tests {
     fn a_trace_context_is_sent_with_its_operation_until_the_answer_arrives() {
         let traces = Traces::default();
         let trace = TraceContext::new(7, 9).expect("a trace");
-        assert!(traces.are_none());
-        traces.asked(&convert(1), trace);
-        traces.asked(&OperationKind::Cancel { lock: LockId(2) }, trace);
-        traces.begins(LockId(1), OpId(5));
-        traces.begins(LockId(2), OpId(6));
+        assert!(traces.is_empty());
+        traces.record(&convert(1), trace);
+        traces.record(&OperationKind::Cancel { lock: LockId(2) }, trace);
+        traces.assign_op(LockId(1), OpId(5));
+        traces.assign_op(LockId(2), OpId(6));
         let messages = [sent(4), sent(5), sent(6)];
-        assert_eq!(traces.of(&messages), [(OpId(5), trace)]);
+        assert_eq!(traces.for_messages(&messages), [(OpId(5), trace)]);
         assert_eq!(
-            traces.of(&messages),
+            traces.for_messages(&messages),
             [(OpId(5), trace)],
             "a resend has it too"
         );
-        traces.ends(OpId(5));
-        assert!(traces.are_none());
+        traces.forget(OpId(5));
+        assert!(traces.is_empty());
     }
 
     #[test]
@@ -174,11 +174,11 @@ mod tests {
         let traces = Traces::default();
         let trace = TraceContext::new(7, 9).expect("a trace");
         for lock in 0..=TRACES_MAX as u64 {
-            traces.asked(&convert(lock), trace);
-            traces.begins(LockId(lock), OpId(lock));
+            traces.record(&convert(lock), trace);
+            traces.assign_op(LockId(lock), OpId(lock));
         }
-        assert_eq!(traces.all().begun.len(), TRACES_MAX);
-        assert_eq!(traces.of(&[sent(0)]), []);
+        assert_eq!(traces.contexts().by_op.len(), TRACES_MAX);
+        assert_eq!(traces.for_messages(&[sent(0)]), []);
     }
 
     #[test]

@@ -42,10 +42,10 @@ fn driver() -> (Driver, CallId, Session) {
         version: 1,
         lease_us: timing.session_lease_us,
     };
-    let call = asked(&outputs, |call| matches!(call, Call::Join { .. }));
+    let call = find_call(&outputs, |call| matches!(call, Call::Join { .. }));
     machine.handle(joined_at, Incoming::Answered { call, answer }, &mut outputs);
     machine.handle(clock::now(), Incoming::Clock, &mut outputs);
-    let call = asked(&outputs, |call| matches!(call, Call::KeepAlive { .. }));
+    let call = find_call(&outputs, |call| matches!(call, Call::KeepAlive { .. }));
     let (session, mailbox) = Session::new(servers.to_string());
     let driver = Driver::new(DriverParts {
         reports: None,
@@ -67,9 +67,9 @@ async fn turn(driver: &mut Driver) {
     }
 }
 
-fn asked(outputs: &[Action<ReplyTo>], is_it: impl Fn(&Call) -> bool) -> CallId {
+fn find_call(outputs: &[Action<ReplyTo>], is_match: impl Fn(&Call) -> bool) -> CallId {
     let mut calls = outputs.iter().filter_map(|output| match output {
-        Action::Call { call, request, .. } if is_it(request) => Some(*call),
+        Action::Call { call, request, .. } if is_match(request) => Some(*call),
         _ => None,
     });
     calls.next().expect("a call")
@@ -152,8 +152,10 @@ async fn long_command_queue_is_submitted_in_pieces() {
     while driver.taken.commands.is_empty() {
         turn(&mut driver).await;
     }
-    assert!(driver.more && driver.taken.commands.len() >= count - 2 * STEPS_AT_ONCE_MAX);
-    while driver.more {
+    assert!(
+        driver.has_more_commands && driver.taken.commands.len() >= count - 2 * STEPS_AT_ONCE_MAX
+    );
+    while driver.has_more_commands {
         turn(&mut driver).await;
     }
     assert!(driver.taken.commands.is_empty());
@@ -191,7 +193,7 @@ async fn a_stream_or_call_that_panics_ends_the_session() {
     let (driver, _, session) = driver();
     let sender = driver.sender.clone();
     tokio::spawn(async move {
-        let _telling = sender;
+        let _sender = sender;
         panic!("a deliberate panic");
     })
     .await
@@ -205,8 +207,8 @@ async fn a_stream_or_call_that_panics_ends_the_session() {
 #[tokio::test]
 async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
     let (mut driver, _, _session) = driver();
-    let (left, used) = (StreamId(1), StreamId(2));
-    for stream in [left, used] {
+    let (delayed, urgent) = (StreamId(1), StreamId(2));
+    for stream in [delayed, urgent] {
         let hello = Hello {
             versions: Versions { min: 1, max: 1 },
             session: SessionId(5),
@@ -228,13 +230,13 @@ async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
         driver.act(Action::Send { stream, message }).unwrap();
     };
     for is_busy in [false, true] {
-        send(&mut driver, left, true);
-        send(&mut driver, used, false);
+        send(&mut driver, delayed, true);
+        send(&mut driver, urgent, false);
         driver.flush_streams();
-        assert_eq!(driver.streams[&left].has_batch(), is_busy);
-        assert!(!driver.streams[&used].has_batch());
+        assert_eq!(driver.streams[&delayed].has_batch(), is_busy);
+        assert!(!driver.streams[&urgent].has_batch());
     }
-    driver.now = driver.sharing.due().expect("a deadline");
+    driver.now = driver.unlock_delay.due().expect("a deadline");
     driver.flush_streams();
-    assert!(!driver.streams[&left].has_batch());
+    assert!(!driver.streams[&delayed].has_batch());
 }

@@ -15,9 +15,9 @@ use glockwork_proto::loop_cell::Inline;
 use super::Driver;
 use crate::clock;
 use crate::limits::STEPS_AT_ONCE_MAX;
-use crate::mailbox::{StreamEvent, Turns, Wants};
+use crate::mailbox::{EventLoop, StreamEvent, Wants};
 
-impl Turns for Driver {
+impl EventLoop for Driver {
     fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         while !self.is_over() {
             if !ready!(self.poll_turn(context)) {
@@ -28,18 +28,18 @@ impl Turns for Driver {
     }
 
     fn run_inline(&mut self, event: StreamEvent) -> Inline<StreamEvent> {
-        if !self.sleeps {
+        if !self.is_asleep {
             return Inline::Queue(event);
         }
         self.taken.event = Some(event);
         self.handle_batch();
-        self.sleeps = !self.more && self.reading.is_none();
-        if self.sleeps {
+        self.is_asleep = !self.has_more_commands && self.reading.is_none();
+        if self.is_asleep {
             self.flush_streams();
             self.set_alarm();
         }
-        self.sleeps &= !self.is_over();
-        if self.sleeps {
+        self.is_asleep &= !self.is_over();
+        if self.is_asleep {
             Inline::Done
         } else {
             Inline::Wake
@@ -57,7 +57,7 @@ impl Driver {
 
     /// Waits for an input or a timer, then runs one turn. Returns false if the driver must yield first.
     pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        if !self.sleeps {
+        if !self.is_asleep {
             self.flush_streams();
             self.steps += 1;
             if self.steps >= STEPS_AT_ONCE_MAX {
@@ -66,8 +66,8 @@ impl Driver {
             }
             self.set_alarm();
         }
-        self.sleeps = self.poll_mailbox(context).is_pending();
-        if self.sleeps {
+        self.is_asleep = self.poll_mailbox(context).is_pending();
+        if self.is_asleep {
             return Poll::Pending;
         }
         self.handle_batch();
@@ -76,14 +76,14 @@ impl Driver {
 
     /// Sends the operations that are batched for each server. A batch that is not urgent may wait for more operations.
     pub(super) fn flush_streams(&mut self) {
-        let (may_delay, mut has_left) = (self.sharing.may_delay(self.now), false);
+        let (may_delay, mut has_unsent) = (self.unlock_delay.may_delay(self.now), false);
         for stream in self.streams.values_mut() {
             if stream.is_urgent || !may_delay {
                 stream.flush();
             }
-            has_left |= stream.has_batch();
+            has_unsent |= stream.has_batch();
         }
-        self.sharing.flushed(self.now, has_left);
+        self.unlock_delay.flushed(self.now, has_unsent);
     }
 
     /// Runs one turn on the inputs in `self.taken`.
@@ -120,7 +120,7 @@ impl Driver {
         self.due = self.machine.wake_at();
         let times = [
             self.due,
-            self.sharing.due(),
+            self.unlock_delay.due(),
             self.close_by,
             self.joining.as_ref().map(|joining| joining.until),
         ];
@@ -137,7 +137,7 @@ impl Driver {
             event: self.reading.is_none(),
             commands: self.takes_commands(),
         };
-        if self.more || self.reading.is_some() || self.is_over() {
+        if self.has_more_commands || self.reading.is_some() || self.is_over() {
             self.mailbox.take(wants, &mut self.taken);
             return Poll::Ready(());
         }

@@ -99,7 +99,7 @@ impl Clone for Glocks {
 }
 
 impl Glocks {
-    pub(crate) fn over(
+    pub(crate) fn with_session(
         session: Arc<Session>,
         lockspace: LockspaceId,
         value_length: ValueLength,
@@ -111,14 +111,14 @@ impl Glocks {
         let inner = Arc::new(GlockTable {
             session,
             lockspace,
-            values: value_length.bytes() >= VALUE_BYTES,
+            has_values: value_length.bytes() >= VALUE_BYTES,
             objects,
             config,
             shards: std::array::from_fn(|_| Mutex::default()),
             runtime: runtime.clone(),
             timers,
             tasks: Mutex::default(),
-            turns: turns::Turns::default(),
+            kept: turns::KeptGlocks::default(),
             interrupted: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             kept_per_shard: AtomicUsize::new(usize::MAX),
@@ -165,7 +165,9 @@ impl Glocks {
         let (holder, enqueued) = self.enqueue(request);
         let answer = match enqueued {
             Enqueued::Answered(answer) => Ok(answer),
-            Enqueued::Waits(answer) => self.giving_way(request.name, || answer.blocking_recv()),
+            Enqueued::Waits(answer) => {
+                self.wait_in_lock_order(request.name, || answer.blocking_recv())
+            }
         };
         self.granted(holder, answer)
     }
@@ -318,12 +320,12 @@ impl Glocks {
         })
     }
 
-    pub(crate) fn let_go(&self, name: GlockName, held: &BareHold) {
+    pub(crate) fn release_hold(&self, name: GlockName, held: &BareHold) {
         self.inner.dequeue(name, held.id, Release::Normal);
     }
 
     /// Returns whether the session is lost.
-    pub(crate) fn are_lost(&self) -> bool {
+    pub(crate) fn is_session_lost(&self) -> bool {
         self.inner.session.shared.lost().is_some()
     }
 
@@ -350,7 +352,7 @@ fn span(request: &HolderRequest) -> Span {
     debug_span!(target: "dlm_client::glocks", "glock", %name, %state)
 }
 
-/// A hold without a reference to its table. Its owner must call [`Glocks::let_go`].
+/// A hold without a reference to its table. Its owner must call [`Glocks::release_hold`].
 pub(crate) struct BareHold {
     id: HolderId,
     pub(crate) token: Token,

@@ -162,13 +162,13 @@ pub(crate) fn answer_query(
     if query.caches {
         return GlocksReport {
             caches: caches(tables),
-            ..nothing(query.query)
+            ..empty_report(query.query)
         };
     }
     page(tables, query, dump)
 }
 
-const fn nothing(query: QueryId) -> GlocksReport {
+const fn empty_report(query: QueryId) -> GlocksReport {
     GlocksReport {
         query,
         glocks: Vec::new(),
@@ -220,7 +220,7 @@ fn page(tables: &[Arc<GlockTable>], query: GlocksQuery, dump: &mut Dump) -> Gloc
         }
         names = all.into();
     }
-    let (mut report, mut room) = (nothing(query.query), GLOCKS_PER_PAGE_MAX);
+    let (mut report, mut room) = (empty_report(query.query), GLOCKS_PER_PAGE_MAX);
     while let Some(&Reverse(name)) = names.peek() {
         if Some(name) > after
             && let Some(glock) = tables().find_map(|table| table.dump_of(name))

@@ -1,4 +1,5 @@
-//! One shard of a glock table: its glocks, holders and counters, and the fast path for cached glocks.
+//! One shard of a table of glocks (cluster locks that this node caches): its glocks and counters, and the fast path for
+//! a cached glock. A *holder* is one task's request for a glock, and its *slot* has the table's own data about it.
 
 use std::collections::HashMap;
 use std::ops::{AddAssign, Range};
@@ -79,7 +80,7 @@ pub(super) struct HolderSlot {
     /// Whether the wait has a timeout.
     pub(super) is_timed: bool,
     /// Whether the holder only brings the glock into the cache, and leaves when it is granted.
-    pub(super) is_passing: bool,
+    pub(super) is_prefetch: bool,
 }
 
 impl Shard {
@@ -148,7 +149,7 @@ impl HolderSlot {
             trace: None,
             waiting: None,
             is_timed: false,
-            is_passing: false,
+            is_prefetch: false,
         }
     }
 }

@@ -16,8 +16,8 @@ const SHRINK_FRACTION: usize = 64;
 impl GlockTable {
     /// Frees the least recently used glocks of a shard that has too many.
     pub(super) fn shrink(self: &Arc<Self>, shard: &mut Shard, effects: &mut Effects) {
-        let kept = self.kept_per_shard.load(Ordering::Relaxed);
-        let surplus = shard.glocks.len().saturating_sub(kept);
+        let count_max = self.kept_per_shard.load(Ordering::Relaxed);
+        let surplus = shard.glocks.len().saturating_sub(count_max);
         let step = shard.glocks.len().div_ceil(SHRINK_FRACTION);
         shard.misses += 1;
         if surplus == 0 || shard.misses < step {
@@ -64,11 +64,11 @@ impl GlockTable {
     }
 
     pub(super) fn step_all(self: &Arc<Self>, input: Input) {
-        self.each(|_| vec![input]);
+        self.step_each(|_| vec![input]);
     }
 
     pub(super) fn cancel_waits(self: &Arc<Self>, faults_too: bool) {
-        self.each(|glock| waits_of(glock, faults_too));
+        self.step_each(|glock| waits_of(glock, faults_too));
     }
 
     /// Ends the waits for one glock, except those of page faults.
@@ -87,7 +87,7 @@ impl GlockTable {
     }
 
     /// Steps every glock, in no particular order, with the inputs that `inputs` returns for it.
-    fn each(self: &Arc<Self>, inputs: impl Fn(&Glock) -> Vec<Input>) {
+    fn step_each(self: &Arc<Self>, inputs: impl Fn(&Glock) -> Vec<Input>) {
         for mut shard in self.shards() {
             let mut effects = Effects::default();
             let names: Vec<GlockName> = shard.glocks.keys().copied().collect();

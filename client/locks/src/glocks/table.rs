@@ -29,7 +29,7 @@ use super::error::{GlockError, from_failure};
 use super::shard::{
     Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
 };
-use super::turns::Turns;
+use super::turns::KeptGlocks;
 use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
 use crate::{clock, traces};
@@ -43,7 +43,7 @@ pub(super) struct Effects {
     answers: Vec<(oneshot::Sender<GrantResult>, GrantResult)>,
     hooks: Vec<(GlockName, Hook)>,
     /// The result for the holder that this step enqueues. Its task gets it as a return value, not through `answers`.
-    own: Option<GrantResult>,
+    new_holder: Option<GrantResult>,
     recalled: Vec<GlockName>,
     freed: Vec<GlockName>,
     emptied: bool,
@@ -65,7 +65,7 @@ pub(crate) struct GlockTable {
     pub(super) session: Arc<Session>,
     pub(super) lockspace: LockspaceId,
     /// Whether the lockspace's values are long enough for those of glocks.
-    pub(super) values: bool,
+    pub(super) has_values: bool,
     pub(super) objects: Arc<dyn Objects>,
     pub(super) config: GlockConfig,
     pub(super) shards: [Mutex<Shard>; SHARDS],
@@ -73,7 +73,7 @@ pub(crate) struct GlockTable {
     pub(super) timers: mpsc::UnboundedSender<(Instant, GlockName)>,
     pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
     /// The glocks that the node keeps together for operations that need several.
-    pub(super) turns: Turns,
+    pub(super) kept: KeptGlocks,
     pub(super) interrupted: AtomicBool,
     pub(super) closed: AtomicBool,
     /// Each shard's share of [`super::Glocks::shrink_above`].
@@ -98,11 +98,11 @@ impl GlockListener for GlockTable {
         let mut shard = self.shard(name);
         shard.counters.callbacks += 1;
         let entry = shard.glocks.get(&name);
-        let is_in_the_way = entry.is_some_and(|e| !e.glock.state().mode().compatible(wanted));
+        let conflicts = entry.is_some_and(|e| !e.glock.state().mode().compatible(wanted));
         let input = Input::Callback { wanted };
         self.step_locked(&mut shard, name, input, &mut effects);
         drop(shard);
-        if is_in_the_way {
+        if conflicts {
             self.call_wanted(name, State::demote_for(wanted));
         }
         self.finish(effects);
@@ -261,11 +261,11 @@ impl GlockTable {
         };
         self.step_at(now, &mut shard, name, input, None, &mut effects);
         let interruptible = !flags.contains(HolderFlags::FAULT);
-        if effects.own.is_none() && interruptible && self.interrupted() {
+        if effects.new_holder.is_none() && interruptible && self.interrupted() {
             let input = Input::CancelWait { holder: id };
             self.step_locked(&mut shard, name, input, &mut effects);
         }
-        let enqueued = match effects.own.take() {
+        let enqueued = match effects.new_holder.take() {
             Some(answer) => {
                 let cached = answer.is_ok() && shard.counters.messages == sent;
                 shard.counters.cached += u64::from(cached);
@@ -311,7 +311,7 @@ impl GlockTable {
         if self.closed() {
             return Err(GlockError::Closed);
         }
-        self.session.room_at(now)?;
+        self.session.check_room_at(now)?;
         // Each shard enforces its share. Names spread evenly, so the total is close to the limit.
         let max = self.config.glocks_max;
         if shard.glocks.len() >= max.div_ceil(SHARDS) && !shard.glocks.contains_key(&name) {
@@ -365,7 +365,7 @@ impl GlockTable {
                 Output::Granted { holder, token } => {
                     counters.granted += 1;
                     effects.answer(entry.waiting(holder), Ok(token));
-                    if (entry.slots.iter()).any(|slot| slot.id == holder && slot.is_passing) {
+                    if (entry.slots.iter()).any(|slot| slot.id == holder && slot.is_prefetch) {
                         entry.take_slot(holder);
                         let release = Release::Normal;
                         entry
@@ -432,7 +432,7 @@ impl GlockTable {
 
     fn send(self: &Arc<Self>, entry: &mut Entry, message: Message) {
         let name = entry.glock.name();
-        let value = self.stored(&entry.glock);
+        let value = self.value_to_store(&entry.glock);
         let kind = match message {
             Message::Request { mode, flags, owner } => {
                 entry.lock = self.session.new_lock();
@@ -477,7 +477,7 @@ impl GlockTable {
             let _ = waiting.send(answer);
         }
         for (name, hook) in effects.hooks {
-            self.call(name, hook);
+            self.spawn_hook(name, hook);
         }
         for name in effects.recalled {
             self.objects.recall(name);
@@ -491,7 +491,7 @@ impl GlockTable {
     }
 
     /// Starts a hook on a thread that may block. Its result is the glock's next input.
-    fn call(self: &Arc<Self>, name: GlockName, hook: Hook) {
+    fn spawn_hook(self: &Arc<Self>, name: GlockName, hook: Hook) {
         let inner = Arc::clone(self);
         self.runtime.spawn_blocking(move || {
             let mut next = Some(hook);
@@ -532,7 +532,7 @@ impl GlockTable {
         match catch_unwind(AssertUnwindSafe(run_and_step)) {
             Ok(next) => next.map(|(_, hook)| hook),
             Err(_) => {
-                self.broken(name);
+                self.abort_after_panic(name);
                 None
             }
         }
@@ -541,12 +541,12 @@ impl GlockTable {
     fn call_wanted(self: &Arc<Self>, name: GlockName, to: State) {
         let call = || self.objects.wanted(name, to);
         if catch_unwind(AssertUnwindSafe(call)).is_err() {
-            self.broken(name);
+            self.abort_after_panic(name);
         }
     }
 
     /// Aborts the session after a hook has panicked. Data may still be dirty, so no lock may be released.
-    fn broken(self: &Arc<Self>, name: GlockName) {
+    fn abort_after_panic(self: &Arc<Self>, name: GlockName) {
         let why = format!("a hook of glock {name} panicked");
         tracing::error!(target: "dlm_client::glocks::hooks", %name, "{why}; the session ends");
         self.session.send(Command::Abort { why });
@@ -555,14 +555,14 @@ impl GlockTable {
     }
 
     /// Returns the value block that this node has set and not yet stored, to send with the glock's next message.
-    fn stored(&self, glock: &Glock) -> Option<ValueBlock> {
+    fn value_to_store(&self, glock: &Glock) -> Option<ValueBlock> {
         let bytes = glock.unstored_value()?;
         Some(ValueBlock::new(bytes).expect("32 bytes are a value"))
     }
 
     /// Removes `VALBLK` if the lockspace's values are too short for glocks.
     pub(super) const fn value_flags(&self, flags: RequestFlags) -> RequestFlags {
-        if self.values {
+        if self.has_values {
             flags
         } else {
             flags.difference(RequestFlags::VALBLK)
@@ -571,14 +571,14 @@ impl GlockTable {
 
     pub(super) fn value(&self, name: GlockName) -> GlockValue {
         let shard = self.shard(name);
-        let entry = shard.glocks.get(&name).filter(|_| self.values);
+        let entry = shard.glocks.get(&name).filter(|_| self.has_values);
         entry.map_or(GlockValue::NONE, |entry| entry.glock.value())
     }
 
     /// Returns whether the value was set.
     pub(super) fn set_value(&self, name: GlockName, bytes: [u8; VALUE_BYTES]) -> bool {
         let mut shard = self.shard(name);
-        let entry = shard.glocks.get_mut(&name).filter(|_| self.values);
+        let entry = shard.glocks.get_mut(&name).filter(|_| self.has_values);
         entry.is_some_and(|entry| entry.glock.set_value(bytes))
     }
 }
@@ -588,7 +588,7 @@ impl Effects {
     fn answer(&mut self, waiting: Option<oneshot::Sender<GrantResult>>, answer: GrantResult) {
         match waiting {
             Some(waiting) => self.answers.push((waiting, answer)),
-            None => self.own = Some(answer),
+            None => self.new_holder = Some(answer),
         }
     }
 }

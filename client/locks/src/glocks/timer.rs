@@ -1,4 +1,5 @@
-//! The timers of a glock table, for deadlines such as a delayed demotion. One task serves them all from a heap.
+//! The timers of a table of glocks (cached cluster locks), for deadlines such as a delayed demotion. One task serves
+//! them all from a heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -20,7 +20,7 @@ use crate::clock;
 const KEPT_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Turns(Mutex<Names>);
+pub(super) struct KeptGlocks(Mutex<Names>);
 
 #[derive(Default)]
 struct Names {
@@ -30,7 +30,7 @@ struct Names {
     awaited: Vec<GlockName>,
 }
 
-impl Turns {
+impl KeptGlocks {
     fn lock(&self) -> MutexGuard<'_, Names> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -45,7 +45,7 @@ impl Glocks {
         let ends = holders.clone().filter_map(|it| table.useful_until(it.name));
         let Some(until) = ends.min() else { return };
         for name in holders.map(Holder::name) {
-            let mut names = table.turns.lock();
+            let mut names = table.kept.lock();
             if names.awaited.iter().any(|it| is_below(*it, name)) {
                 continue;
             }
@@ -59,12 +59,12 @@ impl Glocks {
     }
 
     /// Runs a task's `wait` for a glock. If the glock is not cached, the node keeps no higher glock meanwhile.
-    pub(super) fn giving_way<T>(&self, name: GlockName, wait: impl FnOnce() -> T) -> T {
+    pub(super) fn wait_in_lock_order<T>(&self, name: GlockName, wait: impl FnOnce() -> T) -> T {
         let table = &self.inner;
         if table.cached(name) != State::Un {
             return wait();
         }
-        let mut names = table.turns.lock();
+        let mut names = table.kept.lock();
         names.awaited.push(name);
         let above = Vec::from_iter(names.kept.keys().copied().filter(|it| is_below(name, *it)));
         names.kept.retain(|it, _| !is_below(name, *it));
@@ -73,7 +73,7 @@ impl Glocks {
             table.adjust(kept, &|glock: &mut Glock| glock.stop_keeping(clock::now()));
         }
         let result = wait();
-        let awaited = &mut table.turns.lock().awaited;
+        let awaited = &mut table.kept.lock().awaited;
         let at = awaited.iter().position(|it| *it == name);
         awaited.swap_remove(at.expect("this task has added the name"));
         result

@@ -1,4 +1,5 @@
-//! Blocking waits for glocks, with a timeout.
+//! Blocking waits for glocks (cluster locks that this node caches), with a timeout: for one glock, for several at once,
+//! and to prefetch them. A *holder* is one task's request for a glock.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ impl Glocks {
                 && let Some(slot) = self.inner.shard(name).slot_mut(name, id)
                 && slot.waiting.is_some()
             {
-                (slot.is_timed, slot.is_passing) = (true, true);
+                (slot.is_timed, slot.is_prefetch) = (true, true);
                 return enqueued;
             }
             self.inner.dequeue(name, id, Release::Normal);

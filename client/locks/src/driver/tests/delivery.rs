@@ -21,13 +21,13 @@ const LOCK: LockId = LockId(1);
 const TASK_ENDS: Request = Request::Bulk(EverywhereKind::OwnerEnded { owner: OWNER });
 
 /// A driver with an open lockspace and a stream to the master of all slots (shards). Its clock stands still.
-struct Stage {
+struct TestDriver {
     driver: Driver,
     session: Session,
     sequence: u64,
 }
 
-impl Stage {
+impl TestDriver {
     fn new() -> Self {
         let (mut driver, _, session) = driver();
         let (index, incarnation) = (LogIndex(10), Incarnation(1));
@@ -61,7 +61,7 @@ impl Stage {
         let (now, machine) = (driver.now, &mut driver.machine);
         let open = Request::Open { name, options };
         machine.submit(now, open, ReplyTo::Ignore, &mut out);
-        let call = asked(&out, |call| matches!(call, Call::OpenLockspace { .. }));
+        let call = find_call(&out, |call| matches!(call, Call::OpenLockspace { .. }));
         let answer = CallAnswer::Opened {
             lockspace: SPACE,
             options: ClusterOptions::default(),
@@ -106,7 +106,7 @@ impl Stage {
 
     fn request(&mut self, lock: LockId, flags: RequestFlags) -> (OpId, Arc<RawLock>) {
         let raw = Arc::new(RawLock::new(lock));
-        drop(raw.ask(Busy::Waits));
+        drop(raw.begin(Busy::Waits));
         let reply_to = ReplyTo::Lock(Listener::Raw(Arc::clone(&raw)));
         (self.submit(request(lock, flags), reply_to), raw)
     }
@@ -147,11 +147,11 @@ fn is_forgotten(raw: &Arc<RawLock>) -> bool {
 
 #[tokio::test]
 async fn events_that_nobody_reads_end_the_session() {
-    let mut stage = Stage::new();
+    let mut test = TestDriver::new();
     let listener = Listener::Asts(Arc::default(), Ticket(1));
     let reply_to = ReplyTo::Lock(listener.clone());
-    let op = stage.submit(request(LOCK, RequestFlags::empty()), reply_to);
-    stage.done(op, LOCK, Status::Granted);
+    let op = test.submit(request(LOCK, RequestFlags::empty()), reply_to);
+    test.done(op, LOCK, Status::Granted);
     let (lock, mode) = (LOCK, Mode::Pr);
     for _ in 1..ASTS_QUEUED_MAX {
         listener
@@ -159,74 +159,74 @@ async fn events_that_nobody_reads_end_the_session() {
             .notify(lock, LockNotice::Blocking(mode))
             .unwrap();
     }
-    stage.event(Event::Blocking { lock, mode });
-    assert!(stage.session.shared.lost_error().why.contains("not read"));
+    test.event(Event::Blocking { lock, mode });
+    assert!(test.session.shared.lost_error().why.contains("not read"));
 }
 
 #[tokio::test]
 async fn bulk_operations_drop_the_state_of_removed_locks() {
     let leave = Request::Bulk(EverywhereKind::LeaveLockspace { lockspace: SPACE });
     for end in [TASK_ENDS, leave] {
-        let mut stage = Stage::new();
-        let raw = stage.hold(LOCK, RequestFlags::empty());
-        let op = stage.submit(end, ReplyTo::Ignore);
-        stage.event(Event::Purged { op, locks: 1 });
+        let mut test = TestDriver::new();
+        let raw = test.hold(LOCK, RequestFlags::empty());
+        let op = test.submit(end, ReplyTo::Ignore);
+        test.event(Event::Purged { op, locks: 1 });
         assert!(is_forgotten(&raw));
         // An answer to an unknown operation changes nothing.
-        stage.done(OpId(99), LOCK, Status::Granted);
-        assert_eq!(stage.driver.machine.counts(), (0, 0));
+        test.done(OpId(99), LOCK, Status::Granted);
+        assert_eq!(test.driver.machine.counts(), (0, 0));
     }
 }
 
 #[tokio::test]
 async fn lock_requested_after_its_task_ended_is_kept() {
-    let mut stage = Stage::new();
-    let before = stage.hold(LOCK, RequestFlags::empty());
-    let op = stage.submit(TASK_ENDS, ReplyTo::Ignore);
+    let mut test = TestDriver::new();
+    let before = test.hold(LOCK, RequestFlags::empty());
+    let op = test.submit(TASK_ENDS, ReplyTo::Ignore);
     // A pending operation keeps the lock in the session's table, but its guard must still lose it.
-    stage.operate(convert());
-    let after = stage.hold(LockId(2), RequestFlags::empty());
-    stage.event(Event::Purged { op, locks: 1 });
+    test.operate(convert());
+    let after = test.hold(LockId(2), RequestFlags::empty());
+    test.event(Event::Purged { op, locks: 1 });
     assert!(is_forgotten(&before) && !after.is_lost());
 }
 
 #[tokio::test]
 async fn operation_on_a_lock_waits_for_its_pending_cancel() {
-    let mut stage = Stage::new();
-    stage.hold(LOCK, RequestFlags::empty());
-    let converts = stage.operate(convert());
-    let cancels = stage.operate(OperationKind::Cancel { lock: LOCK });
-    let next = stage.operate(convert());
-    stage.done(converts, LOCK, Status::Cancelled);
-    assert_eq!(stage.driver.machine.next_op(), next);
-    stage.done(cancels, LOCK, Status::CancelDone);
-    assert_eq!(stage.driver.machine.next_op(), OpId(next.0 + 1));
-    assert!(stage.driver.behind_cancel.is_empty() && stage.driver.follow_ups.is_empty());
+    let mut test = TestDriver::new();
+    test.hold(LOCK, RequestFlags::empty());
+    let converts = test.operate(convert());
+    let cancels = test.operate(OperationKind::Cancel { lock: LOCK });
+    let next = test.operate(convert());
+    test.done(converts, LOCK, Status::Cancelled);
+    assert_eq!(test.driver.machine.next_op(), next);
+    test.done(cancels, LOCK, Status::CancelDone);
+    assert_eq!(test.driver.machine.next_op(), OpId(next.0 + 1));
+    assert!(test.driver.behind_cancel.is_empty() && test.driver.follow_ups.is_empty());
 }
 
 #[tokio::test]
 async fn a_grant_that_crosses_the_drop_of_its_guard_is_unlocked_after_the_cancel() {
-    let mut stage = Stage::new();
-    let (op, raw) = stage.request(LOCK, RequestFlags::empty());
-    let cancels = stage.operate(raw.abandon().unwrap());
-    stage.done(op, LOCK, Status::Granted);
-    assert_eq!(stage.driver.machine.unlocks(), 0);
-    stage.done(cancels, LOCK, Status::NothingToCancel);
-    assert_eq!(stage.driver.machine.unlocks(), 1);
-    stage.done(OpId(cancels.0 + 1), LOCK, Status::Unlocked);
+    let mut test = TestDriver::new();
+    let (op, raw) = test.request(LOCK, RequestFlags::empty());
+    let cancels = test.operate(raw.abandon().unwrap());
+    test.done(op, LOCK, Status::Granted);
+    assert_eq!(test.driver.machine.unlocks(), 0);
+    test.done(cancels, LOCK, Status::NothingToCancel);
+    assert_eq!(test.driver.machine.unlocks(), 1);
+    test.done(OpId(cancels.0 + 1), LOCK, Status::Unlocked);
     assert_eq!(Arc::strong_count(&raw), 1);
 }
 
 #[tokio::test]
 async fn an_adopted_orphan_has_a_new_listener() {
-    let mut stage = Stage::new();
+    let mut test = TestDriver::new();
     let (lock, owner) = (LOCK, OWNER);
-    let first = stage.hold(lock, RequestFlags::PERSISTENT);
-    stage.event(Event::Orphaned { lock, owner });
-    let (op, second) = stage.request(LockId(2), RequestFlags::ORPHAN);
-    stage.done(op, lock, Status::Adopted);
+    let first = test.hold(lock, RequestFlags::PERSISTENT);
+    test.event(Event::Orphaned { lock, owner });
+    let (op, second) = test.request(LockId(2), RequestFlags::ORPHAN);
+    test.done(op, lock, Status::Adopted);
     assert!(is_forgotten(&first) && !second.is_lost());
-    stage.event(Event::Orphaned { lock, owner });
+    test.event(Event::Orphaned { lock, owner });
     assert!(is_forgotten(&second));
 }
 
@@ -244,12 +244,12 @@ async fn every_end_of_the_session_reaches_holders_and_waiters() {
         },
     ];
     for end in ends {
-        let mut stage = Stage::new();
-        let held = stage.hold(LOCK, RequestFlags::empty());
-        let (_, waiting) = stage.request(LockId(2), RequestFlags::empty());
-        stage.operate(OperationKind::Cancel { lock: LockId(2) });
-        let (_, behind_cancel) = stage.request(LockId(2), RequestFlags::empty());
-        end(&mut stage.driver);
+        let mut test = TestDriver::new();
+        let held = test.hold(LOCK, RequestFlags::empty());
+        let (_, waiting) = test.request(LockId(2), RequestFlags::empty());
+        test.operate(OperationKind::Cancel { lock: LockId(2) });
+        let (_, behind_cancel) = test.request(LockId(2), RequestFlags::empty());
+        end(&mut test.driver);
         assert!([held, waiting, behind_cancel].iter().all(is_forgotten));
     }
 }

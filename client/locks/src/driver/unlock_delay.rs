@@ -22,14 +22,14 @@ enum Queued {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Sharing {
+pub(super) struct UnlockDelay {
     queued: Queued,
     last_urgent: Tick,
     /// When the messages that are held back must go.
     due: Option<Tick>,
 }
 
-impl Sharing {
+impl UnlockDelay {
     pub(super) fn queued(&mut self, is_urgent: bool) {
         let queued = if is_urgent {
             Queued::Urgent
@@ -40,23 +40,23 @@ impl Sharing {
     }
 
     /// Ends the delay, because another session wants a lock.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn end(&mut self) {
         self.due = self.due.and(Some(Tick(0)));
     }
 
     /// Returns whether this flush may skip the streams that have nothing urgent.
     pub(super) fn may_delay(&mut self, now: Tick) -> bool {
-        let goes_on = match std::mem::take(&mut self.queued) {
+        let is_busy = match std::mem::take(&mut self.queued) {
             Queued::Nothing => true,
             Queued::Delayable => false,
             Queued::Urgent => now.since(std::mem::replace(&mut self.last_urgent, now)) < BUSY_US,
         };
-        goes_on && self.due.is_none_or(|due| now < due)
+        is_busy && self.due.is_none_or(|due| now < due)
     }
 
     /// Notes whether the flush has held any message back.
-    pub(super) fn flushed(&mut self, now: Tick, has_left: bool) {
-        self.due = has_left.then(|| self.due.unwrap_or_else(|| now.plus(DELAY_US_MAX)));
+    pub(super) fn flushed(&mut self, now: Tick, has_unsent: bool) {
+        self.due = has_unsent.then(|| self.due.unwrap_or_else(|| now.plus(DELAY_US_MAX)));
     }
 
     pub(super) const fn due(&self) -> Option<Tick> {
@@ -69,33 +69,31 @@ mod tests {
     use super::*;
 
     /// Queues an unlock for one server and perhaps a request for another. Returns whether the unlock stays behind.
-    fn unlock(sharing: &mut Sharing, at_us: u64, requests: bool) -> bool {
-        sharing.queued(false);
-        sharing.queued(requests);
-        let delays = sharing.may_delay(Tick(at_us));
-        sharing.flushed(Tick(at_us), delays);
+    fn unlock(delay: &mut UnlockDelay, at_us: u64, requests: bool) -> bool {
+        delay.queued(false);
+        delay.queued(requests);
+        let delays = delay.may_delay(Tick(at_us));
+        delay.flushed(Tick(at_us), delays);
         delays
     }
 
-    fn delaying() -> Sharing {
-        let mut sharing = Sharing::default();
-        assert!(!unlock(&mut sharing, 10_000, true), "no earlier request");
-        assert!(unlock(&mut sharing, 10_100, true));
-        sharing
+    fn delaying() -> UnlockDelay {
+        let mut delay = UnlockDelay::default();
+        assert!(!unlock(&mut delay, 10_000, true), "no earlier request");
+        assert!(unlock(&mut delay, 10_100, true));
+        delay
     }
 
     #[test]
     fn a_busy_session_delays_an_unlock_for_a_millisecond_at_most() {
-        let mut sharing = delaying();
-        assert_eq!(sharing.due(), Some(Tick(11_100)));
+        let mut delay = delaying();
+        assert_eq!(delay.due(), Some(Tick(11_100)));
         let times = (10_200..).step_by(100);
         assert_eq!(
-            times
-                .take_while(|&at| unlock(&mut sharing, at, true))
-                .count(),
+            times.take_while(|&at| unlock(&mut delay, at, true)).count(),
             9
         );
-        assert_eq!(sharing.due(), None);
+        assert_eq!(delay.due(), None);
         assert!(delaying().may_delay(Tick(11_099)));
         assert!(!delaying().may_delay(Tick(11_100)));
     }
@@ -104,8 +102,8 @@ mod tests {
     fn the_delay_ends_if_requests_stop_or_slow_down_or_a_callback_arrives() {
         assert!(!unlock(&mut delaying(), 10_101, false));
         assert!(!unlock(&mut delaying(), 10_100 + BUSY_US, true));
-        let mut sharing = delaying();
-        sharing.hurry();
-        assert!(!sharing.may_delay(Tick(10_101)));
+        let mut delay = delaying();
+        delay.end();
+        assert!(!delay.may_delay(Tick(10_101)));
     }
 }
