@@ -47,16 +47,16 @@ pub(crate) fn looks_contained(process: u32) -> bool {
         value.map(|value| value.trim().to_owned())
     };
     let depth = |status: &str| Some(field(status, "NSpid:")?.split_whitespace().count());
-    let judge = || {
-        let its = fs::read(format!("/proc/{process}/status")).ok()?;
-        let its = String::from_utf8_lossy(&its);
-        let capabilities = u64::from_str_radix(&field(&its, "CapEff:")?, 16).ok()?;
+    let inspect = || {
+        let status = fs::read(format!("/proc/{process}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let capabilities = u64::from_str_radix(&field(&status, "CapEff:")?, 16).ok()?;
         Some(
             capabilities & CapabilitySet::SYS_ADMIN.bits() == 0
-                && depth(&its)? > depth(&fs::read_to_string("/proc/self/status").ok()?)?,
+                && depth(&status)? > depth(&fs::read_to_string("/proc/self/status").ok()?)?,
         )
     };
-    judge().unwrap_or(false)
+    inspect().unwrap_or(false)
 }
 
 #[derive(Default)]

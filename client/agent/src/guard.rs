@@ -37,10 +37,10 @@ impl Guard {
     pub(crate) fn new(options: &Options, is_needed: bool) -> Result<Self, AgentError> {
         let mut endpoints = options.servers.endpoints().iter();
         // If all servers are on this machine, a plain file may stand in for the watchdog.
-        let is_trial = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));
-        let mark = options.directory.join("state/watchdog");
+        let is_all_local = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));
+        let marker = options.directory.join("state/watchdog");
         let watchdog = options.watchdog.as_deref();
-        let watchdog = watchdog.map(|path| Watchdog::new(path, mark, is_needed, is_trial));
+        let watchdog = watchdog.map(|path| Watchdog::new(path, marker, is_needed, is_all_local));
         Ok(Self {
             command: options.stop_command.clone(),
             watchdog: watchdog.transpose()?,
@@ -69,7 +69,7 @@ impl Guard {
     }
 
     /// Ends an alarm and stops the watchdog, because storage depends on no lock.
-    pub(crate) fn rest(&mut self) -> Result<(), AgentError> {
+    pub(crate) fn disarm(&mut self) -> Result<(), AgentError> {
         self.end_alarm();
         self.watchdog.as_mut().map_or(Ok(()), Watchdog::stop)
     }
@@ -84,14 +84,16 @@ impl Guard {
         if self.alarm.is_some() {
             return;
         }
-        let next = match (self.resets(), &self.command) {
+        let consequence = match (self.resets(), &self.command) {
             (true, _) => "the watchdog resets this machine unless they are released in time",
             (false, Some(_)) => "running the stop command",
             (false, None) => {
                 "NOTHING STOPS THIS MACHINE'S WRITING: stop it by hand, then run dlm fence confirm"
             }
         };
-        warn(&format!("the locks in {lockspaces} are lost; {next}"));
+        warn(&format!(
+            "the locks in {lockspaces} are lost; {consequence}"
+        ));
         let command = self.command.clone();
         self.alarm = Some(tokio::spawn(async move {
             while let Some(command) = &command {

@@ -127,25 +127,25 @@ impl Service {
             value: None,
             waiters: Arc::clone(&self.waiters),
             held: None,
-            told: 0,
-            question: None,
+            strongest_callback: 0,
+            waiters_query: None,
         };
         tokio::spawn(async move {
             let _permit = permit;
             let ended = hold.run().await;
             let replies = hold.replies.clone();
             let is_lost = ended.as_ref().is_err_and(|status| status.message() == LOST);
-            let telling = async {
+            let reporting = async {
                 if let Err(status) = ended {
                     let _ = replies.send(Err(status)).await;
                 }
             };
             if is_lost {
                 // The close blocks while the session is paused, so send the error without waiting for it.
-                tokio::join!(telling, hold.close_after(STOPPING_MAX));
+                tokio::join!(reporting, hold.close_after(STOPPING_MAX));
             } else {
                 hold.close_after(Duration::ZERO).await;
-                telling.await;
+                reporting.await;
             }
         });
         Ok(ReceiverStream::new(stream))
@@ -167,8 +167,8 @@ impl Agent for Service {
     }
 }
 
-/// A pending call of [`Waiters::ask`].
-type Question = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
+/// A pending call of [`Waiters::query`].
+type WaitersQuery = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
 
 struct Hold {
     desk: mpsc::Sender<HoldCall>,
@@ -188,8 +188,8 @@ struct Hold {
     waiters: Arc<Waiters>,
     held: Option<HeldLock>,
     /// The strongest mode in any blocking callback. The stream reports it as wanted if the query for waiters fails.
-    told: i32,
-    question: Option<Question>,
+    strongest_callback: i32,
+    waiters_query: Option<WaitersQuery>,
 }
 
 const LOST: &str = "the agent has lost its session, and the lock with it";
@@ -302,12 +302,12 @@ impl Hold {
         tokio::select! {
             biased;
             () = lease_end(&session) => Err(lost()),
-            ended = self.keep(&first, &session, events) => ended,
+            ended = self.hold_lock(&first, &session, events) => ended,
         }
     }
 
     /// Takes the lock, and keeps it until the client ends the stream.
-    async fn keep(
+    async fn hold_lock(
         &mut self,
         first: &HoldRequest,
         session: &Client,
@@ -318,7 +318,7 @@ impl Hold {
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
             // Any blocking callbacks went to the earlier agent, so query the waiters.
-            self.ask_after(Duration::ZERO);
+            self.query_waiters_after(Duration::ZERO);
         } else {
             // Try without queueing first: only a failed try shows that the request will have to wait.
             self.request(first, RequestFlags::NOQUEUE).await?;
@@ -329,13 +329,13 @@ impl Hold {
         let mut is_known = self.state.granted;
         loop {
             if is_known {
-                self.tell(session)?;
+                self.send_state(session)?;
             }
             tokio::select! {
                 biased;
                 message = self.requests.next() => match message.transpose()? {
                     Some(message) => self.value = message.value.or_else(|| self.value.take()),
-                    None => return self.give_back().await,
+                    None => return self.release().await,
                 },
                 () = self.replies.closed() => return Ok(()),
                 event = events.recv() => {
@@ -343,14 +343,14 @@ impl Hold {
                     if event.status == Errno::AGAIN.raw_os_error() && !self.state.granted && std::mem::take(&mut waits) {
                         self.request(first, RequestFlags::TIMEOUT).await?;
                     } else {
-                        self.hear(event)?;
+                        self.handle_event(event)?;
                     }
                     is_known = true;
                 }
-                Some((wanted, pause)) = async { Some(self.question.as_mut()?.await) } => {
-                    self.state.wanted = wanted.unwrap_or(self.told);
-                    self.told = self.told.max(self.state.wanted);
-                    self.ask_after(pause);
+                Some((wanted, pause)) = async { Some(self.waiters_query.as_mut()?.await) } => {
+                    self.state.wanted = wanted.unwrap_or(self.strongest_callback);
+                    self.strongest_callback = self.strongest_callback.max(self.state.wanted);
+                    self.query_waiters_after(pause);
                 }
                 _ = renewals.tick(), if self.state.granted || self.sent.is_none() => {}
             }
@@ -402,12 +402,12 @@ impl Hold {
     }
 
     /// Schedules the next query for the lock's waiters. Drops a pending one, whose answer would be out of date.
-    fn ask_after(&mut self, pause: Duration) {
+    fn query_waiters_after(&mut self, pause: Duration) {
         let waiters = Arc::clone(&self.waiters);
-        self.question = self.held.clone().map(|lock| -> Question {
+        self.waiters_query = self.held.clone().map(|lock| -> WaitersQuery {
             Box::pin(async move {
                 sleep(pause).await;
-                waiters.ask(&lock).await
+                waiters.query(&lock).await
             })
         });
     }
@@ -428,12 +428,12 @@ impl Hold {
     }
 
     /// Applies a blocking callback or the request's completion to `state`. Fails if the lock was refused.
-    fn hear(&mut self, event: Event) -> Result<(), Status> {
+    fn handle_event(&mut self, event: Event) -> Result<(), Status> {
         if let Some(mode) = event.blocked_mode {
             let mode = mode.cast_signed() + 1;
             self.state.wanted = self.state.wanted.max(mode);
-            self.told = self.told.max(mode);
-            self.ask_after(PAUSE_MIN);
+            self.strongest_callback = self.strongest_callback.max(mode);
+            self.query_waiters_after(PAUSE_MIN);
             return Ok(());
         }
         if self.state.granted {
@@ -454,7 +454,7 @@ impl Hold {
     }
 
     /// Sends the state if it has changed. A client that does not read gets the newest one later.
-    fn tell(&mut self, session: &Client) -> Result<(), Status> {
+    fn send_state(&mut self, session: &Client) -> Result<(), Status> {
         if self.state.granted {
             let lease = session.lease().map_err(|_| lost())?;
             let left = lease.ends.saturating_sub(self.began);
@@ -469,7 +469,7 @@ impl Hold {
     }
 
     /// Releases the lock if it was granted, and stores the client's last value in the lock's value block.
-    async fn give_back(&mut self) -> Result<(), Status> {
+    async fn release(&mut self) -> Result<(), Status> {
         if !self.state.granted {
             return Ok(());
         }

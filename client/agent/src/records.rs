@@ -211,7 +211,7 @@ pub(crate) struct Lock {
     pub(crate) is_lost: bool,
     /// The resource's value block may have been lost together with an earlier session.
     #[prost(bool, tag = "15")]
-    pub(crate) doubts_value: bool,
+    pub(crate) is_value_suspect: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -33,9 +33,9 @@ use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
 use crate::journal::Journal;
 use crate::options::{AgentError, Options, at};
 use crate::records::{Change, EventFor, ReplyTo};
-use crate::session::{self, Joining, News, Session, join, resume};
+use crate::session::{self, Joining, Session, SessionEvent, join, resume};
 use crate::sockets::{self, Arrival, Connection, Sockets};
-use crate::tree::Tree;
+use crate::tree::Configfs;
 use crate::watchdog::PAUSE_MAX;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -57,11 +57,11 @@ struct Waiting {
     waits_for_completion: bool,
     opens: bool,
     describes: bool,
-    by: By,
+    origin: Origin,
 }
 
-/// The way by which a call came, and by which its reply goes back.
-enum By {
+/// Where a call came from, and so where its reply goes.
+enum Origin {
     Socket(Connection),
     Hold(HoldCaller),
 }
@@ -74,7 +74,7 @@ struct Agent {
     /// Runs the watchdog and the operator's stop command.
     guard: Guard,
     /// The directories that stand in for the kernel dlm's configfs, for LVM's lock daemon.
-    tree: Tree,
+    configfs: Configfs,
     session: Option<Session>,
     joining: Option<Joining>,
     waiting: HashMap<u64, Waiting>,
@@ -101,7 +101,7 @@ pub async fn serve(
     stop: impl Future,
 ) -> Result<(), AgentError> {
     let directory = options.directory.clone();
-    let _only_agent = claim(&directory)?;
+    let _only_agent = lock_directory(&directory)?;
     glockwork_net::files::raise_limit();
     let descriptors = Quota::of_descriptors();
     let mut agent = Agent::start(options, descriptors.clone())?;
@@ -125,11 +125,15 @@ pub async fn serve(
         let is_paused = agent.is_paused();
         tokio::select! {
             _ = &mut stop => break,
-            arrivals = agent.sockets.next() => agent.arrived(arrivals.map_err(at(&directory))?),
-            Some(call) = hold_calls.recv(), if !is_paused => agent.called_by_hold(call),
-            news = session::news(&mut agent.session, &mut agent.joining) => agent.heard(news?),
+            arrivals = agent.sockets.next() => agent.handle_arrivals(arrivals.map_err(at(&directory))?),
+            Some(call) = hold_calls.recv(), if !is_paused => agent.handle_hold_call(call),
+            event = session::next_event(&mut agent.session, &mut agent.joining) => {
+                agent.handle_session_event(event?);
+            }
             _ = ticks.tick() => agent.tick()?,
-            () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => agent.desk.step(now(), Input::Clock),
+            () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => {
+                agent.desk.step(now(), Input::Clock);
+            }
         }
     }
     drop(hold_sockets);
@@ -137,7 +141,7 @@ pub async fn serve(
 }
 
 /// Makes the directory, and locks it against a second agent.
-fn claim(directory: &Path) -> Result<File, AgentError> {
+fn lock_directory(directory: &Path) -> Result<File, AgentError> {
     // Other users must reach the sockets, whatever the agent's umask is.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     fs::create_dir_all(directory).map_err(at(directory))?;
@@ -163,11 +167,11 @@ impl Agent {
         let desk = Desk::restore(now(), options.policy.clone(), saved);
         let guard = Guard::new(&options, desk.guards_storage() || desk.is_alarmed())?;
         let replies = desk.accepted().chain(replies);
-        let (socket, configfs) = (directory.join(SOCKET), directory.join("configfs"));
+        let (socket, root) = (directory.join(SOCKET), directory.join("configfs"));
         let mut agent = Self {
             unclaimed: replies.map(|it| (it.call, (it.reply, now()))).collect(),
-            tree: Tree::new(&configfs, &options.cluster_name, options.servers.clone())
-                .map_err(at(&configfs))?,
+            configfs: Configfs::new(&root, &options.cluster_name, options.servers.clone())
+                .map_err(at(&root))?,
             sockets: Sockets::new(directory, descriptors).map_err(at(&socket))?,
             desk,
             journal,
@@ -192,7 +196,7 @@ impl Agent {
         }
         for EventFor { handle, mut event } in events {
             event.repeated = true;
-            agent.sockets.tell(handle, event);
+            agent.sockets.send_event(handle, event);
         }
         agent.rewrite_journal()?;
         let (options, is_first) = (agent.connect_options(), agent.desk.spaces().is_empty());
@@ -220,9 +224,9 @@ impl Agent {
     }
 
     /// Handles the start or loss of the session, or passes its reports (such as grants) to the desk.
-    fn heard(&mut self, news: News) {
-        match news {
-            News::Joined(joined) => {
+    fn handle_session_event(&mut self, event: SessionEvent) {
+        match event {
+            SessionEvent::Joined(joined) => {
                 let line = &joined.line;
                 let (session, name) = (line.client.id().0, &self.options.name);
                 let verb = if self.desk.session().is_some() {
@@ -236,7 +240,7 @@ impl Agent {
                 }
                 (self.session, self.joining) = (Some(*joined), None);
             }
-            News::Report(report) => {
+            SessionEvent::Report(report) => {
                 let now = now();
                 self.desk.step(now, Input::Session(report));
                 let Some(Session { line, .. }) = &mut self.session else {
@@ -247,7 +251,7 @@ impl Agent {
                     self.desk.step(now, Input::Session(report));
                 }
             }
-            News::Lost(why) => {
+            SessionEvent::Lost(why) => {
                 warn(&format!("the session is lost: {why}"));
                 (self.session, self.was_paused) = (None, false);
                 notify("STATUS=");
@@ -258,7 +262,7 @@ impl Agent {
         }
     }
 
-    fn arrived(&mut self, arrivals: Vec<Arrival>) {
+    fn handle_arrivals(&mut self, arrivals: Vec<Arrival>) {
         for arrival in arrivals {
             match arrival {
                 Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(Owner(owner))),
@@ -270,13 +274,13 @@ impl Agent {
                         group: credentials.gid(),
                         ..Caller::default()
                     };
-                    self.called(call, caller, By::Socket(connection));
+                    self.handle_call(call, caller, Origin::Socket(connection));
                 }
             }
         }
     }
 
-    fn called_by_hold(&mut self, hold: HoldCall) {
+    fn handle_hold_call(&mut self, hold: HoldCall) {
         let (mut call, peer) = (hold.call, hold.peer);
         call.id = draw().map_or_else(|_| now().0, |drawn| drawn.seed);
         if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
@@ -292,23 +296,24 @@ impl Agent {
             is_contained: peer.is_contained,
             ..Caller::default()
         };
-        self.called(Box::new(call), caller, By::Hold(hold.caller));
+        self.handle_call(Box::new(call), caller, Origin::Hold(hold.caller));
     }
 
     /// Passes a program's call to the desk. Answers at once instead if the agent is overloaded, or if the program
     /// repeats a call whose reply is already in `unclaimed`.
-    fn called(&mut self, mut call: Box<Call>, mut caller: Caller, by: By) {
+    fn handle_call(&mut self, mut call: Box<Call>, mut caller: Caller, origin: Origin) {
         caller.is_privileged = callers::is_privileged(caller.user);
         // Calls in an open lockspace need no rights, and are too frequent to read /proc for each.
         if caller.is_trusted() && matches!(call.kind(), Kind::Create | Kind::Open | Kind::Release) {
             caller.is_contained = callers::looks_contained(caller.process);
         }
-        let is_excess = matches!(&by, By::Socket(connection) if connection.permit.is_none());
+        let is_excess =
+            matches!(&origin, Origin::Socket(connection) if connection.permit.is_none());
         let waiting = Waiting {
             waits_for_completion: call.waits,
             opens: matches!(call.kind(), Kind::Create | Kind::Open),
             describes: call.kind() == Kind::Describe,
-            by,
+            origin,
         };
         match self.unclaimed.remove(&call.id) {
             // The earlier agent died before the program got its pipe, so open the lockspace again.
@@ -316,16 +321,16 @@ impl Agent {
             Some((reply, _)) => return self.answer(call.id, waiting, reply, ""),
             None => {}
         }
-        let is_crowded =
+        let is_overloaded =
             is_excess || self.waiting.len() >= CALLS_MAX >> u8::from(!caller.is_trusted());
         let adds_work = waiting.opens || call.kind() == Kind::Lock;
         let is_refused = if caller.is_trusted() || caller.is_hold {
-            adds_work && is_crowded
+            adds_work && is_overloaded
         } else {
-            is_crowded
+            is_overloaded
         };
         if is_refused
-            || (adds_work && self.sockets.is_overwhelmed(call.handle))
+            || (adds_work && self.sockets.has_full_backlog(call.handle))
             || self.waiting.contains_key(&call.id)
         {
             let why = "too many calls wait in the agent; see docs/limits.md";
@@ -351,10 +356,10 @@ impl Agent {
             reply.handle = 0;
         }
         let has_opened = waiting.opens && reply.errno == 0;
-        let goes_on =
+        let keeps_waiting =
             waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
-        match waiting.by {
-            By::Socket(ref connection) => {
+        match waiting.origin {
+            Origin::Socket(ref connection) => {
                 let handle = self.desk.handles().get(&Owner(reply.handle));
                 let account = handle.and_then(|handle| handle.account);
                 let pipe = has_opened
@@ -366,8 +371,8 @@ impl Agent {
                 }
                 sockets::send(&connection.socket, &reply, pipe.ok().flatten().as_ref());
             }
-            By::Hold(_) if goes_on => {}
-            By::Hold(caller) => {
+            Origin::Hold(_) if keeps_waiting => {}
+            Origin::Hold(caller) => {
                 if let Some(events) = caller.events.filter(|_| has_opened) {
                     self.holds.insert(reply.handle, events);
                 }
@@ -386,7 +391,7 @@ impl Agent {
                 return;
             }
         }
-        if goes_on {
+        if keeps_waiting {
             self.waiting.insert(call, waiting);
         }
     }
@@ -395,24 +400,24 @@ impl Agent {
     /// knows everything that a program or a server has been told.
     fn finish_turn(&mut self) -> Result<(), AgentError> {
         let (mut change, actions) = self.desk.finish();
-        for one in &mut change.replies {
-            one.is_unclaimed = !self.waiting.contains_key(&one.call);
+        for item in &mut change.replies {
+            item.is_unclaimed = !self.waiting.contains_key(&item.call);
         }
-        let first = change.events.first().map(|one| one.event.sequence);
+        let first = change.events.first().map(|item| item.event.sequence);
         change.unsent_from = self.sockets.first_unsent().or(first).unwrap_or(u64::MAX);
-        let nothing = Change {
+        let no_change = Change {
             serial: change.serial,
             unsent_from: change.unsent_from,
             ..Change::default()
         };
-        if change != nothing {
+        if change != no_change {
             self.journal.append(&change)?;
         }
-        self.protect(change.machine.is_some())?;
+        self.update_guard(change.machine.is_some())?;
         for EventFor { handle, event } in change.events {
             match self.holds.get(&handle) {
                 Some(hold) => _ = hold.send(event),
-                None => self.sockets.tell(handle, event),
+                None => self.sockets.send_event(handle, event),
             }
         }
         for ReplyTo {
@@ -458,7 +463,7 @@ impl Agent {
     }
 
     /// Raises or ends the alarm, and starts the watchdog before any program learns that it has its first lock.
-    fn protect(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
+    fn update_guard(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
         if spaces_changed {
             let spaces = self.desk.spaces().iter();
             let alarming = spaces.clone().filter(|it| it.is_alarming);
@@ -470,7 +475,7 @@ impl Agent {
             }
             let session = self.desk.session().unwrap_or(0);
             let joined = spaces.filter(|it| it.creations > 0).map(|it| &*it.name);
-            self.tree
+            self.configfs
                 .update(session, joined)
                 .map_err(at(&self.options.directory))?;
         }
@@ -496,20 +501,20 @@ impl Agent {
             return;
         }
         if is_paused {
-            let said = format!(
+            let message = format!(
                 "paused: no lock server has renewed the lease; the session ends unless one does within {PAUSE_MAX:?}"
             );
-            notify(&format!("STATUS={said}"));
-            warn(&said);
+            notify(&format!("STATUS={message}"));
+            warn(&message);
         } else {
             notify("STATUS=");
             warn("resumed: the lease is renewed, and libdlm's programs have kept their locks");
         }
     }
 
-    fn tend_watchdog(&mut self) -> Result<(), AgentError> {
+    fn update_watchdog(&mut self) -> Result<(), AgentError> {
         match (self.desk.guards_storage(), self.desk.is_alarmed()) {
-            (false, false) => self.guard.rest(),
+            (false, false) => self.guard.disarm(),
             (true, false) => self.feed(),
             _ => Ok(()),
         }
@@ -518,9 +523,9 @@ impl Agent {
     fn tick(&mut self) -> Result<(), AgentError> {
         let now = now();
         self.desk.step(now, Input::Clock);
-        self.sockets.tend();
+        self.sockets.maintain();
         self.announce_pause();
-        self.tend_watchdog()
+        self.update_watchdog()
     }
 
     fn rewrite_journal(&mut self) -> Result<(), AgentError> {
@@ -547,7 +552,7 @@ impl Agent {
         }
         self.finish_turn()?;
         self.rewrite_journal()?;
-        self.tend_watchdog()?;
+        self.update_watchdog()?;
         if let Some(session) = unused {
             session.leave(&self.connect_options()).await;
         }

@@ -41,14 +41,14 @@ pub(crate) struct Session {
 }
 
 /// An event for the agent's main loop: a session is ready, has reported something such as a grant, or is lost.
-pub(crate) enum News {
+pub(crate) enum SessionEvent {
     Joined(Box<Session>),
     Report(Report),
     Lost(String),
 }
 
 /// An attempt to get a session. Resolves to `Joined`, or to `Lost` if an earlier agent's session cannot be continued.
-pub(crate) type Joining = Pin<Box<dyn Future<Output = Result<News, ConnectError>>>>;
+pub(crate) type Joining = Pin<Box<dyn Future<Output = Result<SessionEvent, ConnectError>>>>;
 
 impl Session {
     pub(crate) fn has_lease(&self) -> bool {
@@ -58,16 +58,16 @@ impl Session {
 
     /// Waits for the next report, and returns it only while the session has its lease. Without the lease, a queued
     /// grant may belong to another machine by now.
-    async fn news(&mut self) -> News {
+    async fn next_event(&mut self) -> SessionEvent {
         let mut is_open = true;
         loop {
             match self.line.client.lease() {
-                Err(lost) => return News::Lost(lost.why),
-                Ok(_) if !is_open => return News::Lost(String::new()),
+                Err(lost) => return SessionEvent::Lost(lost.why),
+                Ok(_) if !is_open => return SessionEvent::Lost(String::new()),
                 Ok(lease) if lease.left().is_zero() => sleep(PAUSED_POLL).await,
                 Ok(_) => {
                     if let Some(report) = self.held.take() {
-                        return News::Report(report);
+                        return SessionEvent::Report(report);
                     }
                     self.held = self.line.reports.recv().await;
                     is_open = self.held.is_some();
@@ -87,12 +87,12 @@ impl Session {
 }
 
 /// Waits for the next event of the session or, if there is no session yet, for the result of `joining`.
-pub(crate) async fn news(
+pub(crate) async fn next_event(
     session: &mut Option<Session>,
     joining: &mut Option<Joining>,
-) -> Result<News, AgentError> {
+) -> Result<SessionEvent, AgentError> {
     match (session, joining) {
-        (Some(session), _) => Ok(session.news().await),
+        (Some(session), _) => Ok(session.next_event().await),
         (None, Some(joining)) => joining.await.map_err(AgentError::Connect),
         (None, None) => std::future::pending().await,
     }
@@ -107,7 +107,7 @@ pub(crate) fn begin(
     Box::pin(async move {
         let line = match connecting.await? {
             Ok(line) => line,
-            Err(why) => return Ok(News::Lost(why)),
+            Err(why) => return Ok(SessionEvent::Lost(why)),
         };
         for former in vouching::for_former(&options).await {
             warn(&format!(
@@ -120,7 +120,11 @@ pub(crate) fn begin(
         let record = keeping.await.ok();
         let record = record.and_then(|kept| kept.inspect_err(|why| warn(why)).ok());
         let held = None;
-        Ok(News::Joined(Box::new(Session { line, record, held })))
+        Ok(SessionEvent::Joined(Box::new(Session {
+            line,
+            record,
+            held,
+        })))
     })
 }
 

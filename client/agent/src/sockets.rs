@@ -124,7 +124,7 @@ impl Sockets {
             pipes: HashMap::new(),
             backlogs: BTreeMap::new(),
         };
-        sockets.tend();
+        sockets.maintain();
         Ok(sockets)
     }
 
@@ -134,7 +134,7 @@ impl Sockets {
     }
 
     /// Drops silent connections, and listens again after a lack of descriptors.
-    pub(crate) fn tend(&mut self) {
+    pub(crate) fn maintain(&mut self) {
         self.silent
             .retain(|_, (_, since)| since.elapsed() < SILENCE_MAX);
         self.is_listening = self.is_listening || self.watch(&self.listener).is_ok();
@@ -263,14 +263,14 @@ impl Sockets {
         let _ = fs::remove_file(self.folder.join(owner.to_string()));
     }
 
-    pub(crate) fn is_overwhelmed(&self, owner: u64) -> bool {
+    pub(crate) fn has_full_backlog(&self, owner: u64) -> bool {
         let pipe = self.pipes.get(&owner);
         pipe.is_some_and(|pipe| pipe.backlog.len() >= BACKLOG_MAX)
     }
 
     /// Writes an event to a handle's pipe, or queues it if the pipe is full.
-    pub(crate) fn tell(&mut self, owner: u64, event: Event) {
-        if event.blocked_mode.is_some() && self.is_overwhelmed(owner) {
+    pub(crate) fn send_event(&mut self, owner: u64, event: Event) {
+        if event.blocked_mode.is_some() && self.has_full_backlog(owner) {
             return;
         }
         if let Some(pipe) = self.pipes.get_mut(&owner) {

@@ -29,13 +29,13 @@ const UNKNOWN_NODE: &str = "0";
 /// The session, and the lockspaces of the machine that are lvmlockd's.
 type Joined = (u64, BTreeSet<String>);
 
-pub(crate) struct Tree {
+pub(crate) struct Configfs {
     spaces: PathBuf,
     joined: watch::Sender<Joined>,
 }
 
 /// Makes `folder` have exactly these subfolders. The folders themselves stay, because they may be bind-mounted.
-fn mirror(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
+fn set_subfolders(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
     for name in names {
         fs::create_dir_all(folder.join(name))?;
     }
@@ -52,7 +52,7 @@ fn mirror(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
     Ok(())
 }
 
-impl Tree {
+impl Configfs {
     pub(crate) fn new(root: &Path, cluster_name: &str, servers: Servers) -> io::Result<Self> {
         let cluster = root.join("dlm/cluster");
         let spaces = cluster.join("spaces");
@@ -77,10 +77,10 @@ impl Tree {
         for name in &names {
             let nodes = self.spaces.join(name).join("nodes");
             if !nodes.exists() {
-                mirror(&nodes, &[THIS_NODE, UNKNOWN_NODE].map(String::from).into())?;
+                set_subfolders(&nodes, &[THIS_NODE, UNKNOWN_NODE].map(String::from).into())?;
             }
         }
-        mirror(&self.spaces, &names)?;
+        set_subfolders(&self.spaces, &names)?;
         self.joined.send_replace((session, names));
         Ok(())
     }
@@ -113,7 +113,7 @@ async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiv
                 }
                 None => _ = nodes.insert(UNKNOWN_NODE.to_owned()),
             }
-            if let Err(error) = mirror(&spaces.join(&name).join("nodes"), &nodes) {
+            if let Err(error) = set_subfolders(&spaces.join(&name).join("nodes"), &nodes) {
                 warn(&format!(
                     "cannot list the machines of {name} in {}: {error}",
                     spaces.display()

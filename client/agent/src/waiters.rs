@@ -49,10 +49,10 @@ struct Server {
 impl Waiters {
     /// Returns the strongest requested mode that the lock blocks (0 for none, `None` if that is unknown), and the pause
     /// before the next query.
-    pub(crate) async fn ask(&self, lock: &HeldLock) -> (Option<i32>, Duration) {
+    pub(crate) async fn query(&self, lock: &HeldLock) -> (Option<i32>, Duration) {
         let mut server = self.0.lock().await;
         let began = Instant::now();
-        let reply = timeout(ANSWER_WAIT_MAX, server.ask(lock)).await;
+        let reply = timeout(ANSWER_WAIT_MAX, server.query(lock)).await;
         let Ok(Some(reply)) = reply else {
             (server.failures, server.channel) = (server.failures.wrapping_add(1), None);
             return (None, PAUSE_MIN);
@@ -63,7 +63,7 @@ impl Waiters {
 }
 
 impl Server {
-    async fn ask(&mut self, lock: &HeldLock) -> Option<wire::GraphReply> {
+    async fn query(&mut self, lock: &HeldLock) -> Option<wire::GraphReply> {
         if self.channel.is_none() {
             let servers = lock.session.servers();
             let all = servers.endpoints();

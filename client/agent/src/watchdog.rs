@@ -51,7 +51,7 @@ pub(crate) struct Watchdog {
     /// Its folder in sysfs. A file that stands in for a watchdog has none.
     attributes: Option<PathBuf>,
     /// This file exists while an agent of this directory may have left the watchdog running.
-    mark: PathBuf,
+    marker: PathBuf,
     may_run: bool,
     device: Option<File>,
 }
@@ -74,28 +74,28 @@ fn failed(path: &Path, error: impl Into<io::Error>) -> AgentError {
 
 /// Finds the device in sysfs, and refuses it if its attributes are unsuitable. Returns `None` for a plain file that
 /// stands in for a watchdog.
-fn examine(path: &Path, is_trial: bool) -> Result<Option<PathBuf>, AgentError> {
-    let found = fs::metadata(path).map_err(|error| failed(path, error))?;
+fn find_in_sysfs(path: &Path, is_all_local: bool) -> Result<Option<PathBuf>, AgentError> {
+    let metadata = fs::metadata(path).map_err(|error| failed(path, error))?;
     // A write to /dev/watchdog leaves a file there if no driver is loaded.
     let is_in_dev = path
         .canonicalize()
         .is_ok_and(|it| it.parent() == Some(Path::new("/dev")));
-    if found.is_file() && is_trial && !is_in_dev {
+    if metadata.is_file() && is_all_local && !is_in_dev {
         return Ok(None);
     }
-    let folder = PathBuf::from(match (major(found.rdev()), minor(found.rdev())) {
+    let folder = PathBuf::from(match (major(metadata.rdev()), minor(metadata.rdev())) {
         DEV_WATCHDOG => "/sys/class/watchdog/watchdog0".to_owned(),
         (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
     });
     let class = fs::read_link(folder.join("subsystem"));
-    let says = |name, value| fs::read_to_string(folder.join(name)).is_ok_and(|it| it == value);
-    let why = if !found.file_type().is_char_device()
+    let has_text = |name, value| fs::read_to_string(folder.join(name)).is_ok_and(|it| it == value);
+    let why = if !metadata.file_type().is_char_device()
         || !class.is_ok_and(|class| class.ends_with("watchdog"))
     {
         "it is not listed in /sys/class/watchdog, so it cannot reset this machine; run modprobe softdog"
-    } else if says("nowayout", "1\n") {
+    } else if has_text("nowayout", "1\n") {
         "it cannot be stopped; load its driver with nowayout=0"
-    } else if says("identity", "Software Watchdog\n") && softdog_only_logs() {
+    } else if has_text("identity", "Software Watchdog\n") && softdog_only_logs() {
         "it cannot reset this machine; load softdog without soft_noboot"
     } else {
         return Ok(Some(folder));
@@ -123,7 +123,7 @@ fn softdog_only_logs() -> bool {
 }
 
 /// Returns the reason if a watchdog with these options and this timeout cannot guarantee a reset in time.
-fn flaw(options: u32, seconds: c_int) -> Option<String> {
+fn defect(options: u32, seconds: c_int) -> Option<String> {
     let why = if options & ALARM_ONLY != 0 {
         "it only raises an alarm, and cannot reset this machine".to_owned()
     } else if options & MAGIC_CLOSE == 0 {
@@ -151,18 +151,18 @@ fn configure(device: &File) -> io::Result<(u32, c_int)> {
 
 impl Watchdog {
     /// Checks the device, and starts it if it `is_needed` for an earlier agent's locks. Does not touch a running
-    /// watchdog. If `is_trial` (all servers are on this machine), a file may stand in for the device.
+    /// watchdog. If `is_all_local` (all servers are on this machine), a file may stand in for the device.
     pub(crate) fn new(
         path: &Path,
-        mark: PathBuf,
+        marker: PathBuf,
         is_needed: bool,
-        is_trial: bool,
+        is_all_local: bool,
     ) -> Result<Self, AgentError> {
         let mut watchdog = Self {
             path: path.to_owned(),
-            attributes: examine(path, is_trial)?,
-            may_run: is_needed || mark.exists(),
-            mark,
+            attributes: find_in_sysfs(path, is_all_local)?,
+            may_run: is_needed || marker.exists(),
+            marker,
             device: None,
         };
         if !watchdog.is_running()? {
@@ -170,7 +170,7 @@ impl Watchdog {
             let stopped = match watchdog.device {
                 Some(_) if started.is_err() || !is_needed => watchdog.stop(),
                 Some(_) => watchdog.write(FEED),
-                None => fs::remove_file(&watchdog.mark).map_err(at(&watchdog.mark)),
+                None => fs::remove_file(&watchdog.marker).map_err(at(&watchdog.marker)),
             };
             started.and(stopped)?;
         } else if !watchdog.may_run {
@@ -208,7 +208,7 @@ impl Watchdog {
     }
 
     fn open(&mut self, has_lease: &dyn Fn() -> bool) -> Result<(), AgentError> {
-        File::create(&self.mark).map_err(at(&self.mark))?;
+        File::create(&self.marker).map_err(at(&self.marker))?;
         self.may_run = true;
         if !has_lease() {
             return Ok(());
@@ -220,7 +220,7 @@ impl Watchdog {
             return Ok(());
         }
         let (options, seconds) = configure(device).map_err(|error| failed(&self.path, error))?;
-        flaw(options, seconds).map_or(Ok(()), |why| Err(unusable(&self.path, &why)))
+        defect(options, seconds).map_or(Ok(()), |why| Err(unusable(&self.path, &why)))
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), AgentError> {
@@ -248,7 +248,7 @@ impl Watchdog {
             }
             self.write(STOP)?;
             (self.device, self.may_run) = (None, false);
-            fs::remove_file(&self.mark).map_err(at(&self.mark))?;
+            fs::remove_file(&self.marker).map_err(at(&self.marker))?;
         }
         Ok(())
     }
@@ -282,11 +282,15 @@ mod tests {
 
     #[test]
     fn a_watchdog_must_reset_in_time_and_outlive_the_agent() {
-        let says = |options, seconds, words| flaw(options, seconds).unwrap().contains(words);
-        assert_eq!([20, 8].map(|it| flaw(MAGIC_CLOSE, it)), [None, None]);
-        assert!(says(MAGIC_CLOSE | ALARM_ONLY, 20, "only raises an alarm"));
-        assert!(says(0, 20, "stops if the agent dies"));
-        assert!(says(MAGIC_CLOSE, 21, "timeout") && says(MAGIC_CLOSE, 0, "timeout"));
+        let reports = |options, seconds, words| defect(options, seconds).unwrap().contains(words);
+        assert_eq!([20, 8].map(|it| defect(MAGIC_CLOSE, it)), [None, None]);
+        assert!(reports(
+            MAGIC_CLOSE | ALARM_ONLY,
+            20,
+            "only raises an alarm"
+        ));
+        assert!(reports(0, 20, "stops if the agent dies"));
+        assert!(reports(MAGIC_CLOSE, 21, "timeout") && reports(MAGIC_CLOSE, 0, "timeout"));
     }
 
     #[test]

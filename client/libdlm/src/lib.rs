@@ -42,7 +42,7 @@ fn set_errno(errno: Errno) {
 }
 
 /// Converts a result to C's convention.
-fn returned(result: Result<c_int>) -> c_int {
+fn c_result(result: Result<c_int>) -> c_int {
     result.inspect_err(|&errno| set_errno(errno)).unwrap_or(-1)
 }
 
@@ -52,7 +52,7 @@ fn address(callback: Callback) -> u64 {
 
 /// Returns a name's bytes. Truncates an overlong name so that it fits into a message but is still long enough for the
 /// agent to refuse it.
-unsafe fn text(name: *const c_char) -> Result<Vec<u8>> {
+unsafe fn name_bytes(name: *const c_char) -> Result<Vec<u8>> {
     if name.is_null() {
         return Err(Errno::INVAL);
     }
@@ -68,17 +68,18 @@ unsafe fn opened<'a>(lockspace: *mut Lockspace) -> Result<&'a Lockspace> {
 
 unsafe fn open(kind: Kind, name: *const c_char, mode: mode_t, flags: u32) -> *mut Lockspace {
     // SAFETY: the caller passes a C string.
-    let opened = unsafe { text(name) }.and_then(|name| Lockspace::open(kind, name, mode, flags));
+    let opened =
+        unsafe { name_bytes(name) }.and_then(|name| Lockspace::open(kind, name, mode, flags));
     let opened = opened.inspect_err(|&errno| set_errno(errno));
     opened.map_or(ptr::null_mut(), Box::into_raw)
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_library_version(major: *mut u32, minor: *mut u32, patch: *mut u32) {
-    for (place, number) in [major, minor, patch].into_iter().zip(VERSION) {
-        if !place.is_null() {
+    for (target, number) in [major, minor, patch].into_iter().zip(VERSION) {
+        if !target.is_null() {
             // SAFETY: the caller passes room for a number.
-            unsafe { place.write_unaligned(number) };
+            unsafe { target.write_unaligned(number) };
         }
     }
 }
@@ -90,7 +91,7 @@ pub unsafe extern "C" fn dlm_kernel_version(
     patch: *mut u32,
 ) -> c_int {
     let answered = dlm_socket::call(&dlm_socket::directory(), Call::of(Kind::Ping));
-    returned(answered.map(|_| {
+    c_result(answered.map(|_| {
         // SAFETY: the arguments are the caller's.
         unsafe { dlm_library_version(major, minor, patch) };
         0
@@ -137,9 +138,9 @@ pub unsafe extern "C" fn dlm_release_lockspace(
     // SAFETY: the arguments are the caller's.
     let name = unsafe {
         dlm_close_lockspace(lockspace);
-        text(name)
+        name_bytes(name)
     };
-    returned(name.and_then(|name| {
+    c_result(name.and_then(|name| {
         let call = Call {
             name,
             flags: if force == 0 { 0 } else { FORCE },
@@ -152,7 +153,7 @@ pub unsafe extern "C" fn dlm_release_lockspace(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_get_fd(lockspace: *mut Lockspace) -> c_int {
     // SAFETY: the argument is the caller's.
-    returned(unsafe { opened(lockspace) }.map(|it| it.handle.events().as_raw_fd()))
+    c_result(unsafe { opened(lockspace) }.map(|it| it.handle.events().as_raw_fd()))
 }
 
 #[unsafe(no_mangle)]
@@ -164,10 +165,10 @@ pub extern "C" fn dlm_get_fd() -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_dispatch(fd: c_int) -> c_int {
     if fd < 0 {
-        return returned(Err(Errno::BADF));
+        return c_result(Err(Errno::BADF));
     }
     // SAFETY: the caller passes a lockspace's descriptor.
-    returned(unsafe { status_block::dispatch(BorrowedFd::borrow_raw(fd)) }.map(|()| 0))
+    c_result(unsafe { status_block::dispatch(BorrowedFd::borrow_raw(fd)) }.map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
@@ -196,7 +197,7 @@ pub unsafe extern "C" fn dlm_ls_lockx(
             unsafe { block.has_buffer() }
         });
     if !has_value || length > NAME_BYTES_MAX || (name.is_null() && length > 0) {
-        return returned(Err(Errno::INVAL));
+        return c_result(Err(Errno::INVAL));
     }
     let waits = flags & WAIT != 0;
     // SAFETY: the caller passes `length` bytes of name, a status block, and null or a number.
@@ -224,7 +225,7 @@ pub unsafe extern "C" fn dlm_ls_lockx(
         }
     };
     // SAFETY: the arguments are the caller's.
-    returned(unsafe { opened(lockspace).and_then(|it| it.operate(call, block)) })
+    c_result(unsafe { opened(lockspace).and_then(|it| it.operate(call, block)) })
 }
 
 #[unsafe(no_mangle)]
@@ -242,7 +243,7 @@ pub unsafe extern "C" fn dlm_ls_lock(
     range: *mut c_void,
 ) -> c_int {
     if !range.is_null() {
-        return returned(Err(Errno::NOSYS));
+        return c_result(Err(Errno::NOSYS));
     }
     let none = ptr::null_mut();
     // SAFETY: the arguments are the caller's.
@@ -285,7 +286,7 @@ pub unsafe extern "C" fn dlm_ls_unlock(
     argument: *mut c_void,
 ) -> c_int {
     // SAFETY: the argument is the caller's.
-    returned(unsafe { opened(lockspace) }.and_then(|lockspace| {
+    c_result(unsafe { opened(lockspace) }.and_then(|lockspace| {
         if lock == 0 || block.is_null() {
             return Err(Errno::INVAL);
         }
@@ -331,7 +332,7 @@ pub unsafe extern "C" fn dlm_ls_deadlock_cancel(
         ..Call::of(Kind::BreakDeadlock)
     };
     // SAFETY: the argument is the caller's.
-    returned(unsafe { opened(lockspace) }.and_then(|it| it.call(call)))
+    c_result(unsafe { opened(lockspace) }.and_then(|it| it.call(call)))
 }
 
 #[unsafe(no_mangle)]
@@ -341,18 +342,18 @@ pub unsafe extern "C" fn dlm_ls_purge(
     process: c_int,
 ) -> c_int {
     if node != 0 && node != NODE {
-        return returned(Err(Errno::OPNOTSUPP));
+        return c_result(Err(Errno::OPNOTSUPP));
     }
     let call = Call {
         process: process.cast_unsigned(),
         ..Call::of(Kind::Purge)
     };
     // SAFETY: the argument is the caller's.
-    returned(unsafe { opened(lockspace) }.and_then(|it| it.call(call)))
+    c_result(unsafe { opened(lockspace) }.and_then(|it| it.call(call)))
 }
 
 fn in_default(act: impl FnOnce(*mut Lockspace) -> c_int) -> c_int {
-    returned(lockspace::default().map(act))
+    c_result(lockspace::default().map(act))
 }
 
 #[unsafe(no_mangle)]
@@ -427,7 +428,7 @@ pub unsafe extern "C" fn dlm_unlock_wait(lock: u32, flags: u32, block: StatusBlo
 pub unsafe extern "C" fn dlm_ls_pthread_init(lockspace: *mut Lockspace) -> c_int {
     // SAFETY: the argument is the caller's.
     let started = unsafe { opened(lockspace) }.and_then(|it| it.thread.start(it.handle.events()));
-    returned(started.map(|()| 0))
+    c_result(started.map(|()| 0))
 }
 
 #[cfg(feature = "threads")]
@@ -459,8 +460,8 @@ pub unsafe extern "C" fn lock_resource(
         return -1;
     }
     // SAFETY: the caller passes a C string.
-    let (Ok(name), false) = (unsafe { text(name) }, lock.is_null()) else {
-        return returned(Err(Errno::INVAL));
+    let (Ok(name), false) = (unsafe { name_bytes(name) }, lock.is_null()) else {
+        return c_result(Err(Errno::INVAL));
     };
     let (mode, flags) = (mode.cast_unsigned(), flags.cast_unsigned());
     let (bytes, length, none) = (name.as_ptr().cast(), name.len() as c_uint, ptr::null_mut());

@@ -49,10 +49,10 @@ impl Dispatcher {
             is_busy: AtomicBool::new(false),
             delivered: AtomicU64::new(0),
         });
-        let (its, events) = (Arc::clone(&shared), events.as_raw_fd());
+        let (for_thread, events) = (Arc::clone(&shared), events.as_raw_fd());
         // Use the C library's default stack size, which the program's callbacks may rely on.
         let builder = thread::Builder::new().stack_size(8 << 20);
-        let thread = builder.spawn(move || its.run(events));
+        let thread = builder.spawn(move || for_thread.run(events));
         let new = Box::into_raw(Box::new(Running {
             process: process::id(),
             thread: thread.map_err(|_| Errno::AGAIN)?,

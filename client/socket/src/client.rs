@@ -50,7 +50,7 @@ pub struct Answer {
 }
 
 /// The callbacks that run while a call waits.
-struct Meanwhile<'a> {
+struct WaitCallbacks<'a> {
     /// Gets the lock's number as soon as it is known.
     accepted: &'a mut dyn FnMut(u32),
     /// A pipe, and the function to call if it has events.
@@ -62,11 +62,11 @@ struct Meanwhile<'a> {
 /// # Errors
 /// The agent's errno; `ENOENT` if no agent is installed; `ENOTCONN` if it has gone and does not come back.
 pub fn call(directory: &Path, call: Call) -> Result<Answer> {
-    let meanwhile = Meanwhile {
+    let callbacks = WaitCallbacks {
         accepted: &mut |_| {},
         events: None,
     };
-    persist(directory, call, meanwhile)
+    call_with_retries(directory, call, callbacks)
 }
 
 /// Like [`call`], but does not wait for an agent that is not running.
@@ -86,7 +86,11 @@ fn connect(address: &SocketAddrUnix) -> Result<OwnedFd> {
 }
 
 /// Makes a call, and repeats it with the same id if the agent restarts.
-fn persist(directory: &Path, mut call: Call, mut meanwhile: Meanwhile<'_>) -> Result<Answer> {
+fn call_with_retries(
+    directory: &Path,
+    mut call: Call,
+    mut callbacks: WaitCallbacks<'_>,
+) -> Result<Answer> {
     let mut id = [0; 8];
     retry_on_intr(|| getrandom(&mut id, GetRandomFlags::empty()))?;
     call.id = u64::from_ne_bytes(id);
@@ -96,7 +100,7 @@ fn persist(directory: &Path, mut call: Call, mut meanwhile: Meanwhile<'_>) -> Re
         match connect(&address) {
             Ok(socket) => {
                 gone_since = None;
-                if let Some(answer) = exchange(&socket, &call, &mut meanwhile)? {
+                if let Some(answer) = exchange(&socket, &call, &mut callbacks)? {
                     return Ok(answer);
                 }
             }
@@ -115,14 +119,14 @@ fn persist(directory: &Path, mut call: Call, mut meanwhile: Meanwhile<'_>) -> Re
 fn exchange(
     socket: &OwnedFd,
     call: &Call,
-    meanwhile: &mut Meanwhile<'_>,
+    callbacks: &mut WaitCallbacks<'_>,
 ) -> Result<Option<Answer>> {
     let bytes = call.encode_to_vec();
     if retry_on_intr(|| net::send(socket, &bytes, SendFlags::NOSIGNAL)).is_err() {
         return Ok(None);
     }
     loop {
-        if let Some((events, dispatch)) = &mut meanwhile.events {
+        if let Some((events, dispatch)) = &mut callbacks.events {
             let mut both =
                 [socket.as_fd(), *events].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
             retry_on_intr(|| poll(&mut both, None))?;
@@ -140,7 +144,7 @@ fn exchange(
         if answer.reply.errno != 0 {
             return Err(Errno::from_raw_os_error(answer.reply.errno));
         }
-        (meanwhile.accepted)(answer.reply.lock);
+        (callbacks.accepted)(answer.reply.lock);
         if !call.waits || answer.reply.completion.is_some() {
             return Ok(Some(answer));
         }
@@ -220,8 +224,8 @@ impl Handle {
             ..call
         };
         let events = dispatch.map(|dispatch| (self.events(), dispatch as &mut dyn FnMut()));
-        let meanwhile = Meanwhile { accepted, events };
-        Ok(persist(&self.directory, call, meanwhile)?.reply)
+        let callbacks = WaitCallbacks { accepted, events };
+        Ok(call_with_retries(&self.directory, call, callbacks)?.reply)
     }
 
     /// Closes the pipe. If no other process has the pipe open, waits until the locks are gone.

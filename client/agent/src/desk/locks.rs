@@ -59,7 +59,7 @@ fn with_status(status: i32) -> Event {
 
 impl Lock {
     /// Copies the call's value into the lock's buffer, if the lock has one.
-    fn fill(&mut self, call: &Call) {
+    fn copy_value(&mut self, call: &Call) {
         if let (Some(buffer), Some(value)) = (&mut self.buffer, &call.value) {
             buffer.clone_from(value);
         }
@@ -124,7 +124,7 @@ impl Desk {
             Kind::Unlock => self.unlock(&mut lock, call, op),
             _ => self.cancel(&mut lock, &op, Errno::DEADLK.raw_os_error()),
         };
-        self.keep(lock);
+        self.put_back(lock);
         outcome
     }
 
@@ -148,7 +148,7 @@ impl Desk {
     }
 
     /// Puts a lock back into the table, unless it has neither a grant nor an operation in progress.
-    pub(super) fn keep(&mut self, mut lock: Box<Lock>) {
+    pub(super) fn put_back(&mut self, mut lock: Box<Lock>) {
         if lock.grant.is_some() || lock.asking.is_some() || lock.unlocking.is_some() {
             let is_fenced = self
                 .space(lock.space())
@@ -196,7 +196,7 @@ impl Desk {
         }
         let number = lock.number;
         self.submit_asking(&lock, Awaited::Ask(lock.id()));
-        self.keep(lock);
+        self.put_back(lock);
         Ok(accepted(number))
     }
 
@@ -264,7 +264,7 @@ impl Desk {
         if flags.contains(RequestFlags::VALBLK) {
             lock.buffer.get_or_insert_default();
         }
-        lock.fill(call);
+        lock.copy_value(call);
         let mode = records::mode(op.mode).filter(|_| flags.fit_conversion());
         let mode = mode.ok_or(Errno::INVAL)?;
         let is_idle = lock.asking.is_none() && lock.unlocking.is_none();
@@ -293,7 +293,7 @@ impl Desk {
         if call.value.is_none() && self.is_hold(Owner(call.handle)) {
             lock.buffer = None;
         }
-        lock.fill(call);
+        lock.copy_value(call);
         let forced_twice = flags & records::flags(lock.flags) & RequestFlags::FORCEUNLOCK;
         if !flags.fit_unlock() || !forced_twice.is_empty() {
             return Err(Errno::INVAL);
@@ -339,20 +339,20 @@ impl Desk {
                 let status = Errno::TIMEDOUT.raw_os_error();
                 // This fails only if a cancel or an unlock is already in progress.
                 let _ = self.cancel(&mut lock, &Operation::default(), status);
-                self.keep(lock);
+                self.put_back(lock);
             }
         }
     }
 
     /// Unlocks the orphans of a process, or all orphans if `process` is 0. The call stays parked until they are gone.
     fn purge(&mut self, space: SpaceKey, process: u32) -> Progress {
-        let is_meant = |lock: &&Lock| {
+        let is_selected = |lock: &&Lock| {
             lock.is_orphan && (process == 0 || lock.owner % OWNER_STEP == u64::from(process))
         };
         let orphans = Vec::from_iter(
             self.table
                 .in_space(space)
-                .filter(is_meant)
+                .filter(is_selected)
                 .map(|lock| (lock.id(), lock.unlocking.is_none())),
         );
         for &(id, _) in orphans.iter().filter(|(_, is_new)| *is_new) {
@@ -361,7 +361,7 @@ impl Desk {
             {
                 (lock.unlocking, lock.buffer) = (Some(Box::default()), None);
                 self.submit_unlock(&lock, 0, Awaited::Unlock(id));
-                self.keep(lock);
+                self.put_back(lock);
             }
         }
         if orphans.is_empty() {
@@ -404,7 +404,7 @@ impl Desk {
             argument: completion_argument,
             ..event
         };
-        self.tell(handle, event);
+        self.queue_event(handle, event);
     }
 
     /// Handles the master's answer to a request or conversion, and delivers the completion.
@@ -423,10 +423,10 @@ impl Desk {
             if done.status != Status::Cancelled && op.cancelled_as != 0 {
                 lock.flags &= !RequestFlags::CANCEL.bits();
             }
-            let event = result(&mut lock, &op, before, done);
+            let event = completion_event(&mut lock, &op, before, done);
             self.complete(&lock, &op, event);
         }
-        self.keep(lock);
+        self.put_back(lock);
     }
 
     /// Handles the master's answer to an unlock. Also completes a waiting request or conversion that the unlock ended.
@@ -438,7 +438,7 @@ impl Desk {
             return;
         };
         let Some(op) = lock.unlocking.take() else {
-            return self.keep(lock);
+            return self.put_back(lock);
         };
         let status = match done.status {
             Status::Refused(refusal) if grant.is_some() => errno(refusal).raw_os_error(),
@@ -458,7 +458,7 @@ impl Desk {
             self.complete(&lock, &op, with_status(status));
         }
         lock.grant = grant;
-        self.keep(lock);
+        self.put_back(lock);
     }
 
     /// Handles the master's answer to a call that adopts an orphan (a persistent lock whose owner has ended).
@@ -489,7 +489,7 @@ impl Desk {
             ..Reply::default()
         };
         self.reply(call.id, reply);
-        self.keep(lock);
+        self.put_back(lock);
     }
 
     /// Returns the orphan that a call would adopt, if it is one that an earlier agent knew.
@@ -504,8 +504,8 @@ impl Desk {
     }
 
     pub(super) fn blocking(&mut self, id: LockId, mode: Mode) {
-        let listens = |lock: &&Lock| !lock.is_orphan && lock.addresses.blocking != 0;
-        if let Some(lock) = self.table.get(id).filter(listens) {
+        let has_callback = |lock: &&Lock| !lock.is_orphan && lock.addresses.blocking != 0;
+        if let Some(lock) = self.table.get(id).filter(has_callback) {
             let event = Event {
                 blocked_mode: Some(mode as u32),
                 callback: lock.addresses.blocking,
@@ -513,14 +513,14 @@ impl Desk {
                 lock: lock.number,
                 ..Event::default()
             };
-            self.tell(lock.owner(), event);
+            self.queue_event(lock.owner(), event);
         }
     }
 
     pub(super) fn purged(&mut self, id: LockId) {
         if let Some(mut lock) = self.table.take(id) {
             lock.grant = None;
-            self.keep(lock);
+            self.put_back(lock);
         }
     }
 
@@ -539,7 +539,12 @@ impl Desk {
 }
 
 /// Builds the completion of a request or conversion of a lock that held `before`, and updates its buffer.
-fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completion) -> Event {
+fn completion_event(
+    lock: &mut Lock,
+    op: &Operation,
+    before: Option<Mode>,
+    done: Completion,
+) -> Event {
     let status = match done.status {
         Status::Granted => 0,
         Status::TryFailed => Errno::AGAIN.raw_os_error(),
@@ -563,7 +568,7 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
         }
     }
     // After a lost session, a resource without a value may have been created anew, and so lost its value.
-    if status == 0 && reads && std::mem::take(&mut lock.doubts_value) && done.value.is_none() {
+    if status == 0 && reads && std::mem::take(&mut lock.is_value_suspect) && done.value.is_none() {
         flags |= StatusFlags::VALNOTVALID;
     }
     if let (Some(value), Some(buffer)) = (done.value, &mut lock.buffer) {

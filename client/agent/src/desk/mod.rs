@@ -322,26 +322,26 @@ impl Desk {
     }
 
     /// Records the explanation for a refusal, and returns `errno`.
-    fn because(&mut self, errno: Errno, why: String) -> Errno {
+    fn explain(&mut self, errno: Errno, why: String) -> Errno {
         self.why = why;
         errno
     }
 
-    /// Works like [`Self::because`] for a limit, and also logs it, because libdlm's programs see only the errno.
+    /// Works like [`Self::explain`] for a limit, and also logs it, because libdlm's programs see only the errno.
     fn at_limit(&mut self, errno: Errno, what: &str) -> Errno {
         let why = format!("{what}, and the agent refuses more; see docs/limits.md");
         if self.now >= self.quiet_until {
             self.quiet_until = self.now.plus(LOG_PAUSE_US);
             self.log(why.clone());
         }
-        self.because(errno, why)
+        self.explain(errno, why)
     }
 
     fn refuse(&mut self, call: u64, errno: Errno) {
         self.reply(call, refusal(errno));
     }
 
-    fn tell(&mut self, handle: Owner, event: Event) {
+    fn queue_event(&mut self, handle: Owner, event: Event) {
         if self.is_open(handle) {
             let sequence = self.next_serial();
             let event = Event { sequence, ..event };

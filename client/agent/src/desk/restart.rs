@@ -125,15 +125,15 @@ impl Desk {
         let mut grant = session::Grant::from(&lock.grant.clone().unwrap_or_default());
         let held = grant.mode;
         let owner_ends = !lock.is_orphan && self.is_closing(lock.owner());
-        let goes = lock.unlocking.is_some() || (owner_ends && !lock.persists());
-        let mut may_store = goes;
+        let is_released = lock.unlocking.is_some() || (owner_ends && !lock.persists());
+        let mut may_store = is_released;
         if let Some(op) = lock.asking.as_ref().filter(|_| lock.grant.is_some()) {
             let (wanted, flags) = (records::mode(op.mode)?, records::flags(op.flags));
             grant.mode = surely_held(held, wanted, flags);
             may_store |= held.is_down_to(wanted)
                 && flags.intersects(RequestFlags::VALBLK | RequestFlags::IVVALBLK);
         }
-        if goes {
+        if is_released {
             grant.mode = Mode::Nl;
         }
         // The operation may have stored a value block. Count that store, so that if the master is lost before the
@@ -213,7 +213,7 @@ impl Desk {
         } else {
             self.submit_asking(&lock, Awaited::Ask(id));
         }
-        self.keep(lock);
+        self.put_back(lock);
     }
 
     /// Handles the answer to the request that revives an NL lock of a lost session.
@@ -223,7 +223,7 @@ impl Desk {
             && let Some(mut lock) = self.table.take(id)
         {
             (lock.grant, lock.is_lost) = (grant, false);
-            self.keep(lock);
+            self.put_back(lock);
         }
     }
 
@@ -255,13 +255,13 @@ impl Desk {
             }
         }
         for mut space in std::mem::take(&mut self.machine.spaces) {
-            let is_libdlms = |lock: &&Lock| lock.is_orphan || !self.is_hold(lock.owner());
-            let locks = Vec::from_iter(self.table.in_space(space.key()).filter(is_libdlms));
+            let is_used_by_libdlm = |lock: &&Lock| lock.is_orphan || !self.is_hold(lock.owner());
+            let locks = Vec::from_iter(self.table.in_space(space.key()).filter(is_used_by_libdlm));
             space.is_lost |= locks.iter().any(|lock| lock.is_above_nl());
             space.is_alarming |= space.is_lost && locks.iter().any(|lock| lock.is_guarded);
-            let goes_on = space.creations > 0 && !space.is_lost;
+            let is_continued = space.creations > 0 && !space.is_lost;
             let kept = locks.into_iter().filter(|lock| {
-                goes_on && lock.grant.is_some() && lock.unlocking.is_none() && !lock.is_orphan
+                is_continued && lock.grant.is_some() && lock.unlocking.is_none() && !lock.is_orphan
             });
             let kept = Vec::from_iter(kept.map(|lock| Lock {
                 grant: Some(Grant::default()),
@@ -269,7 +269,7 @@ impl Desk {
                 flags: 0,
                 is_guarded: false,
                 is_lost: true,
-                doubts_value: true,
+                is_value_suspect: true,
                 ..lock.clone()
             }));
             self.drop_locks(space.key(), Errno::NOTCONN);

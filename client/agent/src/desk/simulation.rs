@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Passes the desk's reply to the program that made call `id`.
-    fn hear(&mut self, id: u64, reply: &Reply) {
+    fn deliver_reply(&mut self, id: u64, reply: &Reply) {
         let mut programs = self.programs.iter_mut();
         let Some(program) =
             programs.find(|it| it.call.as_ref().is_some_and(|(call, _)| call.id == id))
@@ -311,7 +311,7 @@ impl World {
             *late = self.journal.clone();
         }
         for to in &change.replies {
-            self.hear(to.call, &to.reply);
+            self.deliver_reply(to.call, &to.reply);
         }
         self.journal.apply(change);
         (self.journal.replies, self.journal.events) = Default::default();
@@ -359,7 +359,7 @@ impl World {
     }
 
     /// Delivers all messages, and checks that the desk and the master then agree.
-    fn come_to_rest(&mut self, desk: &mut Desk) {
+    fn deliver_all(&mut self, desk: &mut Desk) {
         while !(self.cluster.requests.is_empty() && self.cluster.reports.is_empty()) {
             self.report_one(desk);
             self.cluster.serve_one();
@@ -438,7 +438,7 @@ fn run(seed: u64, has_late_journal: bool) -> usize {
         world.finish_turn(&mut desk);
         let mut copy = world.clone();
         let mut successor = copy.start();
-        copy.come_to_rest(&mut successor);
+        copy.deliver_all(&mut successor);
     }
     world.grants
 }

@@ -71,7 +71,7 @@ impl Desk {
 
     /// Returns whether libdlm's programs use a lockspace, or are going to. A container's root must not block their
     /// locks, write their value blocks, or create the lockspace without fencing.
-    fn is_libdlms(&self, name: &Name) -> bool {
+    fn is_used_by_libdlm(&self, name: &Name) -> bool {
         let is_known = |space: &Space| space.creations > 0 || space.is_fenced;
         name.as_str().starts_with("lvm_") || self.named(name).is_some_and(is_known)
     }
@@ -84,7 +84,7 @@ impl Desk {
         caller: &Caller,
     ) -> Result<Option<SpaceKey>, Errno> {
         if let Some((errno, why)) = self.refused.get(name.as_str()).cloned() {
-            return Err(self.because(errno, why));
+            return Err(self.explain(errno, why));
         }
         if let Some(space) = self.named(name) {
             if space.is_lost {
@@ -99,14 +99,14 @@ impl Desk {
             .spaces
             .iter()
             .filter(|it| it.account == account);
-        let most = LOCKSPACES_OF_SESSION_MAX - account.map_or(0, |_| SPACES_RESERVED);
+        let max = LOCKSPACES_OF_SESSION_MAX - account.map_or(0, |_| SPACES_RESERVED);
         let full = match account {
             Some(user) if own.count() >= USER_SPACES_MAX => Some((
                 account,
                 format!("user {user} uses {USER_SPACES_MAX} lockspaces"),
             )),
-            _ if self.machine.spaces.len() >= most => {
-                Some((None, format!("this machine uses {most} lockspaces")))
+            _ if self.machine.spaces.len() >= max => {
+                Some((None, format!("this machine uses {max} lockspaces")))
             }
             _ => None,
         };
@@ -236,7 +236,7 @@ impl Desk {
             return Ok(Progress::Parked);
         };
         let space = self.space(key).ok_or(Errno::NOENT)?;
-        let unfit = match space {
+        let mismatch = match space {
             Space {
                 is_fenced: false, ..
             } if fenced => Some(NOT_FENCED),
@@ -245,7 +245,7 @@ impl Desk {
             }
             _ => None,
         };
-        if let Some(why) = unfit {
+        if let Some(why) = mismatch {
             self.log(format!("cannot join the lockspace {name}: {why}"));
             return Err(Errno::INVAL);
         }
@@ -277,8 +277,8 @@ impl Desk {
         }
         let name = name_of(call)?;
         // The desk retries a parked call, so this check runs again once it is known whether the lockspace is fenced.
-        let is_roots = caller.is_privileged && !self.is_libdlms(&name);
-        if !is_roots && !self.may_open(caller, &name) {
+        let root_may_use = caller.is_privileged && !self.is_used_by_libdlm(&name);
+        if !root_may_use && !self.may_open(caller, &name) {
             let user = caller.user;
             let who = match caller.is_privileged {
                 true => "is libdlm's, so a container".to_owned(),
@@ -287,7 +287,7 @@ impl Desk {
             let why = format!(
                 "the lockspace {name} {who} may not use it; start the agent with --allow {user}={name}"
             );
-            return Err(self.because(Errno::ACCESS, why));
+            return Err(self.explain(Errno::ACCESS, why));
         }
         match self.join(&name, false, caller)? {
             Some(key) => self.new_handle(key, caller),
@@ -320,9 +320,9 @@ impl Desk {
     }
 
     fn new_handle(&mut self, space: SpaceKey, caller: &Caller) -> Outcome {
-        let most = HANDLES_MAX >> u8::from(!caller.is_trusted());
-        if self.handles.len() >= most {
-            let what = format!("programs have {most} open lockspaces and Hold streams");
+        let max = HANDLES_MAX >> u8::from(!caller.is_trusted());
+        if self.handles.len() >= max {
+            let what = format!("programs have {max} open lockspaces and Hold streams");
             return Err(self.at_limit(Errno::NFILE, &what));
         }
         let mut owner = Owner(caller.process.into());
@@ -394,7 +394,7 @@ impl Desk {
                 lock.grant = None;
             }
             lock.is_orphan = true;
-            self.keep(lock);
+            self.put_back(lock);
         }
         if let Some(handle) = self.handles.remove(&owner) {
             self.changed_handles.insert(owner);
@@ -413,8 +413,8 @@ impl Desk {
         let Some(space) = self.named(&name) else {
             return Ok(done());
         };
-        let most = if call.flags & ALL == 0 { u32::MAX } else { 1 };
-        let (key, creations) = (space.key(), space.creations.min(most));
+        let max = if call.flags & ALL == 0 { u32::MAX } else { 1 };
+        let (key, creations) = (space.key(), space.creations.min(max));
         if space.is_leaving || (!space.is_lost && (!self.is_joined || space.id.is_none())) {
             return Ok(Progress::Parked);
         }
