@@ -62,7 +62,7 @@ pub struct FaultOptions {
 /// # Errors
 /// [`InspectError`].
 pub async fn inject(servers: &Servers, options: FaultOptions) -> Result<Vec<Missed>, InspectError> {
-    injected(servers, options, false).await
+    send_injection(servers, options, false).await
 }
 
 /// Injects a fault at the contacted server only. Use it if the servers cannot reach each other.
@@ -70,10 +70,10 @@ pub async fn inject(servers: &Servers, options: FaultOptions) -> Result<Vec<Miss
 /// # Errors
 /// [`InspectError`].
 pub async fn inject_here(server: &Servers, options: FaultOptions) -> Result<(), InspectError> {
-    injected(server, options, true).await.map(drop)
+    send_injection(server, options, true).await.map(drop)
 }
 
-async fn injected(
+async fn send_injection(
     servers: &Servers,
     options: FaultOptions,
     here_only: bool,
@@ -100,7 +100,7 @@ pub async fn heal(
     servers: &Servers,
     link: Option<(Member, Member)>,
 ) -> Result<Vec<Missed>, InspectError> {
-    healed(servers, link, false).await
+    send_healing(servers, link, false).await
 }
 
 /// Heals the faults between two members, or all faults, at the contacted server only.
@@ -111,10 +111,10 @@ pub async fn heal_here(
     server: &Servers,
     link: Option<(Member, Member)>,
 ) -> Result<(), InspectError> {
-    healed(server, link, true).await.map(drop)
+    send_healing(server, link, true).await.map(drop)
 }
 
-async fn healed(
+async fn send_healing(
     servers: &Servers,
     link: Option<(Member, Member)>,
     here_only: bool,

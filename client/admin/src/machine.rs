@@ -87,8 +87,8 @@ fn parse(text: &str) -> Result<Settings, String> {
         }
         let setting = line.trim_start_matches("export ").split_once('=');
         let known = setting.and_then(|(name, value)| {
-            let is_it = |known: &&str| known.eq_ignore_ascii_case(name.trim());
-            Some((VARIABLES.into_iter().find(is_it)?, value))
+            let is_match = |known: &&str| known.eq_ignore_ascii_case(name.trim());
+            Some((VARIABLES.into_iter().find(is_match)?, value))
         });
         let wrong = || {
             format!(

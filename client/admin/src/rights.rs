@@ -30,10 +30,10 @@ use dlm_locks::{Servers, internal};
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// How long a reply is cached, and so how long a right outlives its rule.
-const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+const CACHE_TIME: Duration = Duration::from_secs(5);
 
 /// The cache is cleared when it reaches this many replies.
-const REMEMBERED_MAX: usize = 256;
+const CACHED_MAX: usize = 256;
 
 /// How often a node or a container fencer refreshes its list of servers.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub async fn require(servers: &Servers, right: Right, lockspace: &str) -> Result
     if servers.tls().is_none() {
         return Ok(());
     }
-    match ask(servers, &[], question(right, lockspace, &[])).await {
+    match ask_all(servers, &[], query(right, lockspace, &[])).await {
         Ok((endpoint, reply)) if !reply.granted => Err(InspectError::Refused {
             endpoint,
             why: reply.denial,
@@ -57,7 +57,7 @@ pub async fn require(servers: &Servers, right: Right, lockspace: &str) -> Result
     }
 }
 
-fn question(right: Right, lockspace: &str, certificate: &[u8]) -> CheckRightRequest {
+fn query(right: Right, lockspace: &str, certificate: &[u8]) -> CheckRightRequest {
     CheckRightRequest {
         right: right.into(),
         lockspace: lockspace.into(),
@@ -66,16 +66,16 @@ fn question(right: Right, lockspace: &str, certificate: &[u8]) -> CheckRightRequ
 }
 
 /// Asks all servers at once, since a fence is needed when machines are down. Returns the first answer, or all failures.
-async fn ask(
+async fn ask_all(
     servers: &Servers,
-    more: &[Endpoint],
+    learned: &[Endpoint],
     request: CheckRightRequest,
 ) -> Result<(String, CheckRightReply), Vec<(String, Status)>> {
     let given = servers.endpoints();
     let mut asking = JoinSet::new();
     for endpoint in given
         .iter()
-        .chain(more.iter().filter(|one| !given.contains(one)))
+        .chain(learned.iter().filter(|one| !given.contains(one)))
     {
         let Ok(transport) = internal::transport(endpoint, servers.tls()) else {
             continue;
@@ -118,43 +118,43 @@ pub(crate) async fn require_trusted_user<T: Sync>(request: &Request<T>) -> Resul
 
 /// Checks the callers of a node or a container fencer. If it cannot learn a caller's rights, it refuses.
 #[derive(Debug)]
-pub(crate) struct Warden {
+pub(crate) struct AccessChecker {
     servers: Servers,
     lockspace: String,
-    memory: Mutex<Memory>,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
+struct Cache {
     answers: HashMap<CheckRightRequest, (Instant, CheckRightReply)>,
     /// The servers named in the last reply. The configured list may be incomplete.
     servers: Vec<Endpoint>,
 }
 
-impl Warden {
+impl AccessChecker {
     pub(crate) fn new(servers: &Servers, lockspace: &str) -> Arc<Self> {
         Arc::new(Self {
             servers: servers.clone(),
             lockspace: lockspace.into(),
-            memory: Mutex::default(),
+            cache: Mutex::default(),
         })
     }
 
     /// Refreshes the list of servers periodically. Warns if none replies, so that the operator knows before a caller is
     /// refused. Never returns.
-    pub(crate) async fn keep_in_touch(warden: Option<&Self>) {
-        let Some(warden) = warden else {
+    pub(crate) async fn refresh_servers(checker: Option<&Self>) {
+        let Some(checker) = checker else {
             return std::future::pending().await;
         };
         let mut has_warned = false;
         loop {
-            let failures = warden.answer(question(Right::Look, "", &[])).await.err();
+            let failures = checker.answer(query(Right::Look, "", &[])).await.err();
             if let Some(failures) = failures.as_ref().filter(|_| !has_warned) {
-                glockwork_net::log::warn(&unanswered(failures));
+                glockwork_net::log::warn(&no_answer_message(failures));
             }
             has_warned = failures.is_some();
             sleep(if has_warned {
-                REMEMBERED_FOR
+                CACHE_TIME
             } else {
                 REFRESH_EVERY
             })
@@ -176,17 +176,18 @@ impl Warden {
             ));
         };
         match self
-            .answer(question(right, &self.lockspace, certificate))
+            .answer(query(right, &self.lockspace, certificate))
             .await
         {
             Ok(reply) if reply.granted => Ok(()),
             Ok(reply) => Err(Status::permission_denied(reply.denial)),
             Err(failures)
-                if are_older(&failures) && self.without_rules(right, certificate).await =>
+                if lack_rights_service(&failures)
+                    && self.without_rules(right, certificate).await =>
             {
                 Ok(())
             }
-            Err(failures) => Err(Status::failed_precondition(unanswered(&failures))),
+            Err(failures) => Err(Status::failed_precondition(no_answer_message(&failures))),
         }
     }
 
@@ -194,60 +195,58 @@ impl Warden {
     /// read-only right `Look`. A caller certified for a server's host may also fence, since it could impersonate that
     /// server anyway.
     async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
-        let is_at = |endpoint: &Endpoint| {
+        let is_certified_for = |endpoint: &Endpoint| {
             let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;
             verify_server_name(&ParsedCertificate::try_from(certificate).ok()?, &host).ok()
         };
         let mut endpoints = self.servers.endpoints().iter();
         let allowed = right == Right::Look
-            || right == Right::Fence && endpoints.any(|one| is_at(one).is_some());
+            || right == Right::Fence && endpoints.any(|one| is_certified_for(one).is_some());
         // Any other gRPC program lacks the rights service too, so check that this is a lock server.
         allowed && inspect::cluster(&self.servers).await.is_ok()
     }
 
     async fn answer(
         &self,
-        question: CheckRightRequest,
+        query: CheckRightRequest,
     ) -> Result<CheckRightReply, Vec<(String, Status)>> {
-        if let Some((at, reply)) = self.memory().answers.get(&question)
-            && at.elapsed() < REMEMBERED_FOR
+        if let Some((at, reply)) = self.cache().answers.get(&query)
+            && at.elapsed() < CACHE_TIME
         {
             return Ok(reply.clone());
         }
-        let more = self.memory().servers.clone();
-        let (from, reply) = ask(&self.servers, &more, question.clone()).await?;
-        let mut memory = self.memory();
-        memory.servers = reply
+        let learned = self.cache().servers.clone();
+        let (from, reply) = ask_all(&self.servers, &learned, query.clone()).await?;
+        let mut cache = self.cache();
+        cache.servers = reply
             .endpoints
             .iter()
             .chain([&from])
             .map(|one| Endpoint::lossy(one))
             .collect();
-        if memory.answers.len() >= REMEMBERED_MAX {
-            memory.answers.clear();
+        if cache.answers.len() >= CACHED_MAX {
+            cache.answers.clear();
         }
-        memory
-            .answers
-            .insert(question, (Instant::now(), reply.clone()));
+        cache.answers.insert(query, (Instant::now(), reply.clone()));
         Ok(reply)
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn are_older(failures: &[(String, Status)]) -> bool {
+fn lack_rights_service(failures: &[(String, Status)]) -> bool {
     failures
         .iter()
         .any(|(_, status)| status.code() == Code::Unimplemented)
 }
 
-fn unanswered(failures: &[(String, Status)]) -> String {
+fn no_answer_message(failures: &[(String, Status)]) -> String {
     let describe = |(at, status): &(String, Status)| (at.clone(), rpc_failure(status));
     let tried = Tried(failures.iter().map(describe).collect());
     // The advice comes first, since a server keeps only the start of its fence command's output.
-    let advice = if are_older(failures) {
+    let advice = if lack_rights_service(failures) {
         "upgrade the lock servers"
     } else {
         "give the fencer or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"

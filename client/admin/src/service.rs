@@ -11,13 +11,13 @@ use tonic::service::Routes;
 use tonic_health::server::{HealthReporter, health_reporter};
 use tonic_reflection::server::Builder;
 
-use crate::rights::Warden;
+use crate::rights::AccessChecker;
 
 #[derive(Debug)]
 pub(crate) struct ServiceSocket {
     listener: TcpListener,
     pub(crate) addr: SocketAddr,
-    pub(crate) warden: Option<Arc<Warden>>,
+    pub(crate) checker: Option<Arc<AccessChecker>>,
 }
 
 impl ServiceSocket {
@@ -26,14 +26,13 @@ impl ServiceSocket {
         Ok(Self {
             addr: listener.local_addr()?,
             listener,
-            warden: None,
+            checker: None,
         })
     }
 
-    /// Returns the warden, which checks callers' rights. There is none without TLS, since callers then have no
-    /// certificate.
-    pub(crate) fn warden(&self, tls: Option<&Tls>) -> Option<Arc<Warden>> {
-        tls.and(self.warden.as_ref()).cloned()
+    /// Returns the checker of callers' rights. There is none without TLS, since callers then have no certificate.
+    pub(crate) fn checker(&self, tls: Option<&Tls>) -> Option<Arc<AccessChecker>> {
+        tls.and(self.checker.as_ref()).cloned()
     }
 
     /// Serves `routes` until the future is dropped. `bad_tls` and `broken` build the caller's errors.
@@ -44,12 +43,12 @@ impl ServiceSocket {
         bad_tls: fn(String) -> E,
         broken: fn(String) -> E,
     ) -> Result<(), E> {
-        let warden = self.warden(tls);
+        let checker = self.checker(tls);
         let (mut server, incoming) = listen(self.listener, tls).map_err(bad_tls)?;
         let serving = server.add_routes(routes).serve_with_incoming(incoming);
         tokio::select! {
             ended = serving => ended.map_err(|error| broken(error.to_string())),
-            () = Warden::keep_in_touch(warden.as_deref()) => Ok(()),
+            () = AccessChecker::refresh_servers(checker.as_deref()) => Ok(()),
         }
     }
 }

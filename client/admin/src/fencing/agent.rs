@@ -134,33 +134,33 @@ impl Agent {
     /// [`FenceError`] if the session may still write.
     pub async fn fence(&self, order: &FenceOrder) -> Result<FenceAnswer, FenceError> {
         let joined = SystemTime::now().checked_sub(Duration::from_micros(order.age_us));
-        let outcome = self.carry_out(order, joined).await;
+        let outcome = self.execute(order, joined).await;
         let (session, name) = (order.session.0, order.name.as_str());
-        let said = match &outcome {
+        let message = match &outcome {
             Ok(answer) => format!("session {session} of {name} is fenced: {answer}"),
             Err(error) => format!("session {session} of {name} is not fenced: {error}"),
         };
-        (self.config.tell)(&said);
+        (self.config.tell)(&message);
         outcome
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         order: &FenceOrder,
         joined: Option<SystemTime>,
     ) -> Result<FenceAnswer, FenceError> {
-        let room = Arc::clone(&self.orders).try_acquire_owned();
-        let room = room.map_err(|_| FenceError::Busy)?;
-        let (agent, theirs) = (self.clone(), order.clone());
+        let permit = Arc::clone(&self.orders).try_acquire_owned();
+        let permit = permit.map_err(|_| FenceError::Busy)?;
+        let (agent, own_order) = (self.clone(), order.clone());
         // Use a task, so that a cancelled call cannot leave a container stopped without its restart.
         let stopping = tokio::spawn(async move {
-            let _room = room;
+            let _permit = permit;
             let fenced = Arc::clone(&agent.fenced).lock_owned().await;
-            agent.stop(&theirs, joined, fenced).await
+            agent.stop(&own_order, joined, fenced).await
         });
         match stopping.await.map_err(|_| FenceError::Stops)?? {
             Some(answer) => Ok(answer),
-            None => self.others(order).await,
+            None => self.fence_without_container(order).await,
         }
     }
 
@@ -186,15 +186,16 @@ impl Agent {
         }
         let now = SystemTime::now();
         let running = containers.iter().filter(|one| one.runs);
-        let (later, theirs): (Vec<_>, Vec<_>) = running.partition(|one| is_later(one, joined, now));
-        for container in &theirs {
+        let (later, to_kill): (Vec<_>, Vec<_>) =
+            running.partition(|one| started_after_join(one, joined, now));
+        for container in &to_kill {
             self.kill(container).await?;
         }
         if let Some(key) = key {
             remember(&mut fenced, key, order.session);
         }
         if self.config.action == Action::Reboot {
-            let stopped = theirs.iter().map(|&one| one.clone()).collect();
+            let stopped = to_kill.iter().map(|&one| one.clone()).collect();
             let agent = self.clone();
             // The session is fenced whether or not its node restarts. Only the next order waits for the restart.
             tokio::spawn(async move {
@@ -202,7 +203,7 @@ impl Agent {
                 agent.start(stopped).await;
             });
         }
-        let outcome = match (theirs.is_empty(), later.is_empty()) {
+        let outcome = match (to_kill.is_empty(), later.is_empty()) {
             (false, _) => FenceOutcome::Killed,
             (true, false) => FenceOutcome::Earlier,
             (true, true) => FenceOutcome::Down,
@@ -226,7 +227,7 @@ impl Agent {
     }
 
     /// Handles a session that has no container in this engine.
-    async fn others(&self, order: &FenceOrder) -> Result<FenceAnswer, FenceError> {
+    async fn fence_without_container(&self, order: &FenceOrder) -> Result<FenceAnswer, FenceError> {
         if self.config.others == Others::Refuse {
             return Err(FenceError::NoContainer {
                 name: order.name.as_str().to_owned(),
@@ -263,18 +264,18 @@ impl Agent {
 
     async fn start(&self, containers: Vec<Container>) {
         for Container { id, name, .. } in containers {
-            let said = match self.engine.start(&id).await {
+            let message = match self.engine.start(&id).await {
                 Ok(()) => format!("container {name} was restarted"),
                 Err(error) => format!("cannot restart container {name}: {error}"),
             };
-            (self.config.tell)(&said);
+            (self.config.tell)(&message);
         }
     }
 }
 
 /// Returns whether the container started after the session joined. A start time in the future proves nothing, because
 /// the clock must have been set back since.
-fn is_later(container: &Container, joined: Option<SystemTime>, now: SystemTime) -> bool {
+fn started_after_join(container: &Container, joined: Option<SystemTime>, now: SystemTime) -> bool {
     match (container.started, joined) {
         (Some(started), Some(joined)) => joined < started && started <= now,
         _ => false,

@@ -75,13 +75,13 @@ pub struct Container {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ListedContainer {
     id: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Inspected {
+struct InspectedContainer {
     id: String,
     name: String,
     state: State,
@@ -97,7 +97,7 @@ struct State {
 }
 
 #[derive(Deserialize)]
-struct Complaint {
+struct ErrorBody {
     message: String,
 }
 
@@ -121,8 +121,10 @@ impl Engine {
     /// # Errors
     /// [`EngineError`], as for all other requests.
     pub async fn ping(&self) -> Result<(), EngineError> {
-        let asked = self.ask(Method::GET, "/_ping").await?;
-        asked.expect("answer a ping", &[StatusCode::OK]).map(drop)
+        let response = self.send(Method::GET, "/_ping").await?;
+        response
+            .expect("answer a ping", &[StatusCode::OK])
+            .map(drop)
     }
 
     /// Lists the containers with these labels, running or not.
@@ -135,10 +137,12 @@ impl Engine {
         let filters =
             percent_encoding::utf8_percent_encode(&filters, percent_encoding::NON_ALPHANUMERIC);
         let path = format!("/containers/json?all=true&filters={filters}");
-        let asked = self.ask(Method::GET, &path).await?;
-        let listed: Vec<Listed> = asked.expect("list containers", &[StatusCode::OK])?.json()?;
+        let response = self.send(Method::GET, &path).await?;
+        let listed: Vec<ListedContainer> = response
+            .expect("list containers", &[StatusCode::OK])?
+            .json()?;
         let mut containers = Vec::new();
-        for Listed { id } in listed {
+        for ListedContainer { id } in listed {
             // A container that was removed meanwhile cannot write.
             containers.extend(self.container(&id).await?);
         }
@@ -147,13 +151,13 @@ impl Engine {
 
     /// Inspects a container. Returns `None` if it does not exist.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
-        let asked = self
-            .ask(Method::GET, &format!("/containers/{id}/json"))
+        let response = self
+            .send(Method::GET, &format!("/containers/{id}/json"))
             .await?;
-        if asked.status == StatusCode::NOT_FOUND {
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let Inspected { id, name, state }: Inspected = asked
+        let InspectedContainer { id, name, state }: InspectedContainer = response
             .expect("describe a container", &[StatusCode::OK])?
             .json()?;
         Ok(Some(Container {
@@ -169,34 +173,34 @@ impl Engine {
     /// moment until they are gone.
     pub async fn kill(&self, id: &str) -> Result<(), EngineError> {
         let path = format!("/containers/{id}/kill?signal=SIGKILL");
-        let asked = self.ask(Method::POST, &path).await?;
+        let response = self.send(Method::POST, &path).await?;
         // A missing or stopped container is no error: the caller checks the state afterwards.
-        let fine = [
+        let accepted = [
             StatusCode::NO_CONTENT,
             StatusCode::NOT_FOUND,
             StatusCode::CONFLICT,
         ];
-        asked.expect("kill a container", &fine).map(drop)
+        response.expect("kill a container", &accepted).map(drop)
     }
 
     /// Starts a stopped container.
     pub async fn start(&self, id: &str) -> Result<(), EngineError> {
-        let asked = self
-            .ask(Method::POST, &format!("/containers/{id}/start"))
+        let response = self
+            .send(Method::POST, &format!("/containers/{id}/start"))
             .await?;
-        let fine = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
-        asked.expect("start a container", &fine).map(drop)
+        let accepted = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
+        response.expect("start a container", &accepted).map(drop)
     }
 
-    async fn ask(&self, method: Method, path: &str) -> Result<EngineResponse, EngineError> {
-        let asking = timeout(ANSWER_MAX, self.try_ask(method, path));
+    async fn send(&self, method: Method, path: &str) -> Result<EngineResponse, EngineError> {
+        let asking = timeout(ANSWER_MAX, self.try_send(method, path));
         let late = || EngineError::Late {
             socket: self.socket.clone(),
         };
         asking.await.map_err(|_| late())?
     }
 
-    async fn try_ask(&self, method: Method, path: &str) -> Result<EngineResponse, EngineError> {
+    async fn try_send(&self, method: Method, path: &str) -> Result<EngineResponse, EngineError> {
         let unreachable = |why: String| EngineError::Unreachable {
             socket: self.socket.clone(),
             why,
@@ -231,14 +235,14 @@ struct EngineResponse {
 }
 
 impl EngineResponse {
-    fn expect(self, what: &'static str, fine: &[StatusCode]) -> Result<Self, EngineError> {
-        if fine.contains(&self.status) {
+    fn expect(self, what: &'static str, accepted: &[StatusCode]) -> Result<Self, EngineError> {
+        if accepted.contains(&self.status) {
             return Ok(self);
         }
-        let complaint = serde_json::from_slice(&self.body);
-        let why = complaint.map_or_else(
+        let error_body = serde_json::from_slice(&self.body);
+        let why = error_body.map_or_else(
             |_| format!("it answers {}", self.status),
-            |Complaint { message }| message,
+            |ErrorBody { message }| message,
         );
         Err(EngineError::Refused { what, why })
     }

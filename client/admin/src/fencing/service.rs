@@ -14,11 +14,11 @@ use tonic_health::server::HealthReporter;
 
 use super::agent::{Agent, FenceError};
 use super::engine::EngineError;
-use crate::rights::{Right, Warden};
+use crate::rights::{AccessChecker, Right};
 use crate::service::{ServiceSocket, standard_routes};
 
 /// How often the fencer pings the container engine to update its health status.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a container fencer's service failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ impl AgentService {
     /// anyone with a certificate from the same authority can stop nodes.**
     #[must_use]
     pub fn guarded_by(mut self, servers: &Servers) -> Self {
-        self.0.warden = Some(Warden::new(servers, ""));
+        self.0.checker = Some(AccessChecker::new(servers, ""));
         self
     }
 
@@ -75,7 +75,7 @@ impl AgentService {
     /// [`AgentServiceError::Tls`], [`AgentServiceError::Broken`].
     pub async fn serve(self, agent: Agent, tls: Option<&Tls>) -> Result<(), AgentServiceError> {
         let (routes, health) = standard_routes(FENCE_DESCRIPTORS);
-        let handler = FenceHandler(agent.clone(), self.0.warden(tls));
+        let handler = FenceHandler(agent.clone(), self.0.checker(tls));
         let routes = routes.add_service(FenceServer::new(handler));
         tokio::select! {
             ended = self.0.serve(routes, tls, AgentServiceError::Tls, AgentServiceError::Broken) => ended,
@@ -94,12 +94,12 @@ async fn report_health(health: &HealthReporter, agent: &Agent) {
         health.set_service_status("", status).await;
         let service = <FenceServer<FenceHandler> as tonic::server::NamedService>::NAME;
         health.set_service_status(service, status).await;
-        sleep(LOOK_EVERY).await;
+        sleep(PING_INTERVAL).await;
     }
 }
 
 /// The fencer, and the checker of callers' rights if there is one.
-struct FenceHandler(Agent, Option<Arc<Warden>>);
+struct FenceHandler(Agent, Option<Arc<AccessChecker>>);
 
 #[tonic::async_trait]
 impl Fence for FenceHandler {
@@ -107,8 +107,8 @@ impl Fence for FenceHandler {
         &self,
         request: Request<wire::FenceRequest>,
     ) -> Result<Response<wire::FenceReply>, Status> {
-        if let Some(warden) = &self.1 {
-            warden.check(&request, Right::Fence).await?;
+        if let Some(checker) = &self.1 {
+            checker.check(&request, Right::Fence).await?;
         }
         let order = convert::fence_order(request.into_inner());
         let order = order.map_err(|error| Status::invalid_argument(error.to_string()))?;

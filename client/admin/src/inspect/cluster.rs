@@ -105,7 +105,7 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
 /// # Errors
 /// [`InspectError`].
 pub async fn evict(servers: &Servers, session: u64) -> Result<(), InspectError> {
-    decide(servers, |mut client| async move {
+    call_leader(servers, |mut client| async move {
         client.evict(wire::EvictRequest { session }).await
     })
     .await
@@ -117,7 +117,7 @@ pub async fn evict(servers: &Servers, session: u64) -> Result<(), InspectError> 
 /// # Errors
 /// [`InspectError`].
 pub async fn confirm_fence(servers: &Servers, session: u64) -> Result<(), InspectError> {
-    decide(servers, |mut client| async move {
+    call_leader(servers, |mut client| async move {
         let request = wire::ConfirmFenceRequest { session };
         client.confirm_fence(request).await
     })
@@ -134,7 +134,7 @@ pub async fn add_server(
     server: u64,
     peer_endpoint: &str,
 ) -> Result<(), InspectError> {
-    decide(servers, |mut client| {
+    call_leader(servers, |mut client| {
         let request = wire::AddServerRequest {
             server,
             peer_endpoint: peer_endpoint.to_owned(),
@@ -151,7 +151,7 @@ pub async fn add_server(
 /// # Errors
 /// [`InspectError`].
 pub async fn remove_server(servers: &Servers, server: u64) -> Result<(), InspectError> {
-    decide(servers, |mut client| async move {
+    call_leader(servers, |mut client| async move {
         let request = wire::RemoveServerRequest { server };
         client.remove_server(request).await
     })
@@ -159,7 +159,7 @@ pub async fn remove_server(servers: &Servers, server: u64) -> Result<(), Inspect
 }
 
 /// Retries a request until the leader has replied.
-async fn decide<F>(
+async fn call_leader<F>(
     servers: &Servers,
     ask: impl Fn(ClusterClient<Channel>) -> F,
 ) -> Result<(), InspectError>
@@ -167,12 +167,12 @@ where
     F: Future<Output = Result<Response<wire::PlainReply>, Status>>,
 {
     let until = Instant::now() + ANSWER_WAIT_MAX;
-    let mut there = servers.clone();
+    let mut target = servers.clone();
     loop {
         // The named leader may be gone. In that case the other servers know its successor.
-        let (endpoint, channel) = match channel(&there).await {
+        let (endpoint, channel) = match channel(&target).await {
             Err(_) if Instant::now() < until => {
-                there = servers.clone();
+                target = servers.clone();
                 sleep(ASK_AGAIN).await;
                 continue;
             }
@@ -191,9 +191,9 @@ where
                     "the cluster has no leader; start more servers, or check the network".into();
                 return Err(InspectError::Refused { endpoint, why });
             }
-            CallOutcome::Leader(Some(leader)) => there = at(servers, leader.as_str()),
+            CallOutcome::Leader(Some(leader)) => target = with_endpoint(servers, leader.as_str()),
             CallOutcome::Leader(None) => {
-                there = servers.clone();
+                target = servers.clone();
                 sleep(ASK_AGAIN).await;
             }
         }
@@ -201,7 +201,7 @@ where
 }
 
 /// Addresses `endpoint` with the connection settings of `servers`.
-fn at(servers: &Servers, endpoint: &str) -> Servers {
+fn with_endpoint(servers: &Servers, endpoint: &str) -> Servers {
     match (Servers::parse(endpoint), servers.tls()) {
         (Ok(one), Some(tls)) => one.with_tls(tls.clone()),
         (Ok(one), None) => one,

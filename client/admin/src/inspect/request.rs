@@ -85,7 +85,7 @@ pub(super) async fn connect(
 /// stays silent (it is stopped or dying) is used only if no other responds.
 pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), InspectError> {
     let mut tried = Vec::new();
-    let mut late = None;
+    let mut silent = None;
     for endpoint in servers.endpoints() {
         let transport = internal::transport(endpoint, servers.tls())?;
         let endpoint = String::from(endpoint.clone());
@@ -96,23 +96,23 @@ pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), Insp
                 continue;
             }
         };
-        match timeout(ANSWERS_WITHIN, answers(channel.clone())).await {
+        match timeout(ANSWERS_WITHIN, probe(channel.clone())).await {
             Ok(Ok(())) => return Ok((endpoint, channel)),
             Ok(Err(why)) => tried.push((endpoint, why)),
-            Err(_) => late = late.or(Some((endpoint, channel))),
+            Err(_) => silent = silent.or(Some((endpoint, channel))),
         }
     }
-    late.ok_or_else(|| {
+    silent.ok_or_else(|| {
         let tried = Tried(tried);
         ConnectError::Unreachable { tried }.into()
     })
 }
 
 /// Checks that a server responds on a connection. An error status from the server counts as a response.
-async fn answers(channel: Channel) -> Result<(), String> {
-    let question = HealthCheckRequest::default();
-    let said = HealthClient::new(channel).check(question).await;
-    match said {
+async fn probe(channel: Channel) -> Result<(), String> {
+    let request = HealthCheckRequest::default();
+    let reply = HealthClient::new(channel).check(request).await;
+    match reply {
         Err(status) if status.source().is_some() => Err(rpc_failure(&status)),
         _ => Ok(()),
     }

@@ -17,7 +17,7 @@ use super::{ANSWER_WAIT_MAX, Coverage, InspectError, answer, connect, refused, u
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The pause between attempts to resume a watch.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RESUME_PAUSE: Duration = Duration::from_millis(200);
 
 /// The limit on remembered deadlocks. They identify the new ones after a switch to another server.
 const CYCLES_MAX: usize = 1024;
@@ -150,7 +150,7 @@ impl Watch {
         match &mut self.state {
             State::Lost { since, until } => {
                 let (since, until) = (*since, *until);
-                self.again(since, until).await
+                self.resume(since, until).await
             }
             State::Watching {
                 endpoint,
@@ -179,7 +179,7 @@ impl Watch {
     }
 
     /// Resumes the watch at any server.
-    async fn again(&mut self, since: Instant, until: Instant) -> Result<News, InspectError> {
+    async fn resume(&mut self, since: Instant, until: Instant) -> Result<News, InspectError> {
         loop {
             match begin(&self.servers, &self.request).await {
                 Ok(watching) => {
@@ -193,7 +193,7 @@ impl Watch {
                         after: since.elapsed(),
                     });
                 }
-                Err(_) if Instant::now() < until => sleep(AGAIN_AFTER).await,
+                Err(_) if Instant::now() < until => sleep(RESUME_PAUSE).await,
                 Err(error) => {
                     let until = Instant::now() + ANSWER_WAIT_MAX;
                     self.state = State::Lost { since, until };
@@ -207,10 +207,10 @@ impl Watch {
         let cycles = |cycles: Vec<wire::Cycle>| -> Result<Vec<Cycle>, WireError> {
             cycles.into_iter().map(Cycle::try_from).collect()
         };
-        let coverage = reply.coverage.map(|said| Coverage::read(Some(said)));
-        let missed = reply.missed.iter().map(|one| Missed {
-            server: one.server,
-            events: one.events,
+        let coverage = reply.coverage.map(|raw| Coverage::read(Some(raw)));
+        let missed = reply.missed.iter().map(|item| Missed {
+            server: item.server,
+            events: item.events,
         });
         let mut heard = Heard {
             events: convert::events(reply.events)?,
@@ -219,23 +219,23 @@ impl Watch {
             appeared: cycles(reply.appeared)?,
             gone: cycles(reply.gone)?,
         };
-        self.know(&mut heard);
+        self.skip_known_cycles(&mut heard);
         Ok(heard)
     }
 
     /// Removes the deadlocks already reported, since a new server starts by listing all of them.
-    fn know(&mut self, heard: &mut Heard) {
-        let among = |all: &[Cycle], one: &Cycle| all.iter().any(|other| other.is_same(one));
+    fn skip_known_cycles(&mut self, heard: &mut Heard) {
+        let contains = |all: &[Cycle], item: &Cycle| all.iter().any(|other| other.is_same(item));
         if std::mem::take(&mut self.is_first) {
             let known = std::mem::take(&mut self.cycles);
             let (still, gone) = known
                 .into_iter()
-                .partition(|one| among(&heard.appeared, one));
+                .partition(|item| contains(&heard.appeared, item));
             self.cycles = still;
             heard.gone = gone;
-            heard.appeared.retain(|one| !among(&self.cycles, one));
+            heard.appeared.retain(|item| !contains(&self.cycles, item));
         }
-        self.cycles.retain(|one| !among(&heard.gone, one));
+        self.cycles.retain(|item| !contains(&heard.gone, item));
         let room = CYCLES_MAX.saturating_sub(self.cycles.len());
         self.cycles
             .extend(heard.appeared.iter().take(room).cloned());

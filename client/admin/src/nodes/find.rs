@@ -41,7 +41,7 @@ pub async fn find(servers: &Servers, lockspace: &str) -> Result<Vec<FoundNode>, 
                     address: address.to_owned(),
                     session: lock.session,
                 };
-                found.insert(order(&node.name), node);
+                found.insert(sort_key(&node.name), node);
             }
         }
     }
@@ -54,10 +54,10 @@ pub async fn find(servers: &Servers, lockspace: &str) -> Result<Vec<FoundNode>, 
 /// # Errors
 /// [`InspectError`].
 pub async fn only_volume(servers: &Servers) -> Result<Result<String, String>, InspectError> {
-    let beside = nodes_lockspace("");
+    let suffix = nodes_lockspace("");
     let all = lockspaces(servers).await?;
     let mounted = all.iter().filter(|one| !one.sessions.is_empty());
-    let volumes = mounted.filter_map(|one| one.name.strip_suffix(&beside));
+    let volumes = mounted.filter_map(|one| one.name.strip_suffix(&suffix));
     let volumes: Vec<&str> = volumes.collect();
     // A node that a program embeds as a library opens the announcements' lockspace too, but need not announce itself.
     let mut announced = Vec::new();
@@ -75,7 +75,7 @@ pub async fn only_volume(servers: &Servers) -> Result<Result<String, String>, In
 }
 
 /// Returns a sort key that puts `node2` before `node10`.
-fn order(name: &str) -> (String, u64, String) {
+fn sort_key(name: &str) -> (String, u64, String) {
     let digits = name.trim_end_matches(|c: char| c.is_ascii_digit()).len();
     let number = name[digits..].parse().unwrap_or(0);
     (name[..digits].to_owned(), number, name.to_owned())
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn node_names_sort_numerically() {
         let mut names = ["node10", "node2", "other", "node", "a7", "node02"];
-        names.sort_by_key(|name| order(name));
+        names.sort_by_key(|name| sort_key(name));
         assert_eq!(names, ["a7", "node", "node02", "node2", "node10", "other"]);
     }
 }

@@ -66,15 +66,15 @@ pub fn published(name: &str) -> impl Iterator<Item = Published> + use<> {
 #[must_use]
 pub fn troubles(servers: &Servers) -> Vec<Trouble> {
     let port = |endpoint: &str| endpoint.rsplit(':').next().map(str::to_owned);
-    let asked = servers.endpoints().iter();
-    let asked: Vec<_> = asked.map(|one| port(one.as_str())).collect();
+    let ports = servers.endpoints().iter();
+    let ports: Vec<_> = ports.map(|one| port(one.as_str())).collect();
     let troubles = published(STATE_NAME).filter_map(|daemon| {
         let mut bytes = vec![0; STATE_BYTES_MAX];
         daemon.file.read_at(&mut bytes, 0).ok()?;
         let (line, rest) = bytes.split_at(LINE_BYTES);
         let (state, mut rest) = (fields(line).next()?, fields(rest));
-        let (directory, its) = (rest.next()?, rest.next()?);
-        let is_ours = its.split(',').any(|one| asked.contains(&port(one)));
+        let (directory, list) = (rest.next()?, rest.next()?);
+        let is_ours = list.split(',').any(|one| ports.contains(&port(one)));
         (is_ours && !state.is_empty()).then_some(Trouble { directory, state })
     });
     troubles.collect()

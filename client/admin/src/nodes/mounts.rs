@@ -82,10 +82,10 @@ pub async fn find_mounts(
 /// Returns a line for each stalled node, with the reason. The graph must include the nodes' lockspace.
 #[must_use]
 pub fn stalls(graph: &GraphSnapshot) -> Vec<String> {
-    let (beside, mut sessions) = (nodes_lockspace(""), BTreeMap::<_, Vec<_>>::new());
+    let (suffix, mut sessions) = (nodes_lockspace(""), BTreeMap::<_, Vec<_>>::new());
     for resource in &graph.resources {
         let name = resource.object.name.as_bytes();
-        if name.starts_with(STALL) && resource.object.lockspace.ends_with(&beside) {
+        if name.starts_with(STALL) && resource.object.lockspace.ends_with(&suffix) {
             for lock in &resource.locks {
                 let held = sessions.entry((lock.session, &lock.session_name));
                 held.or_default().push(name.to_vec());

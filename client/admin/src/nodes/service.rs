@@ -21,7 +21,7 @@ use super::{
     Errors, NODE_MESSAGE_BYTES_MAX, NodeStatus, Progress, QuotaLimits, QuotaOwner, QuotaPage,
     Report, StoreFailure, Workload, WorkloadLedger, WorkloadResult,
 };
-use crate::rights::{Right, Warden, require_trusted_user};
+use crate::rights::{AccessChecker, Right, require_trusted_user};
 use crate::service::{ServiceSocket, reflection, standard_routes};
 
 /// How often a watcher receives a progress report.
@@ -153,7 +153,7 @@ impl NodeService {
     /// certificate from the authority may give orders.**
     #[must_use]
     pub fn guarded_by(mut self, servers: &Servers, lockspace: &str) -> Self {
-        self.0.warden = Some(Warden::new(servers, lockspace));
+        self.0.checker = Some(AccessChecker::new(servers, lockspace));
         self
     }
 
@@ -194,8 +194,8 @@ impl NodeService {
         health.set_serving::<NodeServer<OrderHandler>>().await;
         let v1alpha = reflection(NODE_DESCRIPTORS).build_v1alpha();
         let v1alpha = v1alpha.expect("the build generates valid descriptors");
-        let warden = self.0.warden(tls);
-        let node = NodeServer::new(OrderHandler { orders, warden })
+        let checker = self.0.checker(tls);
+        let node = NodeServer::new(OrderHandler { orders, checker })
             .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(NODE_MESSAGE_BYTES_MAX);
         let routes = routes.add_service(node).add_service(v1alpha);
@@ -208,26 +208,26 @@ impl NodeService {
 #[derive(Clone)]
 struct OrderHandler {
     orders: Arc<dyn Orders>,
-    warden: Option<Arc<Warden>>,
+    checker: Option<Arc<AccessChecker>>,
 }
 
 impl OrderHandler {
     async fn check<T: Sync>(&self, request: &Request<T>, right: Right) -> Result<(), Status> {
-        match &self.warden {
-            Some(warden) => warden.check(request, right).await,
+        match &self.checker {
+            Some(checker) => checker.check(request, right).await,
             None if right == Right::Look => Ok(()),
             None => require_trusted_user(request).await,
         }
     }
 
     /// Runs an order on a blocking thread.
-    async fn ask<T: Send + 'static>(
+    async fn run_order<T: Send + 'static>(
         &self,
-        what: impl FnOnce(&dyn Orders) -> T + Send + 'static,
+        order: impl FnOnce(&dyn Orders) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let orders = Arc::clone(&self.orders);
-        let asked = tokio::task::spawn_blocking(move || what(&*orders));
-        asked
+        let running = tokio::task::spawn_blocking(move || order(&*orders));
+        running
             .await
             .map_err(|error| Status::internal(error.to_string()))
     }
@@ -247,7 +247,7 @@ impl Node for OrderHandler {
         request: Request<wire::NodeStatusRequest>,
     ) -> Result<Response<wire::NodeStatusReply>, Status> {
         self.check(&request, Right::Look).await?;
-        let status = self.ask(|orders| orders.status()).await?;
+        let status = self.run_order(|orders| orders.status()).await?;
         Ok(Response::new(render::node_status(status)))
     }
 
@@ -256,7 +256,7 @@ impl Node for OrderHandler {
         request: Request<wire::NodeGlocksRequest>,
     ) -> Result<Response<Self::GlocksStream>, Status> {
         self.check(&request, Right::Look).await?;
-        let dump = self.ask(|orders| orders.glocks()).await?;
+        let dump = self.run_order(|orders| orders.glocks()).await?;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         tokio::spawn(async move {
             let mut rest = dump.as_str();
@@ -279,7 +279,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::WithdrawReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let why = request.into_inner().why;
-        self.ask(move |orders| orders.withdraw(&why)).await?;
+        self.run_order(move |orders| orders.withdraw(&why)).await?;
         Ok(Response::new(wire::WithdrawReply {}))
     }
 
@@ -289,7 +289,8 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::FailStoreReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let failure = convert::store_failure(request.into_inner()).map_err(malformed)?;
-        self.ask(move |orders| orders.fail_store(failure)).await??;
+        self.run_order(move |orders| orders.fail_store(failure))
+            .await??;
         Ok(Response::new(wire::FailStoreReply {}))
     }
 
@@ -299,7 +300,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::QuotasReply>, Status> {
         self.check(&request, Right::Look).await?;
         let from = request.into_inner().from;
-        let page = self.ask(move |orders| orders.quotas(from)).await??;
+        let page = self.run_order(move |orders| orders.quotas(from)).await??;
         Ok(Response::new(render::quotas(page)))
     }
 
@@ -309,7 +310,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::SetQuotaReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let (owner, limits) = convert::quota_limits(request.get_ref());
-        let set = self.ask(move |orders| orders.set_quota(owner, limits));
+        let set = self.run_order(move |orders| orders.set_quota(owner, limits));
         set.await??;
         Ok(Response::new(wire::SetQuotaReply {}))
     }
@@ -320,7 +321,9 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::PrepareWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let workload = convert::workload(&request.into_inner()).map_err(malformed)?;
-        let found = self.ask(move |orders| orders.prepare(workload)).await??;
+        let found = self
+            .run_order(move |orders| orders.prepare(workload))
+            .await??;
         let found = Some(render::workload_errors(found));
         Ok(Response::new(wire::PrepareWorkloadReply { found }))
     }
@@ -331,7 +334,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::StartWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let wire::StartWorkloadRequest { run, length_us } = request.into_inner();
-        self.ask(move |orders| orders.start(run, length_us))
+        self.run_order(move |orders| orders.start(run, length_us))
             .await??;
         Ok(Response::new(wire::StartWorkloadReply {}))
     }
@@ -343,7 +346,7 @@ impl Node for OrderHandler {
         self.check(&request, Right::Look).await?;
         let wire::WatchWorkloadRequest { run, from } = request.into_inner();
         // Fail the call itself, rather than the stream, if the run is unknown.
-        self.ask(move |orders| orders.progress(run, from, 0))
+        self.run_order(move |orders| orders.progress(run, from, 0))
             .await??;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let handler = self.clone();
@@ -358,7 +361,7 @@ impl Node for OrderHandler {
                         return;
                     }
                 };
-                let (whole, ended) = match &report {
+                let (is_full, ended) = match &report {
                     Report::Progress(progress) => (progress.ops.len() == INTERVALS_MAX, false),
                     Report::Ended(_) => (false, true),
                 };
@@ -367,7 +370,7 @@ impl Node for OrderHandler {
                     return;
                 }
                 from = next;
-                if !whole {
+                if !is_full {
                     sleep(REPORT_EVERY).await;
                 }
             }
@@ -381,7 +384,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::StopWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let wire::StopWorkloadRequest { run, interrupt } = request.into_inner();
-        self.ask(move |orders| orders.stop(run, interrupt))
+        self.run_order(move |orders| orders.stop(run, interrupt))
             .await??;
         Ok(Response::new(wire::StopWorkloadReply {}))
     }
@@ -394,7 +397,7 @@ impl Node for OrderHandler {
         let wire::VerifyWorkloadRequest { run, ledgers } = request.into_inner();
         let ledgers = convert::ledgers(ledgers).map_err(malformed)?;
         let found = self
-            .ask(move |orders| orders.verify(run, ledgers))
+            .run_order(move |orders| orders.verify(run, ledgers))
             .await??;
         let found = Some(render::workload_errors(found));
         Ok(Response::new(wire::VerifyWorkloadReply { found }))
@@ -405,13 +408,13 @@ impl OrderHandler {
     /// Returns the next report's first interval, and the report from interval `from` on. The result comes only after
     /// all intervals have been reported.
     async fn report(&self, run: u64, from: u64) -> Result<(u64, Report), Status> {
-        let asked = self.ask(move |orders| {
+        let running = self.run_order(move |orders| {
             // Read the result first, so that the intervals cover everything that it sums up.
             let result = orders.result(run)?;
             let progress = orders.progress(run, from, INTERVALS_MAX)?;
             Ok::<_, OrderError>((result, progress))
         });
-        let (result, progress) = asked.await??;
+        let (result, progress) = running.await??;
         match result {
             Some(result) if progress.ops.is_empty() => Ok((from, Report::Ended(Box::new(result)))),
             _ => {

@@ -33,7 +33,7 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn here() -> Self {
-        let read = |path: &str| number(&fs::read_to_string(path).ok()?);
+        let read = |path: &str| unique_id(&fs::read_to_string(path).ok()?);
         let hardware = HARDWARE.into_iter().find_map(read);
         Self {
             boot: read("/proc/sys/kernel/random/boot_id"),
@@ -54,14 +54,14 @@ impl Machine {
 }
 
 /// Returns the hexadecimal number in a file's text, unless it is a placeholder that other machines may share.
-fn number(text: &str) -> Option<String> {
+fn unique_id(text: &str) -> Option<String> {
     let text = text.trim_matches(['\0', '\n', ' ']);
-    let number = text.replace('-', "").to_ascii_lowercase();
-    let digits = "0123456789abcdef".matches(|digit| number.contains(digit));
-    let is_unique = number.chars().all(|digit| digit.is_ascii_hexdigit())
+    let id = text.replace('-', "").to_ascii_lowercase();
+    let digits = "0123456789abcdef".matches(|digit| id.contains(digit));
+    let is_unique = id.chars().all(|digit| digit.is_ascii_hexdigit())
         && digits.count() >= DIGITS_MIN
-        && !PLACEHOLDERS.iter().any(|one| number.starts_with(one));
-    is_unique.then_some(number)
+        && !PLACEHOLDERS.iter().any(|one| id.starts_with(one));
+    is_unique.then_some(id)
 }
 
 #[cfg(test)]
@@ -80,9 +80,9 @@ mod tests {
             "12345678-1234-5678-90AB-CDDEEFAABBCC\n",
             "0123456789ABCDEF\0",
         ] {
-            assert_eq!(number(text), None, "{text}");
+            assert_eq!(unique_id(text), None, "{text}");
         }
-        assert!(number("4c4c4544-0042-3510-8052-b4c04f564433\n").is_some());
-        assert!(number("10000000a3f29c41\0").is_some());
+        assert!(unique_id("4c4c4544-0042-3510-8052-b4c04f564433\n").is_some());
+        assert!(unique_id("10000000a3f29c41\0").is_some());
     }
 }

@@ -19,7 +19,7 @@ use dlm_locks::{Servers, SessionId};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use self::record::Former;
+use self::record::StoppedSession;
 pub use self::record::{FOLDER_VARIABLE, Record, Writer};
 use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
 use crate::nodes::nodes_lockspace;
@@ -44,11 +44,13 @@ const MARK: &str = "vouched";
 /// Vouches for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
 /// caller has just joined, so the cluster has a leader.
 pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
-    let found = spawn_blocking(record::former).await.unwrap_or_default();
+    let found = spawn_blocking(record::list_stopped)
+        .await
+        .unwrap_or_default();
     let found = found.into_iter().filter(|one| one.belongs_to(options));
-    let all = JoinSet::from_iter(found.map(|former| {
+    let all = JoinSet::from_iter(found.map(|stopped| {
         let options = options.clone();
-        async move { for_recorded(&options, &former).await }
+        async move { for_recorded(&options, &stopped).await }
     }));
     all.join_all().await.into_iter().flatten().collect()
 }
@@ -56,14 +58,16 @@ pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
 /// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
 /// message for each session, which is an error if no leader has answered within `patience`.
 pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
-    let found = spawn_blocking(record::former).await.unwrap_or_default();
-    let all = JoinSet::from_iter(found.into_iter().map(|former| async move {
+    let found = spawn_blocking(record::list_stopped)
+        .await
+        .unwrap_or_default();
+    let all = JoinSet::from_iter(found.into_iter().map(|stopped| async move {
         let who = format!(
             "session {} of {}",
-            former.attest.session.0,
-            visible(former.name())
+            stopped.attest.session.0,
+            visible(stopped.name())
         );
-        let options = former.options().map_err(|why| format!("{who}: {why}"))?;
+        let options = stopped.options().map_err(|why| format!("{who}: {why}"))?;
         let began = Instant::now();
         while leaders_status(&options.servers).await.is_none() {
             if began.elapsed() >= patience {
@@ -72,7 +76,7 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
             }
             sleep(LEADER_PAUSE).await;
         }
-        Ok(match for_recorded(&options, &former).await {
+        Ok(match for_recorded(&options, &stopped).await {
             Some(_) => format!("{who} needs no fence"),
             None => format!("{who} is left to its cluster"),
         })
@@ -80,17 +84,17 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
     all.join_all().await
 }
 
-async fn for_recorded(options: &ConnectOptions, former: &Former) -> Option<SessionId> {
-    let session = former.attest.session;
+async fn for_recorded(options: &ConnectOptions, stopped: &StoppedSession) -> Option<SessionId> {
+    let session = stopped.attest.session;
     // A cloned machine with the same hardware id looks like a later boot, so check that the session is silent.
-    let is_alive = match former.before_boot {
+    let is_alive = match stopped.lease_before_reboot {
         Some(lease) => is_renewing(&options.servers, session, lease).await?,
         None => false,
     };
-    let is_accepted = !is_alive && attest(options, former.attest).await.ok()?;
+    let is_accepted = !is_alive && attest(options, stopped.attest).await.ok()?;
     // A refusal means that the session belongs to another cluster or certificate, whose owner still needs the record.
     if is_accepted || is_alive || options.servers.tls().is_none() {
-        let _ = fs::remove_file(&former.path);
+        let _ = fs::remove_file(&stopped.path);
     }
     is_accepted.then_some(session)
 }
@@ -189,11 +193,11 @@ pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
         one.object.name.as_bytes() == MARK.as_bytes()
             && one.locks.iter().any(|lock| lock.session == session.0)
     };
-    let beside = nodes_lockspace("");
+    let suffix = nodes_lockspace("");
     let mut open = find(&status, session)
         .into_iter()
         .flat_map(|it| &it.lockspaces);
-    let Some(nodes) = open.find(|name| name.ends_with(&beside)) else {
+    let Some(nodes) = open.find(|name| name.ends_with(&suffix)) else {
         return false;
     };
     let marks = inspect::search(servers, nodes, is_mark).await;

@@ -30,7 +30,7 @@ const RECORDS_MAX: usize = 256;
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 const EXTENSION: &str = "session";
 /// The second line of a record whose session has ended.
-const OVER: &str = "over\n";
+const ENDED_LINE: &str = "over\n";
 
 /// Who writes under a session's locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,15 +66,15 @@ pub struct Record {
 
 /// A recorded session that has stopped writing.
 #[derive(Debug)]
-pub(super) struct Former {
+pub(super) struct StoppedSession {
     pub(super) path: PathBuf,
     pub(super) attest: Attest,
     /// The session's lease, if the only proof is that the machine has rebooted.
-    pub(super) before_boot: Option<Duration>,
+    pub(super) lease_before_reboot: Option<Duration>,
     content: Content,
 }
 
-impl Former {
+impl StoppedSession {
     pub(super) fn name(&self) -> &str {
         &self.content.name
     }
@@ -82,7 +82,7 @@ impl Former {
     /// Returns whether the session had this name and one of these servers.
     pub(super) fn belongs_to(&self, options: &ConnectOptions) -> bool {
         let mut servers = options.servers.endpoints().iter();
-        stem(self.name()) == stem(&options.name)
+        without_process_id(self.name()) == without_process_id(&options.name)
             && servers.any(|one| self.content.servers.contains(&one.to_string()))
     }
 
@@ -168,9 +168,9 @@ impl Record {
         let mut file = open(options.append(true).create(true).mode(0o600), &path)?;
         // This does not block for long: a reader holds the lock only briefly.
         flock(&file, FlockOperation::LockExclusive)?;
-        let found = file.metadata()?;
-        if found.len() == 0 {
-            content.file = (found.dev(), found.ino());
+        let meta = file.metadata()?;
+        if meta.len() == 0 {
+            content.file = (meta.dev(), meta.ino());
             file.write_all((serde_json::to_string(&content)? + "\n").as_bytes())?;
             file.sync_all()?;
             File::open(folder)?.sync_all()?;
@@ -192,7 +192,7 @@ impl Record {
         if let Some(mut file) = file {
             // If this write fails, the other proofs still apply.
             let _ = file
-                .write_all(OVER.as_bytes())
+                .write_all(ENDED_LINE.as_bytes())
                 .and_then(|()| file.sync_data());
             // A child that is being started may share the descriptor.
             let _ = flock(&file, FlockOperation::Unlock);
@@ -220,7 +220,7 @@ fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 }
 
 /// Returns a session's name without the process id of `HOST:PID`.
-fn stem(name: &str) -> &str {
+fn without_process_id(name: &str) -> &str {
     let parts = name.rsplit_once(':');
     parts
         .filter(|(_, id)| id.parse::<u32>().is_ok())
@@ -228,40 +228,40 @@ fn stem(name: &str) -> &str {
 }
 
 /// Lists the sessions that have stopped writing. Removes the excess of old records.
-pub(super) fn former() -> Vec<Former> {
+pub(super) fn list_stopped() -> Vec<StoppedSession> {
     folder().map_or_else(
         |_| Vec::new(),
-        |folder| former_in(&folder, &Machine::here()),
+        |folder| stopped_in(&folder, &Machine::here()),
     )
 }
 
-fn former_in(folder: &Path, here: &Machine) -> Vec<Former> {
+fn stopped_in(folder: &Path, here: &Machine) -> Vec<StoppedSession> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     let paths = paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION));
     let mut unowned = Vec::from_iter(paths.filter_map(|path| Some((read(&path).ok()?, path))));
-    unowned.sort_by_key(|((found, _), _)| -found.mtime());
+    unowned.sort_by_key(|((meta, _), _)| -meta.mtime());
     for (_, path) in unowned.split_off(unowned.len().min(RECORDS_MAX)) {
         let _ = fs::remove_file(path);
     }
-    let judge = |((found, text), path): ((fs::Metadata, String), PathBuf)| {
+    let if_stopped = |((meta, text), path): ((fs::Metadata, String), PathBuf)| {
         let (line, rest) = text.split_once('\n')?;
         let content: Content = serde_json::from_str(line).ok()?;
-        let has_ended = rest == OVER
+        let has_ended = rest == ENDED_LINE
             || content.writer == Writer::Process
                 && here.is_same_boot(&content.machine)
-                && content.file == (found.dev(), found.ino());
+                && content.file == (meta.dev(), meta.ino());
         // Device numbers may change across a reboot.
-        let has_booted = here.is_other_boot(&content.machine) && content.file.1 == found.ino();
+        let has_booted = here.is_other_boot(&content.machine) && content.file.1 == meta.ino();
         let (session, nonce) = (SessionId(content.session), content.nonce);
-        (has_ended || has_booted).then_some(Former {
+        (has_ended || has_booted).then_some(StoppedSession {
             path,
             attest: Attest { session, nonce },
-            before_boot: (!has_ended).then_some(content.lease),
+            lease_before_reboot: (!has_ended).then_some(content.lease),
             content,
         })
     };
-    unowned.into_iter().filter_map(judge).collect()
+    unowned.into_iter().filter_map(if_stopped).collect()
 }
 
 /// Reads a record, unless its owner has it locked.
@@ -308,7 +308,7 @@ mod tests {
 
     fn count(folder: &Path, name: &str, servers: &str, here: &Machine) -> usize {
         let (servers, name) = (Servers::parse(servers).unwrap(), name.into());
-        let (options, all) = (ConnectOptions { servers, name }, former_in(folder, here));
+        let (options, all) = (ConnectOptions { servers, name }, stopped_in(folder, here));
         all.iter().filter(|one| one.belongs_to(&options)).count()
     }
 
