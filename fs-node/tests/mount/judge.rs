@@ -1,5 +1,5 @@
 //! The *judge* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
-//! *ledger* outside the volume records the changes, a *striker* injects the faults, and a *finding* is a violation.
+//! *ledger* outside the volume records the changes, a *injector* injects the faults, and a *finding* is a violation.
 //!
 //! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
 //! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
@@ -23,7 +23,7 @@ use glockwork_testing::seeds;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::faults::{LEASE_MS, ROUND, SERVERS, Striker};
+use self::faults::{Injector, LEASE_MS, ROUND, SERVERS};
 use self::ledger::Ledger;
 use self::nodes::{Life, Node};
 use crate::growth::make_volume;
@@ -48,7 +48,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
     let Some(stage) = Stage::with(plan) else {
         return;
     };
-    judge(&stage, 3, seed, |striker, goes_on| {
+    judge(&stage, 3, seed, |injector, goes_on| {
         let start = Instant::now();
         for (number, &fault) in (1..).zip(&faults) {
             if !goes_on() {
@@ -58,9 +58,9 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
                 "{:5.1} s: fault {number}: {fault:?}",
                 start.elapsed().as_secs_f32()
             );
-            striker.strike(fault);
+            injector.strike(fault);
         }
-        striker.await_progress();
+        injector.await_progress();
     });
 }
 
@@ -75,8 +75,8 @@ fn no_acknowledged_byte_is_lost_while_the_volume_grows() {
         return;
     };
     make_volume(&stage, "2", growth::STEP_MIB);
-    judge(&stage, 2, seed, |striker, _| {
-        growth::strike(striker, &mut StdRng::seed_from_u64(seed));
+    judge(&stage, 2, seed, |injector, _| {
+        growth::strike(injector, &mut StdRng::seed_from_u64(seed));
     });
 }
 
@@ -85,7 +85,7 @@ fn judge(
     stage: &Stage,
     mounted: usize,
     seed: u64,
-    faults: impl Fn(&Striker<'_>, &dyn Fn() -> bool) + Sync,
+    faults: impl Fn(&Injector<'_>, &dyn Fn() -> bool) + Sync,
 ) {
     let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(stage, name)) else {
         return;
@@ -94,13 +94,13 @@ fn judge(
     for node in &nodes[mounted..] {
         node.is_wanted.store(false, SeqCst);
     }
-    let striker = Striker {
+    let injector = Injector {
         stage,
         nodes: &nodes,
         ledger: &ledger,
     };
     with_all_mounted(&nodes, |root| ledger.prepare(root));
-    run(&striker, seed, |goes_on| faults(&striker, goes_on));
+    run(&injector, seed, |goes_on| faults(&injector, goes_on));
     // Remount, so that the check reads the device and not a cache.
     nodes.iter().for_each(|node| _ = node.unmount());
     with_all_mounted(&nodes, |root| ledger.check_all(root));
@@ -118,7 +118,7 @@ fn conclude(stage: &Stage, ledger: &Ledger, seed: u64) {
         let log = fs::read_to_string(&path).unwrap();
         let is_alarming = |line: &&str| line.contains("panicked") || line.contains("is damaged");
         if let Some(line) = log.lines().find(is_alarming) {
-            ledger.find(format!("{} has: {line}", path.display()));
+            ledger.report(format!("{} has: {line}", path.display()));
         }
     }
     let findings = ledger.findings.lock().unwrap();
@@ -144,10 +144,10 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
 
 /// Runs the faults, and for each node two writers and a thread that keeps it mounted. `goes_on(true)` says that a
 /// thread is ready to stop, and returns false once all are. So the other threads run until `faults` has returned.
-fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
-    let ledger = striker.ledger;
+fn run(injector: &Injector<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
+    let ledger = injector.ledger;
     together::<10, _>(|thread, goes_on| {
-        let node = &striker.nodes[thread % 3];
+        let node = &injector.nodes[thread % 3];
         let mut random = StdRng::seed_from_u64(seed ^ ((thread as u64) << 32));
         match thread {
             0..3 => {
@@ -160,7 +160,7 @@ fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sy
                 while goes_on(true) {
                     let works = |life: &Life| ledger.work(&life.mount.dir, &mut random).is_ok();
                     let has_worked =
-                        !node.rests.load(SeqCst) && node.life().as_ref().is_some_and(works);
+                        !node.is_idle.load(SeqCst) && node.life().as_ref().is_some_and(works);
                     sleep(Duration::from_millis(if has_worked { 2 } else { 50 }));
                 }
             }

@@ -16,7 +16,7 @@ use crate::stage::Stage;
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Makes a durable file of one block, and returns that block's byte offset on the volume.
-fn place(stage: &Stage, path: &Path) -> u64 {
+fn durable_block(stage: &Stage, path: &Path) -> u64 {
     let block = [b'f'; PAGE_BYTES];
     fs::write(path, block).unwrap();
     File::open(path).unwrap().sync_all().unwrap();
@@ -34,7 +34,7 @@ fn survives(flags: &[&str], stores: bool) {
     };
     let one = stage.mount("one", flags);
     let path = one.path("file");
-    let at = place(&stage, &path);
+    let at = durable_block(&stage, &path);
     // Both stay open, because a close writes dirty pages back.
     let page = stores.then(|| Page::map(&path));
     let file = File::options().write(true).open(&path).unwrap();

@@ -72,8 +72,8 @@ pub(crate) fn direct_io(
                     why,
                     &mut outcome,
                 )? {
-                    // `leave` returns an error if the I/O fails before its first byte. So a count of 0 means the end of
-                    // the file here, and must not be reported as a fault below.
+                    // `fall_back` returns an error if the I/O fails before its first byte. So a count of 0 means the
+                    // end of the file here, and must not be reported as a fault below.
                     available = available.min(outcome.bytes);
                     break;
                 }

@@ -45,13 +45,13 @@ impl RawPage {
 
     /// Reads the page from the device.
     pub fn read(&mut self) -> io::Result<()> {
-        let bufs = [self.place()];
+        let bufs = [self.raw_buf()];
         whole(self.filesystem.volume.store().read(self.at, &bufs)?)
     }
 
     /// Writes the page to the device.
     pub fn write(&mut self) -> io::Result<()> {
-        let bufs = [self.place()];
+        let bufs = [self.raw_buf()];
         whole(self.filesystem.volume.store().write(self.at, &bufs)?)
     }
 
@@ -73,7 +73,7 @@ impl RawPage {
         self.buf[at * 8..][..8].copy_from_slice(&word.to_le_bytes());
     }
 
-    fn place(&self) -> RawBuf {
+    fn raw_buf(&self) -> RawBuf {
         RawBuf {
             addr: self.buf.addr(),
             len: PAGE_BYTES,

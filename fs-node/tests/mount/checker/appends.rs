@@ -92,12 +92,11 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
 
 pub(super) fn play(program: &Program) -> Checked {
     let (board, writes) = (&program.board, program.number < WRITERS);
-    // `rule` and `some` make random choices that are the same for all programs.
-    let put = program.rule(&[Put::Append, Put::AppendReadable]);
-    let length_max = program.rule(&[100, 3000, PIECE_BYTES_MAX]);
+    let put = program.pick_shared(&[Put::Append, Put::AppendReadable]);
+    let length_max = program.pick_shared(&[100, 3000, PIECE_BYTES_MAX]);
     // Leave out the last way of reading, a mapping, because it does not tell where the log ends.
-    let gets = program.some(&Get::CACHED[..Get::CACHED.len() - 1]);
-    let measures = program.some(&Measure::ALL);
+    let gets = program.shared_subset(&Get::CACHED[..Get::CACHED.len() - 1]);
+    let measures = program.shared_subset(&Measure::ALL);
     let opened = Opened::new(program, NAME, writes)?;
     let mut follower = Follower::default();
     // `seen` is the largest size that this program has seen. `known` is the least size that its mount's kernel must

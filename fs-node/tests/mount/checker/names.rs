@@ -102,13 +102,12 @@ pub(super) fn prepare(board: &Board, dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn play(program: &Program) -> Checked {
-    // `some` and `rule` make random choices that are the same for all programs.
-    let looks = program.some(&LOOKS);
-    let mut changes = [program.some(&MAKES), program.some(&MOVES)].concat();
+    let looks = program.shared_subset(&LOOKS);
+    let mut changes = [program.shared_subset(&MAKES), program.shared_subset(&MOVES)].concat();
     changes.extend([Verb::Unlink, Verb::Rmdir]);
-    let lock = program.rule(&[None, None, None, Some(Lock::Flock), Some(Lock::Fcntl)]);
+    let lock = program.pick_shared(&[None, None, None, Some(Lock::Flock), Some(Lock::Fcntl)]);
     // Names are cached for long only if few programs change them.
-    let changes_names = program.number < program.rule(&[1, 2, 4, PROGRAMS]);
+    let changes_names = program.number < program.pick_shared(&[1, 2, 4, PROGRAMS]);
     let failed = |error: io::Error| format!("a program cannot begin: {error}");
     let lock_file = open_or_create(&program.dir.join("lock")).map_err(failed)?;
     let list = |name| Ok(Dir::new(File::open(program.dir.join(name))?)?);
@@ -248,13 +247,14 @@ impl Player<'_> {
         };
         match verb {
             Verb::Stat => finding(Call::Find, entry(fs::metadata(&path))),
-            Verb::Open => finding(Call::Find, entry(self.keep(File::open(&path)))),
+            Verb::Open => finding(Call::Find, entry(self.keep_open(File::open(&path)))),
             Verb::Create | Verb::CreateExclusive => {
                 let (call, file): (fn(_, _) -> _, _) = match verb {
                     Verb::Create => (Call::OpenOrCreate, open_or_create(&path)),
                     _ => (Call::Make, File::create_new(&path)),
                 };
-                finding(call, self.keep(file).map(|found| Entry::File(found.ino())))
+                let found = self.keep_open(file);
+                finding(call, found.map(|found| Entry::File(found.ino())))
             }
             Verb::Mkdir => (
                 Call::Make(name, Entry::Directory),
@@ -278,7 +278,7 @@ impl Player<'_> {
     }
 
     /// Keeps a file open until the next file is opened, and returns its metadata.
-    fn keep(&mut self, file: io::Result<File>) -> io::Result<fs::Metadata> {
+    fn keep_open(&mut self, file: io::Result<File>) -> io::Result<fs::Metadata> {
         let file = file?;
         let found = file.metadata()?;
         self.kept = found.is_file().then(|| (file, found.ino()));

@@ -138,7 +138,7 @@ pub(super) struct Program {
     pub(super) caller: Caller,
     pub(super) diary: RefCell<Diary>,
     /// Gives all programs of a round the same numbers, if they draw them in the same order.
-    rules: RefCell<SmallRng>,
+    shared_random: RefCell<SmallRng>,
     random: RefCell<SmallRng>,
     noted_at: Cell<Instant>,
 }
@@ -156,7 +156,7 @@ impl Program {
             board,
             diary: RefCell::default(),
             noted_at: Instant::now().into(),
-            rules: SmallRng::seed_from_u64(seed).into(),
+            shared_random: SmallRng::seed_from_u64(seed).into(),
             random: random.into(),
         }
     }
@@ -166,17 +166,17 @@ impl Program {
     }
 
     /// Makes a random choice that is the same for all programs of the round.
-    pub(super) fn rule<T: Copy>(&self, choices: &[T]) -> T {
-        let rule = choices.choose(&mut self.rules.borrow_mut());
-        *rule.expect("a choice")
+    pub(super) fn pick_shared<T: Copy>(&self, choices: &[T]) -> T {
+        let choice = choices.choose(&mut self.shared_random.borrow_mut());
+        *choice.expect("a choice")
     }
 
     /// Chooses about half of `all`, the same for all programs. A round that used every kind of call would miss bugs,
     /// because one call can refresh a cache that another would have found stale.
-    pub(super) fn some<T: Copy>(&self, all: &[T]) -> Vec<T> {
-        let mut some = vec![self.rule(all)];
-        some.extend(all.iter().filter(|_| self.rule(&[true, false])));
-        some
+    pub(super) fn shared_subset<T: Copy>(&self, all: &[T]) -> Vec<T> {
+        let mut subset = vec![self.pick_shared(all)];
+        subset.extend(all.iter().filter(|_| self.pick_shared(&[true, false])));
+        subset
     }
 
     /// Makes a random choice that the other programs do not share.

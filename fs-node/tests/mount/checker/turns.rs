@@ -82,28 +82,27 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
 }
 
 /// Runs one program. If `locks`, the programs lock the file itself, and otherwise a file outside the volume.
-/// `program.rule` and `program.some` make random choices that are the same for all programs.
 pub(super) fn play(program: &Program, locks: bool) -> Checked {
     let mut player = Player {
         program,
         versions: Versions::open(&program.board),
-        lock: locks.then(|| program.rule(&[Lock::Flock, Lock::Fcntl, Lock::Ofd])),
+        lock: locks.then(|| program.pick_shared(&[Lock::Flock, Lock::Fcntl, Lock::Ofd])),
         outside: open_or_create(&program.board.dir.join("turn")).expect("a file"),
         // gfs2 stores a small file in its inode's block. With the lowest limit, the file often crosses that size.
-        size_max: program.rule(&[2, 8, 8, FILE_BYTES_MAX / PAGE_BYTES]) * PAGE_BYTES,
-        length_max: program.rule(&[200, 5000, PIECE_BYTES_MAX]),
-        changes: program.some(&CHANGES),
-        gets: program.some(&Get::CACHED),
-        measures: program.some(&Measure::ALL),
+        size_max: program.pick_shared(&[2, 8, 8, FILE_BYTES_MAX / PAGE_BYTES]) * PAGE_BYTES,
+        length_max: program.pick_shared(&[200, 5000, PIECE_BYTES_MAX]),
+        changes: program.shared_subset(&CHANGES),
+        gets: program.shared_subset(&Get::CACHED),
+        measures: program.shared_subset(&Measure::ALL),
     };
     // Both mounts cache a file at once only while nobody has it open for writing. To cover that, some runs open it for
     // writing only during a turn.
-    let reopens = program.rule(&[false, false, true]);
+    let reopens = program.pick_shared(&[false, false, true]);
     // A read refreshes the kernel's size, which can hide that a writer would have used an old one. So some runs have no
     // reads outside the lock.
-    let has_readers = program.rule(&[true, true, false]);
+    let has_readers = program.pick_shared(&[true, true, false]);
     // Even ext4 keeps direct and cached I/O coherent only if they do not overlap, so direct I/O needs the lock.
-    if !has_readers && program.rule(&[true, false]) {
+    if !has_readers && program.pick_shared(&[true, false]) {
         player.changes.push(Change::Put(Put::Direct));
         // With `--async-direct-io`, a process that uses io_uring and maps the file may be refused such reads.
         if program.caller != Caller::Ring {
@@ -115,8 +114,8 @@ pub(super) fn play(program: &Program, locks: bool) -> Checked {
     program.repeat(
         usize::MAX * usize::from(writes || has_readers),
         || match program.within(0..8) {
-            _ if !writes => player.look(&kept),
-            0 if has_readers => player.look(&kept),
+            _ if !writes => player.check_read(&kept),
+            0 if has_readers => player.check_read(&kept),
             1 | 2 => player.take_turn(&kept, libc::F_RDLCK),
             _ if reopens => player.take_turn(&player.open(true)?, libc::F_WRLCK),
             _ => player.take_turn(&kept, libc::F_WRLCK),
@@ -181,7 +180,7 @@ impl Player<'_> {
         for _ in 0..program.within(1..=3) {
             match writes && !program.one_in(3) {
                 true => self.change(opened, opened_meanwhile)?,
-                false => self.look(opened)?,
+                false => self.check_read(opened)?,
             }
         }
         let holders = program.board.counter(HOLDERS);
@@ -212,7 +211,7 @@ impl Player<'_> {
     }
 
     /// Asks for the size or reads a random range, and checks the result against the model.
-    fn look(&self, opened: &Opened) -> Checked {
+    fn check_read(&self, opened: &Opened) -> Checked {
         let program = self.program;
         if program.one_in(3) {
             return self.measure(opened, program.pick(&self.measures));

@@ -39,7 +39,7 @@ pub(super) const COUNTERS: usize = APPENDED + KEPT;
 
 pub(super) struct Versions<'a> {
     board: &'a Board,
-    /// The contents of the kept versions, each at the offset that `place` returns.
+    /// The contents of the kept versions, each at the offset that `offset_of` returns.
     bytes: File,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Versions<'a> {
     ) -> Checked {
         let (old, keeps_size) = (self.board.get(DONE), self.size() == to.len());
         let new = old + 1;
-        self.bytes.write_all_at(to, place(new)).expect("room");
+        self.bytes.write_all_at(to, offset_of(new)).expect("room");
         self.board.set(SIZES + new % KEPT, to.len());
         self.board.set(SIDES + new % KEPT, side);
         (self.board).set(KNOWN_BEFORE + new % KEPT, self.board.get(KNOWN + side));
@@ -260,13 +260,13 @@ impl<'a> Versions<'a> {
     fn part(&self, version: usize, range: &Range<usize>) -> Vec<u8> {
         let end = range.end.min(self.size_of(version));
         let mut part = vec![0; end.saturating_sub(range.start)];
-        let at = place(version) + range.start as u64;
+        let at = offset_of(version) + range.start as u64;
         self.bytes.read_exact_at(&mut part, at).expect("a version");
         part
     }
 }
 
-fn place(version: usize) -> u64 {
+fn offset_of(version: usize) -> u64 {
     (version % KEPT * FILE_BYTES_MAX) as u64
 }
 

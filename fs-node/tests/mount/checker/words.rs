@@ -25,20 +25,21 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
 }
 
 /// Runs one of the six programs. With `only_stores`, it accesses the words only through a mapping. Otherwise it also
-/// uses system calls. `rule` and `some` make random choices that all programs share, and `pick` a private one.
+/// uses system calls.
 pub(super) fn play(program: &Program, only_stores: bool) -> Checked {
     let (puts, gets) = match only_stores {
         true => (vec![Put::Store], vec![Get::Load]),
         false => (
             vec![
                 Put::Store,
-                program.rule(&[Put::Pwrite, Put::Pwrite, Put::Splice]),
+                program.pick_shared(&[Put::Pwrite, Put::Pwrite, Put::Splice]),
             ],
-            program.some(&Get::CACHED),
+            program.shared_subset(&Get::CACHED),
         ),
     };
-    let resizes = !only_stores && program.rule(&[true, false]);
-    let flushes = program.some(&[Flush::Msync, Flush::SyncFileRange, Flush::SyncFileRange]);
+    let resizes = !only_stores && program.pick_shared(&[true, false]);
+    let flushes =
+        program.shared_subset(&[Flush::Msync, Flush::SyncFileRange, Flush::SyncFileRange]);
     let opened = Opened::new(program, NAME, true)?;
     let (board, mine) = (&program.board, program.number);
     program.repeat(usize::MAX, || {

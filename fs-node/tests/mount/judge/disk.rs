@@ -85,7 +85,7 @@ impl Disk {
 
     /// Undoes each unflushed write with a chance of `eighths` in 8. Below 8, it tears some writes, and undoes some in
     /// spite of a later write to the same place, as if they were reordered. All nodes must have ended.
-    pub(super) fn forget(&self, eighths: u32, random: &mut StdRng) {
+    pub(super) fn drop_cache(&self, eighths: u32, random: &mut StdRng) {
         let volume = File::options().write(true).open(&self.volume).unwrap();
         let mut writes = self.unflushed();
         writes.sort_by_key(|write| Reverse(write.time));

@@ -100,7 +100,7 @@ pub(super) fn draw(random: &mut StdRng, count: usize) -> Vec<Fault> {
     faults
 }
 
-pub(super) struct Striker<'a> {
+pub(super) struct Injector<'a> {
     pub(super) stage: &'a Stage,
     pub(super) nodes: &'a [Node<'a>; 3],
     pub(super) ledger: &'a Ledger,
@@ -122,7 +122,7 @@ impl Drop for Stopped<'_> {
     }
 }
 
-impl Striker<'_> {
+impl Injector<'_> {
     /// Strikes, and tries again if the victim has failed by itself just then, or its write-back was missed.
     pub(super) fn strike(&self, fault: Fault) {
         if let Some(calm) = fault.calm {
@@ -137,7 +137,7 @@ impl Striker<'_> {
         let rest = |on| {
             self.nodes
                 .iter()
-                .for_each(|node| node.rests.store(on, SeqCst))
+                .for_each(|node| node.is_idle.store(on, SeqCst))
         };
         // Pause the writers during a fault that aims at a write-back. If one of them took a cluster lock from the
         // victim, the victim would start its write-back too early.

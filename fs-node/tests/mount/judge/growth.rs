@@ -1,5 +1,5 @@
 //! A scenario of the durability test: while threads write on the mounts, the volume gains space and journals, and the
-//! node that does this work is killed. The `Striker` injects the faults, and a node's *life* is one run of its daemon.
+//! node that does this work is killed. The `Injector` injects the faults, and a node's *life* is one run of its daemon.
 
 use std::io;
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 
-use super::faults::{PATIENCE, Striker};
+use super::faults::{Injector, PATIENCE};
 use crate::growth::enlarge;
 use crate::stage::{run, succeeds};
 
@@ -25,8 +25,8 @@ pub(super) fn rounds() -> u64 {
 }
 
 /// Grows the volume and adds a journal in each round, and kills a node during one of the two.
-pub(super) fn strike(striker: &Striker<'_>, random: &mut StdRng) {
-    let Striker { stage, nodes, .. } = striker;
+pub(super) fn strike(injector: &Injector<'_>, random: &mut StdRng) {
+    let Injector { stage, nodes, .. } = injector;
     for round in 1..=rounds() {
         let mib = STEP_MIB * (round + 1);
         enlarge(&stage.volume, mib);
@@ -34,15 +34,15 @@ pub(super) fn strike(striker: &Striker<'_>, random: &mut StdRng) {
             run(stage.command("losetup").arg("-c").arg(node.device()));
         }
         for (nth, (command, most_ms)) in (0..).zip([("grow", 150), ("add-journals", 600)]) {
-            striker.await_progress();
+            injector.await_progress();
             if (round + nth) % 2 == 1 {
                 // The third node may not have a journal yet.
                 let worker = random.random_range(0..2);
                 let delay = Duration::from_millis(random.random_range(0..most_ms));
                 println!("round {round}: killing node {worker} after {delay:?} of {command}");
-                kill_during(striker, command, worker, delay);
+                kill_during(injector, command, worker, delay);
             }
-            striker.on_any(&[0, 1], |root| {
+            injector.on_any(&[0, 1], |root| {
                 let is_done = succeeds(stage.fs_node(&[command]).arg(root));
                 is_done
                     .then_some(())
@@ -51,7 +51,7 @@ pub(super) fn strike(striker: &Striker<'_>, random: &mut StdRng) {
         }
         // The third node begins in the new journal, and the writers go on in the new groups.
         nodes[2].is_wanted.store(true, SeqCst);
-        striker.on_any(&[2], |root| {
+        injector.on_any(&[2], |root| {
             let numbers = rustix::fs::statvfs(root)?;
             let is_seen = (numbers.f_blocks * numbers.f_frsize) >> 20 == mib - 1;
             is_seen
@@ -59,20 +59,20 @@ pub(super) fn strike(striker: &Striker<'_>, random: &mut StdRng) {
                 .ok_or_else(|| io::Error::other("not yet"))
         });
     }
-    striker.await_progress();
+    injector.await_progress();
     if let Some(life) = nodes[2].life().as_ref() {
         life.mount.signal(Signal::KILL);
     }
-    striker.await_progress();
+    injector.await_progress();
 }
 
-fn kill_during(striker: &Striker<'_>, command: &str, node: usize, delay: Duration) {
+fn kill_during(injector: &Injector<'_>, command: &str, node: usize, delay: Duration) {
     within(PATIENCE, "the node is mounted", || {
-        let life = striker.nodes[node].life();
+        let life = injector.nodes[node].life();
         let Some(life) = life.as_ref().filter(|life| life.answers()) else {
             return false;
         };
-        let mut command = striker.stage.fs_node(&[command]);
+        let mut command = injector.stage.fs_node(&[command]);
         let command = command.arg(&life.mount.dir).stdout(Stdio::null());
         let mut child = command.stderr(Stdio::null()).spawn().unwrap();
         sleep(delay);

@@ -72,9 +72,9 @@ pub(super) struct Ledger {
 }
 
 /// A way to make a write durable: flags for `open`, and a call after the write.
-type Way = (i32, fn(&File) -> io::Result<()>);
+type Method = (i32, fn(&File) -> io::Result<()>);
 
-const WAYS: [Way; 5] = [
+const METHODS: [Method; 5] = [
     (0, File::sync_data),
     (0, File::sync_all),
     (libc::O_DSYNC, |_| Ok(())),
@@ -160,7 +160,7 @@ impl Slot {
         name: usize,
         at: usize,
         stamps: Range<u64>,
-        (flags, sync): Way,
+        (flags, sync): Method,
     ) -> io::Result<()> {
         let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
         let is_new = state[name].is_none();
@@ -186,7 +186,7 @@ impl Slot {
         root: &Path,
         name: usize,
         sectors: usize,
-        (flags, sync): Way,
+        (flags, sync): Method,
         call: impl FnOnce(&File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
@@ -255,7 +255,7 @@ impl Ledger {
     }
 
     /// Records a finding, which fails the test.
-    pub(super) fn find(&self, finding: String) {
+    pub(super) fn report(&self, finding: String) {
         println!("FOUND: {finding}");
         self.findings.lock().unwrap().push(finding);
     }
@@ -275,7 +275,7 @@ impl Ledger {
             // Only the first file is rewritten later. The second lies between its inode and the next slot's, so that
             // the node cannot write several dirty inodes back in one request.
             for name in [0, 1] {
-                slot.write(root, name, 0, self.new_stamps(1), WAYS[0])?;
+                slot.write(root, name, 0, self.new_stamps(1), METHODS[0])?;
             }
         }
         Ok(())
@@ -297,7 +297,7 @@ impl Ledger {
             sync_parent(path)?;
         }
         if !slot.allows(&found) {
-            self.find(format!(
+            self.report(format!(
                 "{paths:?} have the stamps {found:?}; acknowledged: {:?}; attempted: {:?}",
                 slot.acknowledged, slot.attempted
             ));
@@ -308,10 +308,10 @@ impl Ledger {
 
     /// Makes one random change through the mount on `root`.
     pub(super) fn work(&self, root: &Path, random: &mut StdRng) -> io::Result<()> {
-        let way = WAYS[random.random_range(0..WAYS.len())];
+        let how = METHODS[random.random_range(0..METHODS.len())];
         let result = match self.slots[random.random_range(0..SLOTS)].try_lock() {
-            Ok(mut slot) if random.random_ratio(4, 5) => self.change(root, &mut slot, way, random),
-            _ => self.append(root, way, random),
+            Ok(mut slot) if random.random_ratio(4, 5) => self.change(root, &mut slot, how, random),
+            _ => self.append(root, how, random),
         };
         match &result {
             Ok(()) => _ = self.changes.fetch_add(1, SeqCst),
@@ -328,7 +328,7 @@ impl Ledger {
         &self,
         root: &Path,
         slot: &mut Slot,
-        way: Way,
+        how: Method,
         random: &mut StdRng,
     ) -> io::Result<()> {
         self.check(root, slot)?;
@@ -337,16 +337,16 @@ impl Ledger {
         let most = [4, 4, 16, 16, 200][random.random_range(0..5)];
         let stamps = self.new_stamps(random.random_range(1..=most));
         match (slot.sectors(name), random.random_range(0..9)) {
-            (None, _) => slot.write(root, name, 0, stamps, way),
+            (None, _) => slot.write(root, name, 0, stamps, how),
             (Some(_), 0) => slot.remove(root, name),
             (Some(_), 1 | 2) => slot.rename(root, name),
-            (Some(end), 3) => slot.write(root, name, end, stamps, way),
+            (Some(end), 3) => slot.write(root, name, end, stamps, how),
             (Some(end), 4) => {
-                slot.resize(root, name, random.random_range(0..=end), way, File::set_len)
+                slot.resize(root, name, random.random_range(0..=end), how, File::set_len)
             }
-            (Some(end), 5) => slot.resize(root, name, end, way, allocate_ahead),
-            (Some(end), 6) => self.extend(root, slot, (name, end), way, random),
-            (Some(end), _) => slot.write(root, name, random.random_range(0..=end), stamps, way),
+            (Some(end), 5) => slot.resize(root, name, end, how, allocate_ahead),
+            (Some(end), 6) => self.extend(root, slot, (name, end), how, random),
+            (Some(end), _) => slot.write(root, name, random.random_range(0..=end), stamps, how),
         }
     }
 
@@ -356,14 +356,14 @@ impl Ledger {
         root: &Path,
         slot: &mut Slot,
         (name, end): (usize, usize),
-        way: Way,
+        how: Method,
         random: &mut StdRng,
     ) -> io::Result<()> {
         let end = end + random.random_range(1..=3 * BLOCK_SECTORS);
         match random.random_range(0..3) {
-            0 => slot.resize(root, name, end, way, File::set_len),
-            1 => slot.resize(root, name, end, way, allocate),
-            _ => slot.write(root, name, end, self.new_stamps(1), way),
+            0 => slot.resize(root, name, end, how, File::set_len),
+            1 => slot.resize(root, name, end, how, allocate),
+            _ => slot.write(root, name, end, self.new_stamps(1), how),
         }
     }
 
@@ -373,18 +373,18 @@ impl Ledger {
             let slot = &mut slot.lock().unwrap();
             self.check(root, slot)?;
             match slot.sectors(0) {
-                Some(end) => self.extend(root, slot, (0, end), WAYS[0], random)?,
+                Some(end) => self.extend(root, slot, (0, end), METHODS[0], random)?,
                 None => slot.write(
                     root,
                     0,
                     0,
                     self.new_stamps(random.random_range(9..=10)),
-                    WAYS[0],
+                    METHODS[0],
                 )?,
             }
             // Files with an even number of sectors get blocks past their end, for a longer append.
             if let Some(end) = slot.sectors(0).filter(|end| end % 2 == 0) {
-                slot.resize(root, 0, end, WAYS[0], allocate_ahead)?;
+                slot.resize(root, 0, end, METHODS[0], allocate_ahead)?;
             }
         }
         Ok(())
@@ -405,7 +405,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn append(&self, root: &Path, (flags, sync): Way, random: &mut StdRng) -> io::Result<()> {
+    fn append(&self, root: &Path, (flags, sync): Method, random: &mut StdRng) -> io::Result<()> {
         let log = random.random_range(0..LOGS);
         let stamps = self.new_stamps(random.random_range(1..=3));
         let mut options = File::options();
@@ -422,7 +422,7 @@ impl Ledger {
         self.check_batch(root)?;
         self.batch.iter().try_for_each(|slot| {
             let slot = &mut slot.lock().unwrap();
-            slot.write(root, 0, 0, self.new_stamps(1), WAYS[0])
+            slot.write(root, 0, 0, self.new_stamps(1), METHODS[0])
         })
     }
 
@@ -437,7 +437,7 @@ impl Ledger {
         self.check(root, slot)?;
         let sectors = DATABASE_BLOCKS * BLOCK_SECTORS;
         if slot.sectors(0) != Some(sectors) {
-            slot.write(root, 0, 0, self.new_stamps(sectors as u64), WAYS[0])?;
+            slot.write(root, 0, 0, self.new_stamps(sectors as u64), METHODS[0])?;
         }
         let file = File::options()
             .write(true)
@@ -490,7 +490,7 @@ impl Ledger {
             }
         }
         for path in listed.symmetric_difference(&expected) {
-            self.find(format!("the listing is wrong about {path:?}"));
+            self.report(format!("the listing is wrong about {path:?}"));
         }
         (0..LOGS).try_for_each(|log| self.check_log(root, log))
     }
@@ -499,7 +499,7 @@ impl Ledger {
         let found = read(&root.join(format!("log{log}")))?.unwrap_or_default();
         let places: BTreeMap<u64, usize> = found.iter().copied().zip(0..).collect();
         if places.len() < found.len() || places.contains_key(&0) || places.contains_key(&GARBAGE) {
-            self.find(format!("log{log} has zeros, garbage or a sector twice"));
+            self.report(format!("log{log} has zeros, garbage or a sector twice"));
         }
         let is_whole = |record: &&Range<u64>| {
             let first = places.get(&record.start);
@@ -511,7 +511,7 @@ impl Ledger {
         let records = self.logs[log].lock().unwrap();
         let lost: Vec<_> = records.iter().filter(|record| !is_whole(record)).collect();
         if !lost.is_empty() {
-            self.find(format!("log{log} lacks the acknowledged records {lost:?}"));
+            self.report(format!("log{log} lacks the acknowledged records {lost:?}"));
         }
         Ok(())
     }

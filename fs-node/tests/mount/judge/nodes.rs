@@ -26,7 +26,7 @@ pub(super) struct Node<'a> {
     /// The number of mount attempts on this node.
     pub(super) mounts: AtomicUsize,
     /// Whether the writers are paused.
-    pub(super) rests: AtomicBool,
+    pub(super) is_idle: AtomicBool,
     /// Whether [`Self::keep_mounted`] mounts the volume.
     pub(super) is_wanted: AtomicBool,
     /// The directory in which the daemons record their writes, so that a simulated power cut can undo unflushed ones.
@@ -54,7 +54,7 @@ impl<'a> Node<'a> {
             device: stage.device()?,
             life: RwLock::default(),
             mounts: AtomicUsize::new(0),
-            rests: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             is_wanted: AtomicBool::new(true),
             records: None,
         })

@@ -1,8 +1,8 @@
 //! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
 //! After each cut the volume must match the *ledger*, the record of acknowledged changes; a mismatch is a *finding*. A
-//! node's *life* is one run of its daemon, and `Disk::forget(n)` undoes n eighths of the unflushed writes. The *judge*
-//! is this family of tests, and its *striker* injects the faults. The ledger's *ends* are files that get appends just
-//! before a cut.
+//! node's *life* is one run of its daemon, and `Disk::drop_cache(n)` undoes n eighths of the unflushed writes. The
+//! *judge* is this family of tests, and its *injector* injects the faults. The ledger's *ends* are files that get
+//! appends just before a cut.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use super::disk::Disk;
-use super::faults::{LEASE_MS, PATIENCE, Striker};
+use super::faults::{Injector, LEASE_MS, PATIENCE};
 use super::ledger::Ledger;
 use super::nodes::Node;
 use super::{NAMES, conclude, with_all_mounted};
@@ -39,45 +39,45 @@ enum Recovery {
 #[test]
 fn no_acknowledged_byte_is_lost_in_power_cuts() {
     let cuts = if is_long() { 100 } else { 4 };
-    with_site(cuts, |site, random| {
+    with_setup(cuts, |setup, random| {
         let start = Instant::now();
         for (number, recovery) in (1..=cuts).zip([Recovery::Replay, Recovery::Mount].iter().cycle())
         {
             let seconds = start.elapsed().as_secs_f32();
             println!("{seconds:5.1} s: power cut {number}, then {recovery:?}");
-            site.cut_under_writers(random);
-            site.disk.forget(random.random_range(2..=7), random);
+            setup.cut_under_writers(random);
+            setup.disk.drop_cache(random.random_range(2..=7), random);
             if number % 3 == 0 {
-                site.cut_during_recovery(random);
-                site.disk.forget(random.random_range(2..=7), random);
+                setup.cut_during_recovery(random);
+                setup.disk.drop_cache(random.random_range(2..=7), random);
             }
-            site.recover(*recovery);
-            conclude(site.striker.stage, site.striker.ledger, site.seed);
+            setup.recover(*recovery);
+            conclude(setup.injector.stage, setup.injector.ledger, setup.seed);
         }
     });
 }
 
 #[test]
 fn the_judge_finds_a_disk_that_ignores_flushes() {
-    with_site(1, |site, random| {
-        site.disk.ignore_flushes();
-        site.cut_under_writers(random);
-        site.disk.forget(8, random);
-        site.recover(Recovery::Replay);
-        let findings = site.striker.ledger.findings.lock().unwrap();
+    with_setup(1, |setup, random| {
+        setup.disk.ignore_flushes();
+        setup.cut_under_writers(random);
+        setup.disk.drop_cache(8, random);
+        setup.recover(Recovery::Replay);
+        let findings = setup.injector.ledger.findings.lock().unwrap();
         let is_loss = |finding: &String| finding.contains("acknowledged");
         assert!(findings.iter().any(is_loss), "{findings:#?}");
     });
 }
 
-/// The test's nodes and ledger (in `striker`), and their disk.
-struct Site<'a> {
-    striker: Striker<'a>,
+/// The test's nodes and ledger (in `injector`), and their disk.
+struct Setup<'a> {
+    injector: Injector<'a>,
     disk: Disk,
     seed: u64,
 }
 
-fn with_site(cuts: u64, test: impl FnOnce(&Site<'_>, &mut StdRng)) {
+fn with_setup(cuts: u64, test: impl FnOnce(&Setup<'_>, &mut StdRng)) {
     let seed = seeds::one_or(std::process::id().into());
     let Some(stage) = Stage::with(Plan {
         session_lease_ms: LEASE_MS,
@@ -102,14 +102,14 @@ fn with_site(cuts: u64, test: impl FnOnce(&Site<'_>, &mut StdRng)) {
         node.records = Some(disk.records.clone());
     }
     with_all_mounted(&nodes, |root| ledger.prepare(root));
-    let striker = Striker {
+    let injector = Injector {
         stage: &stage,
         nodes: &nodes,
         ledger: &ledger,
     };
     test(
-        &Site {
-            striker,
+        &Setup {
+            injector,
             disk,
             seed,
         },
@@ -117,16 +117,16 @@ fn with_site(cuts: u64, test: impl FnOnce(&Site<'_>, &mut StdRng)) {
     );
 }
 
-impl Site<'_> {
+impl Setup<'_> {
     /// Makes only the first `count` nodes mount from now on.
     fn want(&self, count: usize) {
-        for (nth, node) in self.striker.nodes.iter().enumerate() {
+        for (nth, node) in self.injector.nodes.iter().enumerate() {
             node.is_wanted.store(nth < count, SeqCst);
         }
     }
 
     fn signal_all(&self, signal: Signal) {
-        for node in self.striker.nodes {
+        for node in self.injector.nodes {
             node.life()
                 .iter()
                 .for_each(|life| life.mount.signal(signal));
@@ -147,17 +147,17 @@ impl Site<'_> {
 
     /// Kills all nodes while they write. One of them, the *victim*, has a removed file open, and uncommitted appends.
     fn cut_under_writers(&self, random: &mut StdRng) {
-        let Striker { nodes, ledger, .. } = self.striker;
+        let Injector { nodes, ledger, .. } = self.injector;
         let (victim, seed) = (random.random_range(0..nodes.len()), random.random());
         let removed = Mutex::new(None);
         self.want(nodes.len());
-        super::run(&self.striker, seed, |_| {
+        super::run(&self.injector, seed, |_| {
             let random = || StdRng::seed_from_u64(seed);
-            (0..3).for_each(|_| self.striker.await_progress());
+            (0..3).for_each(|_| self.injector.await_progress());
             // The victim is to die with appends that its journal lacks. Pause its writers, whose syncs would commit
             // them.
-            nodes[victim].rests.store(true, SeqCst);
-            self.striker.on_any(&[victim], |root| {
+            nodes[victim].is_idle.store(true, SeqCst);
+            self.injector.on_any(&[victim], |root| {
                 *removed.lock().unwrap() = Some(open_and_remove(root)?);
                 ledger.extend_ends(root, &mut random())
             });
@@ -171,7 +171,7 @@ impl Site<'_> {
             }
             self.signal_all(Signal::KILL);
         });
-        nodes[victim].rests.store(false, SeqCst);
+        nodes[victim].is_idle.store(false, SeqCst);
         // A node that was still mounting has missed the first signal.
         self.signal_all(Signal::KILL);
         nodes.iter().for_each(|node| _ = node.unmount());
@@ -179,7 +179,7 @@ impl Site<'_> {
 
     /// Kills a mounting node while it replays the journals, or while it cleans up after the replay.
     fn cut_during_recovery(&self, random: &mut StdRng) {
-        let node = &self.striker.nodes[0];
+        let node = &self.injector.nodes[0];
         let mut command = node.mount_command(&node.next_name());
         let mut daemon = command.stderr(Stdio::null()).spawn().unwrap();
         within(PATIENCE, "the replay begins", || {
@@ -194,11 +194,11 @@ impl Site<'_> {
 
     /// Recovers, and compares the volume with the ledger.
     fn recover(&self, recovery: Recovery) {
-        let Striker {
+        let Injector {
             stage,
             nodes,
             ledger,
-        } = self.striker;
+        } = self.injector;
         match recovery {
             Recovery::Mount => self.want(nodes.len()),
             Recovery::Replay => {

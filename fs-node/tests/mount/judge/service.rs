@@ -1,6 +1,6 @@
 //! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
-//! No program may see an error unless its node was declared dead or its host went down. A *striker* injects *rounds* of
-//! faults, a *judge* checks each recovery, and the *ledger* records acknowledged writes and violations.
+//! No program may see an error unless its node was declared dead or its host went down. A *injector* injects *rounds*
+//! of faults, a *judge* checks each recovery, and the *ledger* records acknowledged writes and violations.
 //!
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
 //! `GLOCKWORK_STRIKES` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
@@ -24,7 +24,7 @@ use glockwork_testing::wait::until;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::faults::{DEVICE_MIB, Fault, Striker};
+use self::faults::{DEVICE_MIB, Fault, Injector};
 use self::hosts::{Cluster, Fence, Host, Unit};
 use self::programs::{PROGRAMS, Programs};
 use self::verdict::Judge;
@@ -78,7 +78,7 @@ fn judge(fence: Fence) {
         return;
     };
     let (ledger, programs) = (Ledger::new(), <[Programs; 3]>::default());
-    let striker = Striker {
+    let injector = Injector {
         cluster: &cluster,
         programs: &programs,
         volume_mib: AtomicU64::new(DEVICE_MIB / 2),
@@ -93,16 +93,16 @@ fn judge(fence: Fence) {
                 let (program, place) = (PROGRAMS[thread / 3 - 1], (host, &cluster.hosts[host]));
                 programs[host].run(program, place, &ledger, &mut random(thread), goes_on);
             }
-            _ => try_rounds(&striker, &ledger, &rounds),
+            _ => try_rounds(&injector, &ledger, &rounds),
         }
     });
     super::conclude(&stage, &ledger, seed);
 }
 
-fn try_rounds(striker: &Striker<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
-    let Striker {
+fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
+    let Injector {
         cluster, programs, ..
-    } = striker;
+    } = injector;
     let (hosts, root) = (&cluster.hosts, &cluster.hosts[0].dir);
     let want_programs = |on| {
         programs
@@ -113,7 +113,7 @@ fn try_rounds(striker: &Striker<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
         hosts.iter().all(Host::is_mounted) && ledger.prepare(root).is_ok()
     });
     want_programs(true);
-    let mut judge = Judge::new(striker, ledger);
+    let mut judge = Judge::new(injector, ledger);
     // A round without faults checks that the cluster works at all.
     judge.try_round(&[]);
     for round in rounds.iter().take_while(|_| !ledger.has_findings()) {

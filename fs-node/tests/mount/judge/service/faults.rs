@@ -147,13 +147,13 @@ pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> V
 }
 
 /// Injects faults into the cluster, while each host runs its `programs` on the volume.
-pub(super) struct Striker<'a> {
+pub(super) struct Injector<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) programs: &'a [Programs; 3],
     pub(super) volume_mib: AtomicU64,
 }
 
-impl Striker<'_> {
+impl Injector<'_> {
     /// Strikes, and returns when the fault is over. Fails if a command that is part of the fault fails.
     pub(super) fn strike(&self, fault: Fault) -> Result<(), String> {
         let Fault { victim, length, .. } = fault;
@@ -274,7 +274,7 @@ impl Striker<'_> {
         let hurry = |on| {
             self.programs
                 .iter()
-                .for_each(|one| one.hurries.store(on, SeqCst))
+                .for_each(|one| one.is_hurried.store(on, SeqCst))
         };
         hurry(true);
         sleep(Duration::from_millis(200));

@@ -35,7 +35,7 @@ pub(super) struct Programs {
     /// How many of the programs have the mount open.
     pub(super) running: AtomicUsize,
     /// Whether the database writes all the time.
-    pub(super) hurries: AtomicBool,
+    pub(super) is_hurried: AtomicBool,
     /// The number of acknowledged changes of each program.
     pub(super) changes: [AtomicUsize; 2],
     pub(super) errors: Mutex<Vec<String>>,
@@ -94,8 +94,8 @@ impl Programs {
     ) -> io::Result<()> {
         let file = ledger.open_database(root, number)?;
         while stays() {
-            let hurries = self.hurries.load(SeqCst);
-            let before_sync = if hurries { HURRIED_PACE } else { PACE };
+            let is_hurried = self.is_hurried.load(SeqCst);
+            let before_sync = if is_hurried { HURRIED_PACE } else { PACE };
             ledger.overwrite_database(root, (number, &file), random, before_sync)?;
             self.changes[Program::Database as usize].fetch_add(1, SeqCst);
         }

@@ -1,4 +1,4 @@
-//! The checks of the availability test. After each *round* (one or more faults that the `Striker` injects), the three
+//! The checks of the availability test. After each *round* (one or more faults that the `Injector` injects), the three
 //! hosts must recover, and a fault must explain each error of their programs and each *death* of a lock session.
 //! Violations go into the `Ledger`.
 
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::faults::{Fault, Striker};
+use super::faults::{Fault, Injector};
 use super::hosts::Unit;
 use super::network::{HOSTS, name};
 use super::programs::PROGRAMS;
@@ -18,7 +18,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// The events on a host during one round.
 #[derive(Debug, Default, PartialEq)]
-struct Fate {
+struct HostEvents {
     went_down: bool,
     /// The servers' reasons for declaring its sessions dead.
     deaths: Vec<String>,
@@ -26,7 +26,7 @@ struct Fate {
 }
 
 pub(super) struct Judge<'a> {
-    striker: &'a Striker<'a>,
+    injector: &'a Injector<'a>,
     ledger: &'a Ledger,
     /// The sessions whose death is accounted for. Each server logs it, and does so again after a restart.
     dead: BTreeSet<u64>,
@@ -35,9 +35,9 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    pub(super) const fn new(striker: &'a Striker<'a>, ledger: &'a Ledger) -> Self {
+    pub(super) const fn new(injector: &'a Injector<'a>, ledger: &'a Ledger) -> Self {
         Self {
-            striker,
+            injector,
             ledger,
             dead: BTreeSet::new(),
             counts: BTreeMap::new(),
@@ -49,65 +49,65 @@ impl<'a> Judge<'a> {
     pub(super) fn try_round(&mut self, round: &[Fault]) {
         let mut failures = Vec::new();
         for &fault in round {
-            failures.extend(self.striker.strike(fault).err());
+            failures.extend(self.injector.strike(fault).err());
             self.count(&format!("fault {:?}", fault.kind));
         }
-        let (cluster, ended) = (self.striker.cluster, Instant::now());
+        let (cluster, ended) = (self.injector.cluster, Instant::now());
         cluster.note("the faults are over");
-        let mut fates = <[Fate; 3]>::default();
+        let mut all_events = <[HostEvents; 3]>::default();
         // An error and its cause must fall into one round, so repeat until a check finds nothing new.
         loop {
             let served = self.await_service(ended + RECOVERY_MAX);
             self.check_power_fences(round);
             if let Err(lack) = served {
-                let status = self.striker.run(0, "dlm status");
+                let status = self.injector.run(0, "dlm status");
                 cluster.note(&status.unwrap_or_else(|error| error));
-                return self.find(round, &format!("after {RECOVERY_MAX:?}, {lack}"));
+                return self.report(round, &format!("after {RECOVERY_MAX:?}, {lack}"));
             }
-            if !self.gather(&mut fates) {
+            if !self.gather(&mut all_events) {
                 break;
             }
         }
         cluster.note("all mounts work");
         self.longest_recovery = self.longest_recovery.max(ended.elapsed());
-        for (host, fate) in fates.iter().enumerate() {
-            self.check_fate(round, host, fate);
+        for (host, events) in all_events.iter().enumerate() {
+            self.check_events(round, host, events);
         }
         for failure in failures {
             cluster.note(failure.trim());
-            if fates.iter().all(|fate| fate.deaths.is_empty()) {
-                self.find(round, &failure);
+            if all_events.iter().all(|events| events.deaths.is_empty()) {
+                self.report(round, &failure);
             }
         }
     }
 
     fn check_power_fences(&mut self, round: &[Fault]) {
         let switched =
-            fs::read_to_string(self.striker.cluster.stage.path("switch.log")).unwrap_or_default();
+            fs::read_to_string(self.injector.cluster.stage.path("switch.log")).unwrap_or_default();
         self.counts
             .insert("power fences".into(), switched.lines().count());
         for name in HOSTS.map(name) {
             if switched.contains(&format!("{name} switches {name} off")) {
-                self.find(round, &format!("{name} has switched itself off"));
+                self.report(round, &format!("{name} has switched itself off"));
             }
         }
     }
 
-    fn check_fate(&mut self, round: &[Fault], host: usize, fate: &Fate) {
-        let (cluster, name) = (self.striker.cluster, name(host));
-        for why in &fate.deaths {
+    fn check_events(&mut self, round: &[Fault], host: usize, events: &HostEvents) {
+        let (cluster, name) = (self.injector.cluster, name(host));
+        for why in &events.deaths {
             cluster.note(&format!("{name} was declared dead: {why}"));
             if round.iter().any(|fault| fault.may_kill(host)) {
                 self.count("deaths by a fault");
             } else if round.iter().any(Fault::is_outage) {
-                self.find(round, &format!("an outage of all has killed {name}: {why}"));
+                self.report(round, &format!("an outage of all has killed {name}: {why}"));
             } else {
                 self.count("DEATHS WITHOUT A CAUSE, as on a starved machine");
             }
         }
-        if !fate.errors.is_empty() && !fate.went_down && fate.deaths.is_empty() {
-            let errors: BTreeSet<_> = fate.errors.iter().collect();
-            self.find(
+        if !events.errors.is_empty() && !events.went_down && events.deaths.is_empty() {
+            let errors: BTreeSet<_> = events.errors.iter().collect();
+            self.report(
                 round,
                 &format!("{name} was never dead, but its programs saw {errors:?}"),
             );
@@ -116,9 +116,9 @@ impl<'a> Judge<'a> {
 
     /// Waits until all hosts are up, each program has made a new change, and the cluster knows no dead session.
     fn await_service(&self, deadline: Instant) -> Result<(), String> {
-        let Striker {
+        let Injector {
             cluster, programs, ..
-        } = self.striker;
+        } = self.injector;
         let changes = |host: usize| {
             programs[host]
                 .changes
@@ -126,7 +126,7 @@ impl<'a> Judge<'a> {
                 .map(|count| count.load(SeqCst))
         };
         let before = HOSTS.map(changes);
-        let look = || {
+        let check = || {
             if let Some(host) = HOSTS.into_iter().find(|&host| !cluster.hosts[host].is_up()) {
                 return Err(format!("{} is off", name(host)));
             }
@@ -140,7 +140,7 @@ impl<'a> Judge<'a> {
                     ));
                 }
             }
-            let sessions = self.striker.run(0, "dlm sessions --json")?;
+            let sessions = self.injector.run(0, "dlm sessions --json")?;
             match sessions.contains("\"dead\"") || sessions.contains("\"fenced\"") {
                 true => Err(format!("a dead session is left: {sessions}")),
                 false => Ok(()),
@@ -148,7 +148,7 @@ impl<'a> Judge<'a> {
         };
         loop {
             sleep(Duration::from_millis(200));
-            match look() {
+            match check() {
                 Ok(()) if Instant::now() < deadline => return Ok(()),
                 Ok(()) => return Err("errors or deaths go on".into()),
                 Err(lack) if Instant::now() >= deadline => return Err(lack),
@@ -158,23 +158,23 @@ impl<'a> Judge<'a> {
     }
 
     /// Adds the errors, shutdowns and deaths since the last call, and returns whether there were any.
-    fn gather(&mut self, fates: &mut [Fate; 3]) -> bool {
-        let Striker {
+    fn gather(&mut self, all_events: &mut [HostEvents; 3]) -> bool {
+        let Injector {
             cluster, programs, ..
-        } = self.striker;
+        } = self.injector;
         let mut has_news = false;
-        for (host, fate) in fates.iter_mut().enumerate() {
+        for (host, events) in all_events.iter_mut().enumerate() {
             let errors = std::mem::take(&mut *programs[host].errors.lock().unwrap());
             let went_down = cluster.hosts[host].went_down.swap(false, SeqCst);
             has_news |= went_down || !errors.is_empty();
-            fate.errors.extend(errors);
-            fate.went_down |= went_down;
+            events.errors.extend(errors);
+            events.went_down |= went_down;
         }
         for server in HOSTS {
             let log = fs::read_to_string(cluster.log(server, Unit::Server)).unwrap();
             for (session, host, why) in log.lines().filter_map(death) {
                 if self.dead.insert(session) {
-                    fates[host].deaths.push(why.into());
+                    all_events[host].deaths.push(why.into());
                     has_news = true;
                 }
             }
@@ -186,9 +186,9 @@ impl<'a> Judge<'a> {
         *self.counts.entry(what.into()).or_default() += 1;
     }
 
-    fn find(&self, round: &[Fault], finding: &str) {
+    fn report(&self, round: &[Fault], finding: &str) {
         let kinds: Vec<_> = round.iter().map(|fault| fault.kind).collect();
-        self.ledger.find(format!("{kinds:?}: {finding}"));
+        self.ledger.report(format!("{kinds:?}: {finding}"));
     }
 }
 
