@@ -1,5 +1,5 @@
 //! The *judge* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
-//! *ledger* outside the volume records the changes, a *injector* injects the faults, and a *finding* is a violation.
+//! *ledger* outside the volume records the changes, an *injector* causes the faults, and a *finding* is a violation.
 //!
 //! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
 //! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
