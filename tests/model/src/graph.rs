@@ -91,7 +91,7 @@ impl<A: Copy + Ord> Graph<A> {
         let states = self.found.len();
         // Tarjan's index and lowlink for each state.
         let (mut visited, mut lowest) = (vec![NEW; states], vec![NEW; states]);
-        let mut open = vec![false; states];
+        let mut on_stack = vec![false; states];
         let (mut stack, mut path, mut visits) = (Vec::new(), Vec::new(), 0);
         let mut components = Vec::new();
         for root in 0..states as u32 {
@@ -102,7 +102,7 @@ impl<A: Copy + Ord> Graph<A> {
             while let Some((state, next)) = path.pop() {
                 let at = state as usize;
                 if next == 0 {
-                    (visited[at], lowest[at], open[at]) = (visits, visits, true);
+                    (visited[at], lowest[at], on_stack[at]) = (visits, visits, true);
                     visits += 1;
                     stack.push(state);
                 }
@@ -113,7 +113,7 @@ impl<A: Copy + Ord> Graph<A> {
                     }
                     if visited[to as usize] == NEW {
                         path.push((to, 0));
-                    } else if open[to as usize] {
+                    } else if on_stack[to as usize] {
                         lowest[at] = lowest[at].min(visited[to as usize]);
                     }
                     continue;
@@ -126,10 +126,10 @@ impl<A: Copy + Ord> Graph<A> {
                     let mut component =
                         stack.split_off(from.expect("the component's root is on the stack"));
                     for &one in &component {
-                        open[one as usize] = false;
+                        on_stack[one as usize] = false;
                     }
-                    let turns = self.edges_of(state).iter().any(|&(_, to)| to == state);
-                    if component.len() > 1 || turns {
+                    let has_self_loop = self.edges_of(state).iter().any(|&(_, to)| to == state);
+                    if component.len() > 1 || has_self_loop {
                         component.sort_unstable();
                         components.push(component);
                     }

@@ -8,16 +8,16 @@
 //! I/O goes on as buffered I/O, or with another pass in which some pages are *bounced*. Such a page is copied through a
 //! temporary buffer before or after the pass, so the pass does not need its lock.
 //!
-//! A `Turn` builds the model's next state. Each task has a stack of steps, so the steps of a later call to `then` run
-//! first. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug that the checker must find.
+//! A `Successor` builds the model's next state. Each task has a stack of steps, so the steps of a later call to `then`
+//! run first. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug that the checker must find.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, Input, Release};
 
 use crate::setup::{Lock, Sabotage, Work, key_of};
-use crate::task::{Hold, Io, Step, alone, exclusive};
-use crate::turn::Turn;
+use crate::successor::Successor;
+use crate::task::{Hold, Io, Step, exclusive, locked_access};
 
 /// The work of a task that does a direct I/O.
 pub(crate) struct Direct<'a> {
@@ -27,7 +27,7 @@ pub(crate) struct Direct<'a> {
     pub(crate) buffer: &'a [(Lock, Access)],
 }
 
-impl<'a> Turn<'a> {
+impl<'a> Successor<'a> {
     /// Returns the parameters of the task's direct I/O.
     pub(crate) fn direct(&self, task: usize) -> Direct<'a> {
         match &self.setup.tasks[task].work {
@@ -55,7 +55,7 @@ impl<'a> Turn<'a> {
         match step {
             Step::Pass => self.pass(task),
             Step::Walk => self.walk(task),
-            Step::Tell(event) => self.tell(task, event),
+            Step::Notify(event) => self.notify(task, event),
             Step::HolderResult => {
                 let refused = std::mem::take(&mut self.task(task).refused);
                 let event = if refused {
@@ -63,7 +63,7 @@ impl<'a> Turn<'a> {
                 } else {
                     Event::Granted
                 };
-                self.tell(task, event);
+                self.notify(task, event);
             }
             Step::Do(action) => self.act(task, action),
             Step::CopyOut(from) => self.copy_out(task, from),
@@ -75,15 +75,15 @@ impl<'a> Turn<'a> {
     /// Begins a pass. A write first copies its bounced pages into the bounce buffer, with no other lock held.
     fn pass(&mut self, task: usize) {
         let work = self.direct(task);
-        let record = LockSet::new(self.setup.policy, work.direction, key_of(work.target))
+        let lock_set = LockSet::new(self.setup.policy, work.direction, key_of(work.target))
             .with_rounds_max(self.setup.rounds_max);
         let io = self.io(task);
-        io.record = Some(record);
+        io.lock_set = Some(lock_set);
         (io.at, io.cycles) = (io.done, 0);
         let (done, bounced) = (io.done, io.clone());
         let task = self.task(task);
         task.then(&[
-            Step::Tell(Event::Begin),
+            Step::Notify(Event::Begin),
             Step::Walk,
             Step::CopyOut(done),
             Step::Route,
@@ -92,7 +92,7 @@ impl<'a> Turn<'a> {
             for page in (done..work.buffer.len() as u8).rev() {
                 if bounced.is_bounced(page) {
                     let lock = work.buffer[usize::from(page)].0;
-                    task.then(&alone(lock, Access::Read, HolderFlags::empty()));
+                    task.then(&locked_access(lock, Access::Read, HolderFlags::empty()));
                 }
             }
         }
@@ -106,14 +106,14 @@ impl<'a> Turn<'a> {
         let Some(&(lock, access)) = buffer.get(usize::from(at)) else {
             io.done = at;
             self.submit(task);
-            let end = [Step::Tell(Event::ChunkDone), Step::Tell(Event::End)];
+            let end = [Step::Notify(Event::ChunkDone), Step::Notify(Event::End)];
             self.task(task).then(&end);
             return;
         };
         if self.state.tasks[task].pins.len() >= usize::from(self.setup.pins_max) {
             self.io(task).done = at;
             self.submit(task);
-            let next = [Step::Tell(Event::ChunkDone), Step::Walk];
+            let next = [Step::Notify(Event::ChunkDone), Step::Walk];
             return self.task(task).then(&next);
         }
         let io = self.io(task);
@@ -127,7 +127,7 @@ impl<'a> Turn<'a> {
         if self.is_pinned_wrongly(task, (lock, access), resident) {
             return;
         }
-        self.tell(
+        self.notify(
             task,
             Event::Page {
                 mapping: key_of(lock),
@@ -139,7 +139,7 @@ impl<'a> Turn<'a> {
 
     /// Returns whether the page is resident. The target's own page never counts, because the I/O transfers it.
     fn is_resident(&self, task: usize, lock: Lock, access: Access) -> bool {
-        let site = &self.state.sites[self.place(task, lock)];
+        let site = &self.state.sites[self.site_index(task, lock)];
         lock != self.direct(task).target
             && site.resident
             && site.glock.state().covers(access.state())
@@ -170,17 +170,17 @@ impl<'a> Turn<'a> {
     }
 
     /// Passes an event to the lock set, and schedules the resulting actions before the task's other steps.
-    fn tell(&mut self, task: usize, event: Event) {
+    fn notify(&mut self, task: usize, event: Event) {
         let counts = self.setup.policy == Policy::Ordered;
         let mut actions = Vec::new();
         let io = self.io(task);
-        let record = io.record.as_mut().expect("a pass has a lock set");
-        record.step(event, &mut actions);
+        let lock_set = io.lock_set.as_mut().expect("a pass has a lock set");
+        lock_set.step(event, &mut actions);
         // Only `ordered` bounds its lock cycles, so the model does not count them for other policies.
-        let stats = record.take_stats();
+        let stats = lock_set.take_stats();
         io.cycles += if counts { stats.lock_cycles as u8 } else { 0 };
         if event == Event::End {
-            io.record = None;
+            io.lock_set = None;
         }
         let steps: Vec<Step> = actions.into_iter().map(Step::Do).collect();
         self.task(task).then(&steps);
@@ -206,7 +206,7 @@ impl<'a> Turn<'a> {
                 io.done = io.at;
                 self.submit(task);
                 let bytes = usize::from(pages) * PAGE_BYTES;
-                self.tell(task, Event::Submitted { bytes });
+                self.notify(task, Event::Submitted { bytes });
             }
             Action::Prefault { bytes } => self.prefault(task, bytes / PAGE_BYTES),
             Action::Leave(why) => {
@@ -219,10 +219,10 @@ impl<'a> Turn<'a> {
                 task.steps
                     .truncate(walk.expect("a pass has a walk among its steps"));
                 if bad {
-                    task.wrong = Some("ordered left the direct path");
+                    task.violation = Some("ordered left the direct path");
                 }
                 if let Some(io) = &mut task.io {
-                    (io.record, io.left) = (None, Some(why));
+                    (io.lock_set, io.fallback) = (None, Some(why));
                 }
             }
             Action::Stop => unreachable!("no page fault fails in the model"),
@@ -242,7 +242,7 @@ impl<'a> Turn<'a> {
             while steps.last().is_some_and(|&step| step != Step::Walk) {
                 steps.pop();
             }
-            self.tell(task, Event::NeedsExclusive);
+            self.notify(task, Event::NeedsExclusive);
         }
     }
 
@@ -270,16 +270,16 @@ impl<'a> Turn<'a> {
     fn submit(&mut self, task: usize) {
         let holds = self.state.tasks[task].holds.iter().enumerate();
         let held = holds.filter(|(_, hold)| matches!(hold, Hold::Held(_)));
-        let places: Vec<usize> = held
-            .map(|(lock, _)| self.place(task, lock as Lock))
+        let indexes: Vec<usize> = held
+            .map(|(lock, _)| self.site_index(task, lock as Lock))
             .collect();
-        if places.len() > 1 {
-            let ends = places
+        if indexes.len() > 1 {
+            let ends = indexes
                 .iter()
-                .map(|&place| self.state.sites[place].useful_until());
+                .map(|&index| self.state.sites[index].useful_until());
             let until = ends.min().expect("the task holds at least two locks");
-            for place in places {
-                self.step_glock(place, Input::Keep { until });
+            for index in indexes {
+                self.step_glock(index, Input::Keep { until });
             }
         }
         self.unpin(task);
@@ -305,7 +305,7 @@ pub(crate) fn cycles_max(target: Lock, buffer: &[(Lock, Access)]) -> u8 {
 }
 
 /// The parts that hold one lock at a time: prefaulting, bounce buffers, and the buffered fallback.
-impl Turn<'_> {
+impl Successor<'_> {
     /// Faults in the next pages of the buffer, one after the other, each under its own lock only.
     pub(crate) fn prefault(&mut self, task: usize, pages: usize) {
         let buffer = self.direct(task).buffer;
@@ -314,11 +314,11 @@ impl Turn<'_> {
         let pages = pages.min(buffer.len() - usize::from(first));
         let task = self.task(task);
         let bytes = pages * PAGE_BYTES;
-        task.then(&[Step::Tell(Event::Prefaulted { bytes })]);
+        task.then(&[Step::Notify(Event::Prefaulted { bytes })]);
         for page in (first..first + pages as u8).rev() {
             let (lock, access) = buffer[usize::from(page)];
             if !bounced.is_bounced(page) {
-                task.then(&alone(lock, access, HolderFlags::FAULT));
+                task.then(&locked_access(lock, access, HolderFlags::FAULT));
             }
         }
     }
@@ -334,7 +334,7 @@ impl Turn<'_> {
         for page in (from..io.done).rev() {
             if io.is_bounced(page) {
                 let lock = work.buffer[usize::from(page)].0;
-                task.then(&alone(lock, Access::Write, HolderFlags::empty()));
+                task.then(&locked_access(lock, Access::Write, HolderFlags::empty()));
             }
         }
     }
@@ -343,7 +343,7 @@ impl Turn<'_> {
     pub(crate) fn route(&mut self, task: usize) {
         let work = self.direct(task);
         let io = self.io(task);
-        match io.left.take() {
+        match io.fallback.take() {
             None => self.task(task).io = None,
             Some(Why::SameMapping) => {
                 // The pages that are mapped from the target itself use the bounce buffer in the next pass.
@@ -381,14 +381,14 @@ fn buffered(work: &Direct<'_>, first: u8, before: &mut dyn FnMut(&[Step])) {
         Step::Unlock { lock, release },
     ]);
     for &(mapped, access) in work.buffer[usize::from(first)..].iter().rev() {
-        let user = alone(mapped, access, HolderFlags::empty());
+        let user = locked_access(mapped, access, HolderFlags::empty());
         match work.direction {
             Direction::Read => {
                 before(&user);
-                before(&alone(lock, Access::Read, HolderFlags::empty()));
+                before(&locked_access(lock, Access::Read, HolderFlags::empty()));
             }
             Direction::Write => {
-                before(&alone(lock, Access::Write, HolderFlags::empty()));
+                before(&locked_access(lock, Access::Write, HolderFlags::empty()));
                 before(&user);
             }
         }

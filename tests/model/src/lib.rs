@@ -7,7 +7,7 @@
 //! manager. The model supplies their environment: tasks and their steps, pages and pins, the hooks that write back and
 //! invalidate pages, the log that a write-back flushes, messages in transit in both directions, and timers. stateright
 //! tries every enabled action in every reachable state, and looks for states that violate one of the [`properties`].
-//! [`endless`] looks for livelocks.
+//! [`livelock`] looks for livelocks.
 //!
 //! ```console
 //! $ cargo run -p glockwork-model -- cross --policy block       # prints how two reads deadlock
@@ -17,7 +17,7 @@
 //! ```
 //!
 //! [`setup`] defines a world's parameters, and [`catalogue`] lists the named worlds. [`world`] defines the states and
-//! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` models the node's
+//! actions. `task.rs` defines a task's steps, and `successor.rs` executes them. `io.rs` models the node's
 //! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
 //!
 //! [`mount`] is a second model, of the kernel's pages, names and sizes above a FUSE mount.
@@ -35,16 +35,16 @@
 
 pub mod catalogue;
 pub mod check;
-pub mod endless;
 mod graph;
 mod io;
+pub mod livelock;
 mod master;
 pub mod mount;
 pub mod properties;
 pub mod setup;
 mod shared;
 mod site;
+mod successor;
 mod task;
 pub mod trace;
-mod turn;
 pub mod world;

@@ -130,16 +130,16 @@ fn run(options: &Options) -> ExitCode {
         "{name} under {policy} on {nodes} nodes: {} states",
         findings.states
     );
-    for (broken, way) in &findings.broken {
+    for (broken, path) in &findings.broken {
         println!(
             "\nviolated property: {broken}\n\n{}",
-            trace::trace(&world, way)
+            trace::trace(&world, path)
         );
     }
-    if let Some(endless) = &findings.endless {
+    if let Some(livelock) = &findings.livelock {
         println!(
             "\nan execution that never ends\n\n{}",
-            trace::endless(&world, endless)
+            trace::livelock(&world, livelock)
         );
     }
     if findings.is_clean() {

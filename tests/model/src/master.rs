@@ -21,7 +21,7 @@ use crate::setup::NODES_MAX;
 
 /// A message from the lock manager to a node about one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum News {
+pub(crate) enum MasterMessage {
     /// The answer to the last message.
     Reply {
         status: Status,
@@ -62,24 +62,24 @@ struct LockSummary {
 }
 
 /// One distinct table.
-struct Known {
+struct Table {
     master: Master,
     /// The messages that produce this table from an empty one.
-    past: Vec<(usize, Message)>,
+    history: Vec<(usize, Message)>,
     /// The memoized result of each message applied to this table so far.
     next: HashMap<(usize, Message), Answered>,
 }
 
-type Answered = (Master, Vec<(usize, News)>);
+type Answered = (Master, Vec<(usize, MasterMessage)>);
 
 /// All distinct lock tables seen so far.
 pub(crate) struct Masters {
-    inner: Mutex<Seen>,
+    inner: Mutex<Tables>,
 }
 
-struct Seen {
+struct Tables {
     /// Indexed by the table's number.
-    known: Vec<Known>,
+    known: Vec<Table>,
     /// Each table's number, by its contents.
     numbers: HashMap<Vec<LockSummary>, u32>,
 }
@@ -93,13 +93,13 @@ const CANCEL: OpId = OpId(2);
 impl Masters {
     /// Starts with only the empty table.
     pub(crate) fn new() -> Self {
-        let new = Known {
+        let new = Table {
             master: Master::NEW,
-            past: Vec::new(),
+            history: Vec::new(),
             next: HashMap::new(),
         };
         Self {
-            inner: Mutex::new(Seen {
+            inner: Mutex::new(Tables {
                 known: vec![new],
                 numbers: HashMap::from([(Vec::new(), 0)]),
             }),
@@ -109,29 +109,29 @@ impl Masters {
     /// Applies `message` from `node` to `master`. Returns the new table and its messages to the nodes.
     pub(crate) fn step(&self, master: Master, node: usize, message: Message) -> Answered {
         let mut inner = self.inner.lock().expect("the mutex is not poisoned");
-        let Seen { known, numbers } = &mut *inner;
+        let Tables { known, numbers } = &mut *inner;
         let at = master.number as usize;
         if let Some(answered) = known[at].next.get(&(node, message)) {
             return answered.clone();
         }
-        let mut table = replay(&known[at].past);
-        let news = tell(&mut table, node, message);
-        let places = places(&table);
-        let number = *numbers.entry(places).or_insert_with_key(|places| {
+        let mut table = replay(&known[at].history);
+        let outputs = apply(&mut table, node, message);
+        let summaries = summarize(&table);
+        let number = *numbers.entry(summaries).or_insert_with_key(|summaries| {
             let number = known.len() as u32;
-            let mut past = known[at].past.clone();
-            past.push((node, message));
-            known.push(Known {
+            let mut history = known[at].history.clone();
+            history.push((node, message));
+            known.push(Table {
                 master: Master {
                     number,
-                    granted: granted(places),
+                    granted: granted(summaries),
                 },
-                past,
+                history,
                 next: HashMap::new(),
             });
             number
         });
-        let answered = (known[number as usize].master, news);
+        let answered = (known[number as usize].master, outputs);
         known[at].next.insert((node, message), answered.clone());
         answered
     }
@@ -139,7 +139,7 @@ impl Masters {
     /// Returns the lock manager's view of a table's locks, or `None` if it has none.
     pub(crate) fn view(&self, master: Master) -> Option<ResourceView> {
         let inner = self.inner.lock().expect("the mutex is not poisoned");
-        let table = replay(&inner.known[master.number as usize].past);
+        let table = replay(&inner.known[master.number as usize].history);
         table.view(None).pop()
     }
 }
@@ -148,8 +148,8 @@ fn session(node: usize) -> SessionId {
     SessionId(node as u64)
 }
 
-/// Builds a table by applying the messages in `past`.
-fn replay(past: &[(usize, Message)]) -> LockTable {
+/// Builds a table by applying the messages in `history`.
+fn replay(history: &[(usize, Message)]) -> LockTable {
     let mut table = LockTable::new(Limits::DEFAULT, 1);
     let mut out = Vec::new();
     for session in (0..NODES_MAX).map(session) {
@@ -158,14 +158,14 @@ fn replay(past: &[(usize, Message)]) -> LockTable {
         let opened = Input::OpenLockspace { session, lockspace };
         table.step(Tick(0), opened, &mut out);
     }
-    for &(node, message) in past {
-        tell(&mut table, node, message);
+    for &(node, message) in history {
+        apply(&mut table, node, message);
     }
     table
 }
 
 /// Applies one message from a node, and returns the table's messages to the nodes.
-fn tell(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, News)> {
+fn apply(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, MasterMessage)> {
     let (session, lock, op) = (session(node), LOCK, OPERATION);
     let input = match message {
         Message::Request { mode, flags, owner } => Input::Request {
@@ -202,11 +202,11 @@ fn tell(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, New
     };
     let mut out = Vec::new();
     table.step(Tick(0), input, &mut out);
-    out.into_iter().filter_map(news).collect()
+    out.into_iter().filter_map(to_message).collect()
 }
 
 /// Converts a table output to a message for a node. Queue notices and the replies to cancels do not reach the glock.
-fn news(output: Output) -> Option<(usize, News)> {
+fn to_message(output: Output) -> Option<(usize, MasterMessage)> {
     match output {
         Output::Done { op: CANCEL, .. } | Output::Queued { .. } => None,
         Output::Done {
@@ -214,14 +214,16 @@ fn news(output: Output) -> Option<(usize, News)> {
             status,
             mode,
             ..
-        } => Some((session.0 as usize, News::Reply { status, mode })),
-        Output::Blocking { session, mode, .. } => Some((session.0 as usize, News::Blocking(mode))),
+        } => Some((session.0 as usize, MasterMessage::Reply { status, mode })),
+        Output::Blocking { session, mode, .. } => {
+            Some((session.0 as usize, MasterMessage::Blocking(mode)))
+        }
         other => unreachable!("no input of the model causes {other:?}"),
     }
 }
 
-fn places(table: &LockTable) -> Vec<LockSummary> {
-    let place = |entry| match entry {
+fn summarize(table: &LockTable) -> Vec<LockSummary> {
+    let of_entry = |entry| match entry {
         ImageEntry::Lock(lock) => Some(LockSummary {
             session: lock.session,
             queue: lock.queue,
@@ -236,14 +238,14 @@ fn places(table: &LockTable) -> Vec<LockSummary> {
     };
     entries(table, Tick(0))
         .into_iter()
-        .filter_map(place)
+        .filter_map(of_entry)
         .collect()
 }
 
-fn granted(places: &[LockSummary]) -> [Mode; NODES_MAX] {
+fn granted(summaries: &[LockSummary]) -> [Mode; NODES_MAX] {
     let mut granted = [Mode::Nl; NODES_MAX];
-    for place in places {
-        granted[place.session.0 as usize] = place.granted.unwrap_or(Mode::Nl);
+    for summary in summaries {
+        granted[summary.session.0 as usize] = summary.granted.unwrap_or(Mode::Nl);
     }
     granted
 }
@@ -273,11 +275,11 @@ mod tests {
     #[test]
     fn tables_with_the_same_future_behaviour_are_equal() {
         let masters = Masters::new();
-        let (first, said) = masters.step(Master::NEW, 0, request(Mode::Ex));
+        let (first, messages) = masters.step(Master::NEW, 0, request(Mode::Ex));
         assert_eq!(first.granted[0], Mode::Ex);
-        assert_eq!(said.len(), 1);
-        let (queued, said) = masters.step(first, 1, request(Mode::Pr));
-        assert_eq!(said, [(0, News::Blocking(Mode::Pr))]);
+        assert_eq!(messages.len(), 1);
+        let (queued, messages) = masters.step(first, 1, request(Mode::Pr));
+        assert_eq!(messages, [(0, MasterMessage::Blocking(Mode::Pr))]);
         assert_eq!(queued.granted, first.granted);
         let (shared, _) = masters.step(queued, 0, convert(Mode::Pr));
         assert_eq!(shared.granted[..2], [Mode::Pr, Mode::Pr]);

@@ -1,7 +1,6 @@
 //! The properties that the model checker verifies for the locking of direct I/O on a cluster filesystem. A `World` is a
-//! scenario of tasks and nodes, and a `Cluster` is one of its states. A *site* is one node's side of one lock (a
-//! glock), and a *place* is a site's index. `ordered` is the locking policy that the product uses; it *cycles* when it
-//! releases an I/O's locks and takes them again in order.
+//! scenario of tasks and nodes. A *site* is one node's side of one lock (a glock). `ordered` is the locking policy that
+//! the product uses; it *cycles* when it releases an I/O's locks and takes them again in order.
 //!
 //! | name | statement | needed for |
 //! |---|---|---|
@@ -24,61 +23,53 @@ use glock_core::State;
 use crate::io::cycles_max;
 use crate::setup::Work;
 use crate::task::Hold;
-use crate::world::{Cluster, World};
+use crate::world::{ClusterState, World};
 
-/// No state is a deadlock.
-pub const ENDS: &str = "no deadlock";
-/// The lock manager detects every deadlock.
-pub const SEEN: &str = "deadlocks are detected";
-/// The lock manager has granted every lock that a task holds.
-pub const HOLDS: &str = "held locks are granted";
-/// A page is cached only under its lock.
-pub const PAGES: &str = "no stale page";
-/// A page is pinned only under its lock.
-pub const PINS: &str = "pins under locks";
-/// `ordered` stays within its bound on lock cycles.
-pub const CYCLES: &str = "cycles are bounded";
-/// Some execution finishes all tasks, so the check is not vacuous.
-pub const THROUGH: &str = "all tasks can finish";
-/// No invariant is broken, and no wait fails.
-pub const RIGHT: &str = "invariants hold";
+pub const NO_DEADLOCK: &str = "no deadlock";
+pub const DEADLOCKS_DETECTED: &str = "deadlocks are detected";
+pub const LOCKS_GRANTED: &str = "held locks are granted";
+pub const NO_STALE_PAGE: &str = "no stale page";
+pub const PINS_UNDER_LOCKS: &str = "pins under locks";
+pub const CYCLES_BOUNDED: &str = "cycles are bounded";
+pub const CAN_FINISH: &str = "all tasks can finish";
+pub const INVARIANTS: &str = "invariants hold";
 
 pub fn all() -> Vec<Property<World>> {
     vec![
-        Property::always(ENDS, |world, state| !is_deadlock(world, state)),
-        Property::always(SEEN, is_seen),
-        Property::always(HOLDS, holds),
-        Property::always(PAGES, pages),
-        Property::always(PINS, |_, state| pins(state)),
-        Property::always(CYCLES, cycles),
-        Property::sometimes(THROUGH, |_, state: &Cluster| {
+        Property::always(NO_DEADLOCK, |world, state| !is_deadlock(world, state)),
+        Property::always(DEADLOCKS_DETECTED, deadlock_is_detected),
+        Property::always(LOCKS_GRANTED, locks_are_granted),
+        Property::always(NO_STALE_PAGE, no_page_is_stale),
+        Property::always(PINS_UNDER_LOCKS, |_, state| pins_are_locked(state)),
+        Property::always(CYCLES_BOUNDED, cycles_are_bounded),
+        Property::sometimes(CAN_FINISH, |_, state: &ClusterState| {
             state.tasks.iter().all(|task| task.is_over())
         }),
-        Property::always(RIGHT, |_, state| wrong(state).is_none()),
+        Property::always(INVARIANTS, |_, state| violation(state).is_none()),
     ]
 }
 
 /// Returns whether a task is unfinished although the world can make no progress.
-pub fn is_deadlock(world: &World, state: &Cluster) -> bool {
-    !state.tasks.iter().all(|task| task.is_over()) && world.is_still(state)
+pub fn is_deadlock(world: &World, state: &ClusterState) -> bool {
+    !state.tasks.iter().all(|task| task.is_over()) && world.is_stuck(state)
 }
 
 /// Checks that the lock manager detects any deadlock. Worlds with a deliberate bug are exempt, because their tasks can
 /// wait for things other than locks.
-fn is_seen(world: &World, state: &Cluster) -> bool {
+fn deadlock_is_detected(world: &World, state: &ClusterState) -> bool {
     world.setup.sabotage.is_some()
         || !is_deadlock(world, state)
         || !wait_graph(world, state).cycles.is_empty()
 }
 
-/// Returns the glock state that the lock manager has granted to a place.
-fn granted(world: &World, state: &Cluster, place: usize) -> State {
-    let lock = usize::from(world.setup.lock_of(place));
-    let node = usize::from(world.setup.node_of(place));
+/// Returns the glock state that the lock manager has granted to the site with this index.
+fn granted(world: &World, state: &ClusterState, index: usize) -> State {
+    let lock = usize::from(world.setup.lock_of(index));
+    let node = usize::from(world.setup.node_of(index));
     State::of_mode(state.masters[lock].granted[node]).unwrap_or(State::Un)
 }
 
-fn holds(world: &World, state: &Cluster) -> bool {
+fn locks_are_granted(world: &World, state: &ClusterState) -> bool {
     let tasks = world.setup.tasks.iter().zip(&state.tasks);
     tasks.into_iter().all(|(plan, task)| {
         task.holds
@@ -86,27 +77,27 @@ fn holds(world: &World, state: &Cluster) -> bool {
             .enumerate()
             .all(|(lock, hold)| match *hold {
                 Hold::Held(held) => {
-                    let place = world.setup.place(plan.node, lock as u8);
-                    granted(world, state, place).covers(held)
+                    let index = world.setup.site_index(plan.node, lock as u8);
+                    granted(world, state, index).covers(held)
                 }
                 _ => true,
             })
     })
 }
 
-fn pages(world: &World, state: &Cluster) -> bool {
+fn no_page_is_stale(world: &World, state: &ClusterState) -> bool {
     let mut sites = state.sites.iter().enumerate();
-    sites.all(|(place, site)| granted(world, state, place).covers(site.caches()))
+    sites.all(|(index, site)| granted(world, state, index).covers(site.caches()))
 }
 
-fn pins(state: &Cluster) -> bool {
+fn pins_are_locked(state: &ClusterState) -> bool {
     state.tasks.iter().all(|task| {
         let held = |&lock: &u8| matches!(task.holds[usize::from(lock)], Hold::Held(_));
         task.pins.iter().all(held)
     })
 }
 
-fn cycles(world: &World, state: &Cluster) -> bool {
+fn cycles_are_bounded(world: &World, state: &ClusterState) -> bool {
     if world.setup.policy != Policy::Ordered {
         return true;
     }
@@ -118,15 +109,15 @@ fn cycles(world: &World, state: &Cluster) -> bool {
 }
 
 /// Returns the first violation recorded by a task or a site, if any.
-pub fn wrong(state: &Cluster) -> Option<&'static str> {
-    let tasks = state.tasks.iter().filter_map(|task| task.wrong);
+pub fn violation(state: &ClusterState) -> Option<&'static str> {
+    let tasks = state.tasks.iter().filter_map(|task| task.violation);
     let sites = state.sites.iter().filter_map(|site| site.violation);
     tasks.chain(sites).next()
 }
 
 /// Runs the real deadlock search on its usual input: the lock manager's tables, and each node's report of the tasks
 /// behind its locks.
-pub(crate) fn wait_graph(world: &World, state: &Cluster) -> Graph {
+pub(crate) fn wait_graph(world: &World, state: &ClusterState) -> Graph {
     let setup = &world.setup;
     let tables = (0..setup.locks()).zip(&state.masters);
     let views = tables.filter_map(|(lock, &master)| {
@@ -143,10 +134,10 @@ pub(crate) fn wait_graph(world: &World, state: &Cluster) -> Graph {
 }
 
 /// Returns a node's report of its tasks.
-fn report(world: &World, state: &Cluster, node: u8, lockspace: LockspaceId) -> NodeReport {
+fn report(world: &World, state: &ClusterState, node: u8, lockspace: LockspaceId) -> NodeReport {
     let setup = &world.setup;
     let glock = |lock| {
-        let site = &state.sites[setup.place(node, lock)];
+        let site = &state.sites[setup.site_index(node, lock)];
         let holders = site.glock.holders().map(|holder| HolderReport {
             serial: holder.id.0,
             owner: holder.owner,

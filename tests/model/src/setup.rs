@@ -165,20 +165,20 @@ impl Setup {
         self.files + self.groups
     }
 
-    /// Returns the index of a *place*: one node's side of one lock.
+    /// Returns the index of a *site*: one node's side of one lock.
     #[must_use]
-    pub const fn place(&self, node: u8, lock: Lock) -> usize {
+    pub const fn site_index(&self, node: u8, lock: Lock) -> usize {
         (node * self.locks() + lock) as usize
     }
 
     #[must_use]
-    pub const fn node_of(&self, place: usize) -> u8 {
-        place as u8 / self.locks()
+    pub const fn node_of(&self, index: usize) -> u8 {
+        index as u8 / self.locks()
     }
 
     #[must_use]
-    pub const fn lock_of(&self, place: usize) -> Lock {
-        place as u8 % self.locks()
+    pub const fn lock_of(&self, index: usize) -> Lock {
+        index as u8 % self.locks()
     }
 
     /// Returns the glock's name.
@@ -196,7 +196,7 @@ impl Setup {
 
     /// Returns the lock's name in a trace.
     #[must_use]
-    pub fn word(&self, lock: Lock) -> String {
+    pub fn label(&self, lock: Lock) -> String {
         if lock < self.files {
             format!("file {}", lock + 1)
         } else {

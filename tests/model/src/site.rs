@@ -19,7 +19,7 @@ use glock_core::{
     Demand, Failure, Glock, GlockName, HoldTime, HolderId, Input, Message, Output, State,
 };
 
-use crate::master::News;
+use crate::master::MasterMessage;
 
 /// The minimum hold time, in ticks. Only the order of events matters to the model, so one tick stands for any duration.
 const HOLD: u64 = 1;
@@ -41,9 +41,9 @@ pub(crate) struct Site {
     /// Whether the glock has set a timer for the end of a hold time.
     armed: bool,
     /// Messages to the lock manager.
-    pub(crate) up: VecDeque<Message>,
+    pub(crate) to_master: VecDeque<Message>,
     /// Messages from the lock manager.
-    pub(crate) down: VecDeque<News>,
+    pub(crate) from_master: VecDeque<MasterMessage>,
     /// The glock invariant that was violated, if any.
     pub(crate) violation: Option<&'static str>,
 }
@@ -62,8 +62,8 @@ impl Site {
             dirty: false,
             pins: 0,
             armed: false,
-            up: VecDeque::new(),
-            down: VecDeque::new(),
+            to_master: VecDeque::new(),
+            from_master: VecDeque::new(),
             violation: None,
         }
     }
@@ -115,7 +115,7 @@ impl Site {
                     let done = Input::Instantiated { ok: true };
                     self.glock.step(now, done, &mut outputs);
                 }
-                Output::Dlm(message) => self.up.push_back(anonymous(message)),
+                Output::Dlm(message) => self.to_master.push_back(anonymous(message)),
                 // Only a hold time sets `armed`. `World::time_passes` decides when a wait for a first grant times out.
                 Output::ArmTimer { at } => self.armed |= self.glock.patience_ends() != Some(at),
             }
@@ -126,15 +126,15 @@ impl Site {
     }
 
     /// Delivers the lock manager's next message.
-    pub(crate) fn hear(&mut self, answers: &mut Vec<HolderResult>) {
-        let input = match self.down.pop_front() {
-            Some(News::Reply { status, mode }) => Input::Reply {
+    pub(crate) fn deliver(&mut self, answers: &mut Vec<HolderResult>) {
+        let input = match self.from_master.pop_front() {
+            Some(MasterMessage::Reply { status, mode }) => Input::Reply {
                 value: None,
                 status,
                 mode,
                 token: Token(0),
             },
-            Some(News::Blocking(wanted)) => Input::Callback { wanted },
+            Some(MasterMessage::Blocking(wanted)) => Input::Callback { wanted },
             None => return,
         };
         self.step(input, answers);

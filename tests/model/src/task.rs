@@ -67,7 +67,7 @@ pub(crate) enum Step {
     /// Handles the buffer's next page.
     Walk,
     /// Passes an event to the lock set.
-    Tell(Event),
+    Notify(Event),
     /// Passes the result of a trylock to the lock set.
     HolderResult,
     /// Executes an action of the lock set.
@@ -96,7 +96,7 @@ pub(crate) struct Task {
     /// The direct I/O in progress.
     pub(crate) io: Option<Box<Io>>,
     /// The violation that the task ran into, if any.
-    pub(crate) wrong: Option<&'static str>,
+    pub(crate) violation: Option<&'static str>,
 }
 
 impl Task {
@@ -114,7 +114,7 @@ impl Task {
             }]),
             Work::Rename { locks, order } => task.rename(locks, *order),
             &Work::Write { lock } => {
-                task.then(&alone(lock, Access::Write, HolderFlags::empty()));
+                task.then(&locked_access(lock, Access::Write, HolderFlags::empty()));
             }
         }
         task
@@ -157,8 +157,8 @@ impl Task {
     /// Discards the pending steps, and schedules the release of all held locks.
     pub(crate) fn abandon(&mut self) {
         self.steps.clear();
-        if self.io.as_ref().is_some_and(|io| io.record.is_some()) {
-            return self.then(&[Step::Tell(Event::End)]);
+        if self.io.as_ref().is_some_and(|io| io.lock_set.is_some()) {
+            return self.then(&[Step::Notify(Event::End)]);
         }
         for lock in 0..LOCKS_MAX {
             if let Hold::Held(_) = self.holds[lock] {
@@ -214,7 +214,7 @@ pub(crate) const fn exclusive(lock: Lock) -> Step {
 }
 
 /// Returns the steps that touch a file's page under only its own lock, as in a copy to or from a bounce buffer.
-pub(crate) const fn alone(lock: Lock, access: Access, flags: HolderFlags) -> [Step; 3] {
+pub(crate) const fn locked_access(lock: Lock, access: Access, flags: HolderFlags) -> [Step; 3] {
     [
         Step::Lock {
             lock,
@@ -249,7 +249,7 @@ pub(crate) const fn allocate(lock: Lock, group: Lock, transaction_first: bool) -
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Io {
     /// The lock set of the current pass.
-    pub(crate) record: Option<LockSet>,
+    pub(crate) lock_set: Option<LockSet>,
     /// The walk's current page of the buffer.
     pub(crate) at: u8,
     /// How many pages were transferred.
@@ -257,7 +257,7 @@ pub(crate) struct Io {
     /// A bitmap of the pages that use the bounce buffer.
     pub(crate) bounced: u8,
     /// Why the last pass left the direct path.
-    pub(crate) left: Option<Why>,
+    pub(crate) fallback: Option<Why>,
     /// Under the policy `ordered`: how many times locks were dropped to be taken again in order.
     pub(crate) cycles: u8,
 }

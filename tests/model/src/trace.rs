@@ -1,5 +1,5 @@
 //! Formats a counterexample of the model checker for direct I/O: one line for each step, and then who waits for which
-//! lock. A `World` is the scenario that was checked, a `Cluster` one of its states, and a `Happening` one step.
+//! lock. A `World` is the scenario that was checked, and a *site* is one node's side of one lock.
 
 use std::fmt::Write;
 
@@ -7,52 +7,52 @@ use fs_core::direct_io::{Access, Action, Event};
 use glock_core::{HolderFlags, Message, State};
 use stateright::Model;
 
-use crate::endless::Endless;
-use crate::master::News;
+use crate::livelock::Livelock;
+use crate::master::MasterMessage;
 use crate::properties::wait_graph;
 use crate::setup::{Lock, Plan, lock_of};
 use crate::task::{Hold, Step, Task};
-use crate::world::{Cluster, Happening, World};
+use crate::world::{ClusterState, ModelAction, World};
 
 /// Formats the path to a state.
 #[must_use]
-pub fn trace(world: &World, path: &[Happening]) -> String {
+pub fn trace(world: &World, path: &[ModelAction]) -> String {
     format_path(world, path, None)
 }
 
 /// Formats an execution that never ends.
 #[must_use]
-pub fn endless(world: &World, found: &Endless<Happening>) -> String {
+pub fn livelock(world: &World, found: &Livelock<ModelAction>) -> String {
     let path = [&found.before[..], &found.cycle].concat();
     format_path(world, &path, Some(found.before.len()))
 }
 
 /// Formats a path. If `cycle_start` is given, the steps from that index on repeat forever.
-fn format_path(world: &World, path: &[Happening], cycle_start: Option<usize>) -> String {
+fn format_path(world: &World, path: &[ModelAction], cycle_start: Option<usize>) -> String {
     let mut text = String::new();
     for (number, plan) in world.setup.tasks.iter().enumerate() {
-        let _ = writeln!(text, "{}: {}", who(plan, number), plan.work);
+        let _ = writeln!(text, "{}: {}", task_name(plan, number), plan.work);
     }
     text.push('\n');
     let mut state = world.init_states().swap_remove(0);
-    for (number, &happening) in path.iter().enumerate() {
+    for (number, &action) in path.iter().enumerate() {
         if cycle_start == Some(number) {
             text.push_str("\nthese steps then repeat forever:\n\n");
         }
-        let Some(next) = world.next_state(&state, happening) else {
+        let Some(next) = world.next_state(&state, action) else {
             continue;
         };
-        let step = world.say(&state, happening, &next);
+        let step = world.describe(&state, action, &next);
         let _ = writeln!(text, "{:4}  {step}", number + 1);
         state = next;
     }
     if cycle_start.is_none() {
-        let _ = writeln!(text, "\nin the end:\n{}", world.sum_up(&state));
+        let _ = writeln!(text, "\nin the end:\n{}", world.describe_state(&state));
     }
     text
 }
 
-fn who(plan: &Plan, number: usize) -> String {
+fn task_name(plan: &Plan, number: usize) -> String {
     format!("task {} on node {}", number + 1, node(plan.node))
 }
 
@@ -63,34 +63,39 @@ fn node(node: u8) -> char {
 impl World {
     /// Describes one step.
     #[must_use]
-    pub fn say(&self, before: &Cluster, happening: Happening, after: &Cluster) -> String {
-        let place = |place: u8| {
-            let place = usize::from(place);
-            let lock = self.setup.word(self.setup.lock_of(place));
-            (place, node(self.setup.node_of(place)), lock)
+    pub fn describe(
+        &self,
+        before: &ClusterState,
+        action: ModelAction,
+        after: &ClusterState,
+    ) -> String {
+        let locate = |index: u8| {
+            let index = usize::from(index);
+            let lock = self.setup.label(self.setup.lock_of(index));
+            (index, node(self.setup.node_of(index)), lock)
         };
-        match happening {
-            Happening::Task(number) => {
+        match action {
+            ModelAction::Task(number) => {
                 let number = usize::from(number);
-                let (task, then) = (&before.tasks[number], &after.tasks[number]);
-                format!("task {} {}", number + 1, self.say_step(task, then))
+                let (old, new) = (&before.tasks[number], &after.tasks[number]);
+                format!("task {} {}", number + 1, self.describe_step(old, new))
             }
-            Happening::Master(at) => {
-                let (at, node, lock) = place(at);
-                let message = before.sites[at].up.front();
-                let asked = message.map_or(String::new(), say_message);
+            ModelAction::Master(at) => {
+                let (at, node, lock) = locate(at);
+                let message = before.sites[at].to_master.front();
+                let asked = message.map_or(String::new(), describe_request);
                 format!("the lock manager receives a message: node {node} {asked} {lock}")
             }
-            Happening::Node(at) => {
-                let (at, node, lock) = place(at);
-                let news = before.sites[at].down.front();
+            ModelAction::Node(at) => {
+                let (at, node, lock) = locate(at);
+                let message = before.sites[at].from_master.front();
                 format!(
                     "node {node} receives a message about {lock}: {}",
-                    news.map_or(String::new(), say_news)
+                    message.map_or(String::new(), describe_reply)
                 )
             }
-            Happening::Hook(at) => {
-                let (at, node, lock) = place(at);
+            ModelAction::Hook(at) => {
+                let (at, node, lock) = locate(at);
                 let did = if before.sites[at].syncing().is_some() {
                     "flushed its log and wrote back the page of"
                 } else {
@@ -98,15 +103,15 @@ impl World {
                 };
                 format!("node {node} has {did} {lock}")
             }
-            Happening::Timer(at) => {
-                let (place, node, lock) = place(at);
-                if before.sites[place].glock.patience_ends().is_some() {
+            ModelAction::Timer(at) => {
+                let (at, node, lock) = locate(at);
+                if before.sites[at].glock.patience_ends().is_some() {
                     return format!("node {node} has waited too long for its first lock on {lock}");
                 }
                 format!("the minimum hold time of {lock} on node {node} is over")
             }
-            Happening::Interrupt(task) => format!("task {} is interrupted", task + 1),
-            Happening::GiveUp { task, .. } => {
+            ModelAction::Interrupt(task) => format!("task {} is interrupted", task + 1),
+            ModelAction::GiveUp { task, .. } => {
                 format!(
                     "task {} has waited too long, releases its locks and requests them again",
                     task + 1
@@ -115,13 +120,13 @@ impl World {
         }
     }
 
-    fn say_step(&self, task: &Task, then: &Task) -> String {
+    fn describe_step(&self, task: &Task, after: &Task) -> String {
         let Some(&step) = task.steps.last() else {
             return "has finished".to_owned();
         };
         let ask = |lock: Lock, state: State, how: &str| {
-            let word = self.setup.word(lock);
-            let end = match then.holds[usize::from(lock)] {
+            let word = self.setup.label(lock);
+            let end = match after.holds[usize::from(lock)] {
                 Hold::Asked(_) => "and waits",
                 Hold::Held(_) => "and gets it",
                 Hold::Free => "and fails",
@@ -136,51 +141,53 @@ impl World {
             Step::Ask { lock } => ask(lock, State::Ex, "asks for"),
             Step::Do(Action::Lock(held)) => ask(lock_of(held.key), held.state, "asks for"),
             Step::Do(Action::Try(held, _)) => ask(lock_of(held.key), held.state, "tries"),
-            Step::Unlock { lock, .. } => format!("releases {}", self.setup.word(lock)),
+            Step::Unlock { lock, .. } => format!("releases {}", self.setup.label(lock)),
             Step::Do(Action::Unlock { key, cycle }) => {
                 let why = if cycle { ", to take it again" } else { "" };
-                format!("releases {}{why}", self.setup.word(lock_of(key)))
+                format!("releases {}{why}", self.setup.label(lock_of(key)))
             }
             Step::Access { lock, access, .. } => {
                 let verb = match access {
                     Access::Read => "loads from",
                     Access::Write => "stores to",
                 };
-                let word = self.setup.word(lock);
-                let end = if then.steps.len() < task.steps.len() {
+                let word = self.setup.label(lock);
+                let end = if after.steps.len() < task.steps.len() {
                     ""
                 } else {
                     " and faults"
                 };
                 format!("{verb} {word}{end}")
             }
-            Step::Page { lock, .. } => format!("has the page of {} read in", self.setup.word(lock)),
+            Step::Page { lock, .. } => {
+                format!("has the page of {} read in", self.setup.label(lock))
+            }
             Step::Begin => "opens a transaction".to_owned(),
             Step::Walk => "checks whether the next page is present".to_owned(),
-            Step::Tell(Event::End) => "ends its I/O".to_owned(),
+            Step::Notify(Event::End) => "ends its I/O".to_owned(),
             other => format!("continues ({other:?})"),
         }
     }
 
     /// Describes the locks that each task holds and waits for.
     #[must_use]
-    pub fn sum_up(&self, state: &Cluster) -> String {
+    pub fn describe_state(&self, state: &ClusterState) -> String {
         let mut text = String::new();
         for (number, (plan, task)) in self.setup.tasks.iter().zip(&state.tasks).enumerate() {
-            let words = |which: fn(&Hold) -> Option<State>| {
+            let list_locks = |which: fn(&Hold) -> Option<State>| {
                 let mut words = Vec::new();
                 for (lock, hold) in task.holds.iter().enumerate() {
                     if let Some(state) = which(hold) {
-                        words.push(format!("{} in {state}", self.setup.word(lock as Lock)));
+                        words.push(format!("{} in {state}", self.setup.label(lock as Lock)));
                     }
                 }
                 words.join(" and ")
             };
-            let held = words(|hold| match hold {
+            let held = list_locks(|hold| match hold {
                 Hold::Held(state) => Some(*state),
                 _ => None,
             });
-            let asked = words(|hold| match hold {
+            let asked = list_locks(|hold| match hold {
                 Hold::Asked(state) => Some(*state),
                 _ => None,
             });
@@ -189,7 +196,7 @@ impl World {
                 parts.push(format!("holds {held}"));
             }
             if !task.pins.is_empty() {
-                let pinned = task.pins.iter().map(|&lock| self.setup.word(lock));
+                let pinned = task.pins.iter().map(|&lock| self.setup.label(lock));
                 parts.push(format!(
                     "has pages of {} pinned",
                     pinned.collect::<Vec<_>>().join(", ")
@@ -204,16 +211,16 @@ impl World {
             if task.is_over() {
                 parts.push("has finished".to_owned());
             }
-            let _ = writeln!(text, "  {} {}", who(plan, number), parts.join(", "));
+            let _ = writeln!(text, "  {} {}", task_name(plan, number), parts.join(", "));
         }
-        for (place, site) in state.sites.iter().enumerate() {
+        for (index, site) in state.sites.iter().enumerate() {
             let waits = match (site.syncing(), site.invalidating()) {
                 (Some(_), _) => "waits for open transactions before it can demote",
                 (_, Some(_)) if site.pins > 0 => "waits for pins before it can demote",
                 _ => continue,
             };
-            let lock = self.setup.word(self.setup.lock_of(place));
-            let node = node(self.setup.node_of(place));
+            let lock = self.setup.label(self.setup.lock_of(index));
+            let node = node(self.setup.node_of(index));
             let _ = writeln!(text, "  node {node} {waits} {lock}");
         }
         let graph = wait_graph(self, state);
@@ -236,7 +243,7 @@ impl World {
     }
 }
 
-fn say_message(message: &Message) -> String {
+fn describe_request(message: &Message) -> String {
     match message {
         Message::Request { mode, flags, .. } | Message::Convert { mode, flags, .. } => {
             let state = State::of_mode(*mode).map_or("?", State::name);
@@ -253,13 +260,13 @@ fn say_message(message: &Message) -> String {
     }
 }
 
-fn say_news(news: &News) -> String {
+fn describe_reply(message: &MasterMessage) -> String {
     let state = |mode| State::of_mode(mode).map_or("?", State::name);
-    match news {
-        News::Reply { status, mode } => {
+    match message {
+        MasterMessage::Reply { status, mode } => {
             let has = mode.map_or("nothing", state);
             format!("{status:?}, it now holds {has}")
         }
-        News::Blocking(mode) => format!("another node wants {}", state(*mode)),
+        MasterMessage::Blocking(mode) => format!("another node wants {}", state(*mode)),
     }
 }

@@ -20,8 +20,8 @@ use glock_core::glock::GlockPhase;
 use glock_core::{Glock, HolderFlags, HolderId, Release, State, Tick};
 
 use super::file::{Broken, CELLS, Cells, File, PAGES, cells_of};
-use super::kernel::{Invalidation, Kernel, Linux, Sent, only_if};
-use super::program::{Asks, Op, Program};
+use super::kernel::{FuseRequest, Invalidation, Kernel, Linux, only_if};
+use super::program::{Op, Program, ToDaemon};
 
 const CELL_BYTES: usize = fs_core::limits::PAGE_BYTES / 2;
 
@@ -51,7 +51,7 @@ pub enum Sabotage {
     /// Reports direct I/O as ended when it begins.
     ShortBypass,
     /// Keeps writing to the volume in a pause.
-    OpenDoor,
+    WritesInPause,
     /// Reports a sweep as done without running it.
     NoSweep,
     /// Ends a pause although the session was declared dead.
@@ -63,7 +63,7 @@ pub enum Sabotage {
     /// Lets a truncation wait through a pause, even if it blocks a sweep.
     KeptTruncation,
     /// Lets direct I/O and opens proceed as soon as a pause ends, before the write-backs from the pause are applied.
-    ShortHold,
+    EarlyResume,
 }
 
 /// A step that a mount can take, apart from firing its timer. The numbers index its programs, queued requests, jobs,
@@ -114,7 +114,7 @@ impl Call {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Job {
     id: u64,
-    sent: Option<Sent>,
+    sent: Option<FuseRequest>,
     program: Option<usize>,
     is_suspect: bool,
     /// Whether the glock has granted or failed its holder.
@@ -174,7 +174,7 @@ impl Mount {
     }
 
     pub fn spawn(&mut self, ops: &[Op]) {
-        match self.programs.iter_mut().find(|one| one.op().is_none()) {
+        match self.programs.iter_mut().find(|entry| entry.op().is_none()) {
             Some(ended) => *ended = Program::new(ops),
             None => self.programs.push(Program::new(ops)),
         }
@@ -237,12 +237,12 @@ impl Mount {
     /// Checks the invariants that must hold after every step.
     pub fn check(&self, glock: &Glock, file: &mut File) {
         let loan = self.loan();
-        let coming = match glock.phase() {
+        let target = match glock.phase() {
             GlockPhase::Syncing(change) | GlockPhase::Invalidating(change) => change.to,
             GlockPhase::Asking(asking) => asking.change.to,
             _ => glock.state(),
         };
-        let is_covered = glock.state().covers(loan) && coming.covers(loan);
+        let is_covered = glock.state().covers(loan) && target.covers(loan);
         file.require(is_covered || self.is_lost, Broken::LoanWithoutLock);
         for page in self.kernel.pages.iter().filter(|page| !page.is_unasked) {
             file.require(!page.is_valid || loan != State::Un, Broken::PageWithoutLoan);
@@ -266,20 +266,20 @@ impl Mount {
     /// Lists the steps that may be possible.
     #[must_use]
     pub fn steps(&self) -> Vec<Step> {
-        fn places<T>(list: &[T], which: fn(&T) -> bool) -> impl Iterator<Item = u8> {
+        fn indexes<T>(list: &[T], which: fn(&T) -> bool) -> impl Iterator<Item = u8> {
             (0..list.len() as u8).filter(move |&at| which(&list[usize::from(at)]))
         }
         let mut steps = Vec::with_capacity(16);
-        steps.extend(places(&self.programs, Program::is_runnable).map(Step::Program));
-        steps.extend(places(&self.kernel.queue, |_| true).map(Step::Receive));
-        let is_shut = self.is_paused && self.is_dead;
-        if !is_shut || self.has(Sabotage::OpenDoor) {
-            steps.extend(places(&self.jobs, |job| job.is_ready).map(Step::Work));
+        steps.extend(indexes(&self.programs, Program::is_runnable).map(Step::Program));
+        steps.extend(indexes(&self.kernel.queue, |_| true).map(Step::Receive));
+        let is_fenced = self.is_paused && self.is_dead;
+        if !is_fenced || self.has(Sabotage::WritesInPause) {
+            steps.extend(indexes(&self.jobs, |job| job.is_ready).map(Step::Work));
         }
-        steps.extend(places(&self.kernel.invalidations, |_| true).map(Step::Invalidate));
+        steps.extend(indexes(&self.kernel.invalidations, |_| true).map(Step::Invalidate));
         steps.extend(self.is_recall_due.then_some(Step::Recall));
-        steps.extend((self.is_lost && !self.knows_loss && !is_shut).then_some(Step::NoticeLoss));
-        steps.extend(places(&self.kernel.pages, |page| page.is_dirty).map(Step::Flush));
+        steps.extend((self.is_lost && !self.knows_loss && !is_fenced).then_some(Step::NoticeLoss));
+        steps.extend(indexes(&self.kernel.pages, |page| page.is_dirty).map(Step::Flush));
         steps
     }
 
@@ -304,9 +304,9 @@ impl Mount {
             Step::Invalidate(at)
                 if self.is_paused && self.kernel.linux == Linux::V6_1 && self.cache.is_saving() =>
             {
-                let one = &mut self.kernel.invalidations[usize::from(at)];
-                only_if(!std::mem::replace(&mut one.is_draining, true))?;
-                self.cache.drain(one.purpose);
+                let entry = &mut self.kernel.invalidations[usize::from(at)];
+                only_if(!std::mem::replace(&mut entry.is_draining, true))?;
+                self.cache.drain(entry.purpose);
                 Input::Timer
             }
             Step::Invalidate(at) => {
@@ -324,13 +324,13 @@ impl Mount {
                 Input::Lost
             }
         };
-        self.tell(now, input, file);
+        self.step_cache(now, input, file);
         Some(())
     }
 
     pub fn fire_timer(&mut self, now: Tick, file: &mut File) {
         self.timer = None;
-        self.tell(now, Input::Timer, file);
+        self.step_cache(now, Input::Timer, file);
     }
 
     pub(super) fn set_paused(&mut self, now: Tick, is_paused: bool, file: &mut File) {
@@ -338,7 +338,7 @@ impl Mount {
         for job in &mut self.jobs {
             job.is_held_back = false;
         }
-        self.tell(now, Input::Timer, file);
+        self.step_cache(now, Input::Timer, file);
     }
 
     /// Returns whether a paused node's driver has nothing left to do, apart from jobs that may wait for the volume.
@@ -409,14 +409,14 @@ impl Mount {
             Some(program) => self.programs[program].answered(false, &mut self.kernel, None),
             None => self.kernel.fill(&sent.cells, None),
         }
-        self.tell(now, Input::Timer, file);
+        self.step_cache(now, Input::Timer, file);
     }
 
     /// Returns whether the driver delays a program's next call. An open, close, `stat` or asynchronous direct I/O waits
     /// until the pause has ended and the jobs that were answered early are done, so that it sees their effects.
-    fn holds(&self, program: &Program) -> bool {
+    fn delays_call(&self, program: &Program) -> bool {
         let is_applied =
-            self.has(Sabotage::ShortHold) || self.jobs.iter().all(|job| !job.is_answered);
+            self.has(Sabotage::EarlyResume) || self.jobs.iter().all(|job| !job.is_answered);
         let is_outside = matches!(
             program.op(),
             Some(Op::Open | Op::Close | Op::Stat | Op::ReadDirect(_) | Op::WriteDirect(..))
@@ -452,33 +452,33 @@ impl Mount {
     }
 
     fn run(&mut self, now: Tick, at: usize, file: &mut File) -> Option<()> {
-        only_if(!self.holds(&self.programs[at]))?;
+        only_if(!self.delays_call(&self.programs[at]))?;
         let mut running = self.kernel.invalidations.iter();
         let is_zeroing = self.kernel.linux == Linux::V6_17
             && self.kernel.pages.iter().any(|page| page.is_saving);
         // A load may see stale bytes during a repair, or zeros that Linux 6.17 has put into a page that it writes back.
         let is_excused = self.is_lenient
             && matches!(self.programs[at].op()?, Op::Load(_) | Op::LoadAhead(_))
-            && (is_zeroing || running.any(|one| one.purpose != Purpose::Pass));
-        let judge = (!self.is_lost && !is_excused).then_some(&mut *file);
-        let input = match self.programs[at].step(&mut self.kernel, judge)? {
-            Asks::Nothing => return Some(()),
-            Asks::Request(sent) => self.arrive(sent, Some(at)),
-            Asks::Direct(sent) => self.bypass(sent, at),
-            Asks::Release => Input::Closed,
-            Asks::Forget => Input::Evicted,
-            Asks::Size => {
+            && (is_zeroing || running.any(|entry| entry.purpose != Purpose::Pass));
+        let checker = (!self.is_lost && !is_excused).then_some(&mut *file);
+        let input = match self.programs[at].step(&mut self.kernel, checker)? {
+            ToDaemon::Nothing => return Some(()),
+            ToDaemon::Request(sent) => self.arrive(sent, Some(at)),
+            ToDaemon::Direct(sent) => self.bypass(sent, at),
+            ToDaemon::Release => Input::Closed,
+            ToDaemon::Forget => Input::Evicted,
+            ToDaemon::Size => {
                 let id = self.add_job(None, Some(at));
                 self.hold(id, State::Sh, HolderFlags::ANY);
                 return Some(());
             }
         };
-        self.tell(now, input, file);
+        self.step_cache(now, input, file);
         Some(())
     }
 
     /// Adds a job and returns its ID. The ID depends on the job's source, so that equal states have equal IDs.
-    fn add_job(&mut self, sent: Option<Sent>, program: Option<usize>) -> u64 {
+    fn add_job(&mut self, sent: Option<FuseRequest>, program: Option<usize>) -> u64 {
         let mut id = 100
             * match (program, &sent) {
                 (Some(program), _) => 1 + CELLS + program,
@@ -487,7 +487,9 @@ impl Mount {
             } as u64;
         let running = &self.kernel.invalidations;
         while self.jobs.iter().any(|job| job.id == id)
-            || running.iter().any(|one| one.purpose == Purpose::Repair(id))
+            || running
+                .iter()
+                .any(|entry| entry.purpose == Purpose::Repair(id))
         {
             id += 1;
         }
@@ -510,7 +512,7 @@ impl Mount {
         at.expect("a request is answered only once")
     }
 
-    fn arrive(&mut self, sent: Sent, program: Option<usize>) -> Input {
+    fn arrive(&mut self, sent: FuseRequest, program: Option<usize>) -> Input {
         let bytes = offset(sent.cells.start)..offset(sent.cells.end);
         let write = |cached| Kind::Write {
             cached,
@@ -527,7 +529,7 @@ impl Mount {
     }
 
     /// Steps the state machine, and carries out its outputs.
-    fn tell(&mut self, now: Tick, input: Input, file: &mut File) {
+    fn step_cache(&mut self, now: Tick, input: Input, file: &mut File) {
         let (mut outputs, mut ended) = (Vec::new(), Vec::new());
         if self.is_paused {
             self.answer_write_backs();
@@ -584,7 +586,7 @@ impl Mount {
         }
         // A direct read only waits until the kernel has dropped the pages once.
         for id in ended {
-            self.tell(now, Input::Served(id), file);
+            self.step_cache(now, Input::Served(id), file);
         }
     }
 
@@ -614,7 +616,7 @@ impl Mount {
 
     /// Begins a *bypass*: direct I/O that needs no loan. A read goes straight to the glock, without the state machine,
     /// if this version of Linux has already written the dirty page back.
-    fn bypass(&mut self, sent: Sent, program: usize) -> Input {
+    fn bypass(&mut self, sent: FuseRequest, program: usize) -> Input {
         let bytes = offset(sent.cells.start)..offset(sent.cells.end);
         let is_flushed = sent.kind == Kind::Read && self.kernel.linux != Linux::V6_1;
         let id = self.add_job(Some(sent), Some(program));
@@ -640,8 +642,8 @@ impl Mount {
         let (id, release) = (job.id, Call::Release(HolderId(job.id)));
         let Some(sent) = job.sent else {
             match (job.program, self.is_lost) {
-                (None, false) => self.tell(now, Input::Granted, file),
-                (None, true) => self.tell(now, Input::Refused, file),
+                (None, false) => self.step_cache(now, Input::Granted, file),
+                (None, true) => self.step_cache(now, Input::Refused, file),
                 (_, false) if !self.kernel.is_inode_locked => self.kernel.size = file.size,
                 _ => {}
             }
@@ -664,12 +666,12 @@ impl Mount {
             file.end_read(cell, !self.is_lost);
         }
         if direct.is_none() && matches!(sent.kind, Kind::Write { .. } | Kind::WriteBack) {
-            return self.tell(now, Input::Written { id, patches }, file);
+            return self.step_cache(now, Input::Written { id, patches }, file);
         }
         self.answer(id, file);
-        self.tell(now, Input::Served(id), file);
+        self.step_cache(now, Input::Served(id), file);
         if sent.kind == Kind::Open && self.has(Sabotage::EarlyClose) {
-            self.tell(now, Input::Closed, file);
+            self.step_cache(now, Input::Closed, file);
         }
     }
 
@@ -695,7 +697,7 @@ impl Mount {
 }
 
 /// Applies a request to the stored file. Returns patches for the cells in which the kernel's pages may differ from it.
-fn apply(sent: &Sent, is_suspect: bool, file: &mut File) -> Vec<Patch> {
+fn apply(sent: &FuseRequest, is_suspect: bool, file: &mut File) -> Vec<Patch> {
     let (cells, old) = (sent.cells.clone(), file.cells);
     let mut patches = Vec::new();
     match sent.kind {

@@ -24,14 +24,14 @@ pub enum Linux {
 
 /// A request to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Sent {
+pub(super) struct FuseRequest {
     pub(super) kind: Kind,
     /// For a resize, the cells from the new size on.
     pub(super) cells: Range<usize>,
     pub(super) data: Cells,
 }
 
-impl Sent {
+impl FuseRequest {
     pub(super) const fn new(kind: Kind, cells: Range<usize>) -> Self {
         let data = [0; CELLS];
         Self { kind, cells, data }
@@ -71,11 +71,11 @@ pub(super) struct Kernel {
     pub(super) pages: [Page; PAGES],
     pub(super) size: usize,
     /// Reads and write-backs that the daemon has not received.
-    pub(super) queue: Vec<Sent>,
+    pub(super) queue: Vec<FuseRequest>,
     /// The write-backs that a running truncation holds back.
-    pub(super) held: Option<Vec<Sent>>,
+    pub(super) held: Option<Vec<FuseRequest>>,
     /// The request that a write is building.
-    pub(super) write: Option<Sent>,
+    pub(super) write: Option<FuseRequest>,
     pub(super) is_inode_locked: bool,
     pub(super) invalidations: Vec<Invalidation>,
 }
@@ -94,7 +94,7 @@ impl Kernel {
             end += 1;
         }
         only_if(end > first)?;
-        self.send(Sent::new(Kind::Read, 2 * first..2 * end));
+        self.send(FuseRequest::new(Kind::Read, 2 * first..2 * end));
         Some(())
     }
 
@@ -134,7 +134,7 @@ impl Kernel {
         if page.is_valid {
             self.cells[cells.clone()].fill(value);
         }
-        let new = || Sent::new(kind, cells.clone());
+        let new = || FuseRequest::new(kind, cells.clone());
         let write = self.write.get_or_insert_with(new);
         write.cells.end = cells.end;
         write.data[cells].fill(value);
@@ -142,7 +142,7 @@ impl Kernel {
     }
 
     /// Returns the write's request, once the earlier write-backs of its pages are answered.
-    pub(super) fn send_write(&mut self) -> Option<Sent> {
+    pub(super) fn send_write(&mut self) -> Option<FuseRequest> {
         only_if(self.pages.iter().all(|page| !page.delays_write))?;
         self.write.take()
     }
@@ -161,7 +161,7 @@ impl Kernel {
         let page = &mut self.pages[index];
         only_if(page.is_dirty && !page.is_locked)?;
         (page.is_dirty, page.is_saving) = (false, true);
-        let mut sent = Sent::new(Kind::WriteBack, cells_of(index));
+        let mut sent = FuseRequest::new(Kind::WriteBack, cells_of(index));
         for cell in cells_of(index) {
             if self.linux == Linux::V6_17 && cell >= self.size {
                 self.cells[cell] = 0;
@@ -173,7 +173,7 @@ impl Kernel {
     }
 
     /// Sends the part of a write-back that lies within the size, unless a running truncation holds it back.
-    pub(super) fn write_back(&mut self, mut sent: Sent) {
+    pub(super) fn write_back(&mut self, mut sent: FuseRequest) {
         sent.cells.end = sent.cells.end.min(self.size);
         match &mut self.held {
             Some(held) => held.push(sent),
@@ -189,14 +189,14 @@ impl Kernel {
     }
 
     /// Queues a request. The daemon may receive requests in any order, so sorting them merges equal states.
-    fn send(&mut self, sent: Sent) {
+    fn send(&mut self, sent: FuseRequest) {
         self.queue.push(sent);
         self.queue.sort_by_key(|sent| sent.cells.start);
     }
 
     /// Hands a queued request to the daemon. A read waits for the write-backs of its pages. Newer kernels do not copy a
     /// page for write-back, so the daemon gets the bytes that the page has now.
-    pub(super) fn receive(&mut self, at: usize) -> Option<Sent> {
+    pub(super) fn receive(&mut self, at: usize) -> Option<FuseRequest> {
         let sent = &self.queue[at];
         let mut pages = self.pages[pages_of(&sent.cells)].iter();
         only_if(sent.kind != Kind::Read || pages.all(|page| !page.is_saving))?;

@@ -1,7 +1,7 @@
 //! The cluster lock in the models that check the kernel's cached names and file sizes under two FUSE mounts. It
 //! consists of a real glock (a node's cached side of the lock, in a `Site`) on each node, and the real lock table
-//! (`Master`). *News* are the table's messages to a node. Before a glock is given up, it invalidates its cache; here
-//! that lasts until the model calls [`Lock::end_invalidation`].
+//! (`Master`). Before a glock is given up, it invalidates its cache; here that lasts until the model calls
+//! [`Lock::end_invalidation`].
 
 use glock_core::{GlockName, HolderFlags, HolderId, Input, State};
 
@@ -17,7 +17,7 @@ pub(super) struct Lock {
     /// A bit for each thread whose holder is granted.
     granted: u16,
     /// Whether messages take time to reach a glock.
-    pub(super) is_remote: bool,
+    pub(super) delays_messages: bool,
 }
 
 impl Lock {
@@ -26,7 +26,7 @@ impl Lock {
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(number), false))),
             master: Master::NEW,
             granted: 0,
-            is_remote: false,
+            delays_messages: false,
         }
     }
 
@@ -34,8 +34,8 @@ impl Lock {
         self.granted >> thread & 1 == 1
     }
 
-    pub(super) fn has_news(&self, node: usize) -> bool {
-        !self.sites[node].down.is_empty()
+    pub(super) fn has_message(&self, node: usize) -> bool {
+        !self.sites[node].from_master.is_empty()
     }
 
     pub(super) fn is_invalidating(&self, node: usize) -> bool {
@@ -71,8 +71,8 @@ impl Lock {
     }
 
     /// Delivers the lock table's next message to the node.
-    pub(super) fn hear(&mut self, masters: &Masters, node: usize) {
-        self.step(masters, node, Site::hear);
+    pub(super) fn deliver(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, Site::deliver);
     }
 
     pub(super) fn end_invalidation(&mut self, masters: &Masters, node: usize) {
@@ -106,18 +106,18 @@ impl Lock {
             self.granted |= 1 << holder.0;
         }
         site.glock.take_recall();
-        for message in std::mem::take(&mut site.up) {
-            let (master, news) = masters.step(self.master, node, message);
+        for message in std::mem::take(&mut site.to_master) {
+            let (master, outputs) = masters.step(self.master, node, message);
             self.master = master;
-            for (to, news) in news {
-                self.sites[to].edit().down.push_back(news);
+            for (to, output) in outputs {
+                self.sites[to].edit().from_master.push_back(output);
             }
         }
         self.sites.iter_mut().for_each(Shared::seal);
-        if !self.is_remote
-            && let Some(to) = (0..2).find(|&to| self.has_news(to))
+        if !self.delays_messages
+            && let Some(to) = (0..2).find(|&to| self.has_message(to))
         {
-            self.hear(masters, to);
+            self.deliver(masters, to);
         }
     }
 }

@@ -31,8 +31,9 @@ use crate::shared::Shared;
 const NOW: Tick = Tick(2);
 /// How many threads each daemon has for requests.
 const POOL: usize = 2;
-/// The number of threads that check cached names, one for each node and directory. They come first in `Pair::threads`.
-const HELPERS: usize = 4;
+/// The number of threads that check cached names, one for each node and directory. They come first in
+/// `Cluster::threads`.
+const CHECKERS: usize = 4;
 const NAMES: [Name; 6] = [0, 1, 2, 3, 4, 5];
 
 /// Names 0 to 2 are in the first directory, and 3 to 5 in the second.
@@ -71,7 +72,7 @@ pub enum Sabotage {
     /// Caches a name although this node has renamed the same file away from it before.
     CachesReturned,
     /// Lets the kernel keep a directory's attributes when this node changes a cached name.
-    ShowsEarly,
+    KeepsAttributes,
 }
 
 /// The programs of two nodes, and the settings for one run of the model checker.
@@ -83,9 +84,9 @@ pub struct Scene {
     pub before: Vec<(usize, Vec<Op>)>,
     pub programs: Vec<(usize, Vec<Op>)>,
     /// Whether each node's requests carry a thread ID. A node without IDs caches no name.
-    pub has_ids: [bool; 2],
+    pub has_thread_ids: [bool; 2],
     /// Whether replies and callbacks take time to reach a glock.
-    pub is_remote: bool,
+    pub delays_messages: bool,
     /// Whether a node keeps a directory's glock for a while after each change, even if the other node wants it.
     pub lingers: bool,
     pub sabotage: Option<Sabotage>,
@@ -98,29 +99,31 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         machine: KernelNames::new(1),
         ..Node::default()
     };
-    let helper = |id| Thread::new(&(id / 2, Vec::new()));
-    let mut pair = Pair {
+    let checker = |id| Thread::new(&(id / 2, Vec::new()));
+    let mut cluster = Cluster {
         stored: NAMES.map(|name| scene.names.contains(&name).then_some(name)),
         nodes: [(); 2].map(|()| Shared::new(node.clone())),
-        threads: (0..HELPERS).map(helper).collect(),
+        threads: (0..CHECKERS).map(checker).collect(),
         locks: [1, 2].map(Lock::new),
-        has_ids: scene.has_ids,
+        has_thread_ids: scene.has_thread_ids,
         lingers: scene.lingers,
         sabotage: scene.sabotage,
         fault: None,
     };
     for program in &scene.before {
-        pair.threads.push(Thread::new(program));
-        pair.finish(&masters);
-        pair.step_machine(program.0, Input::Heard(HELPERS as u32));
-        pair.threads.pop();
-        pair.tidy(program.0);
+        cluster.threads.push(Thread::new(program));
+        cluster.finish(&masters);
+        cluster.step_machine(program.0, Input::Heard(CHECKERS as u32));
+        cluster.threads.pop();
+        cluster.normalize(program.0);
     }
-    pair.threads.extend(scene.programs.iter().map(Thread::new));
-    for lock in &mut pair.locks {
-        lock.is_remote = scene.is_remote;
+    cluster
+        .threads
+        .extend(scene.programs.iter().map(Thread::new));
+    for lock in &mut cluster.locks {
+        lock.delays_messages = scene.delays_messages;
     }
-    search(&masters, pair)
+    search(&masters, cluster)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -193,7 +196,7 @@ enum Step {
     /// Ends a change without a request if the source is missing, or is the target.
     Decide(Work),
     /// Gets a daemon thread for a request. `Hold` then requests a directory's glock, and `Serve` does the work.
-    Take(Work),
+    Dispatch(Work),
     Hold(usize, State),
     Serve(Work),
     /// Waits until the machine releases the request.
@@ -256,13 +259,13 @@ impl Thread {
                 Op::Unlink(name) => {
                     let work = Work::Change(name, None);
                     steps.extend([search(name), Step::Lock(work), walk(name, false)]);
-                    steps.extend([Step::Decide(work), search(name), Step::Take(work)]);
+                    steps.extend([Step::Decide(work), search(name), Step::Dispatch(work)]);
                 }
                 Op::Rename(from, to) => {
                     let work = Work::Change(from, Some(to));
                     steps.extend(work.directories().map(Step::Search));
                     steps.extend([Step::Lock(work), walk(from, false), walk(to, true)]);
-                    steps.extend([Step::Decide(work), search(from), Step::Take(work)]);
+                    steps.extend([Step::Decide(work), search(from), Step::Dispatch(work)]);
                 }
             }
             steps.push(Step::End);
@@ -294,7 +297,7 @@ impl Thread {
 enum Action {
     Thread(usize),
     /// Delivers the lock table's next message to the node's glock.
-    Hear(usize, usize),
+    Deliver(usize, usize),
     EndHoldTime(usize, usize),
     /// Runs the glock's invalidation hook, after which the node gives the glock up.
     Invalidate(usize, usize),
@@ -304,19 +307,19 @@ enum Action {
 
 /// A state of the model: the two nodes and the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Pair {
+struct Cluster {
     /// Each name's inode on the volume.
     stored: [Option<u8>; 6],
     nodes: [Shared<Node>; 2],
     threads: Vec<Thread>,
     locks: [Lock; 2],
-    has_ids: [bool; 2],
+    has_thread_ids: [bool; 2],
     lingers: bool,
     sabotage: Option<Sabotage>,
     fault: Option<Fault>,
 }
 
-impl Pair {
+impl Cluster {
     fn threads_of(&self, node: usize) -> impl Iterator<Item = &Thread> {
         self.threads.iter().filter(move |it| it.node == node)
     }
@@ -362,7 +365,7 @@ impl Pair {
         }
         thread.entry = found;
         if is_target || !is_alive {
-            thread.then(&[Step::Take(Work::LookUp(name, 0))]);
+            thread.then(&[Step::Dispatch(Work::LookUp(name, 0))]);
         }
         Some(())
     }
@@ -453,7 +456,7 @@ impl Pair {
             Step::Search(directory) if self.nodes[node].has_attributes[directory] => {}
             Step::Search(directory) => {
                 self.threads[id].asks = Some(directory);
-                self.threads[id].then(&[Step::Take(Work::Search(directory, false))]);
+                self.threads[id].then(&[Step::Dispatch(Work::Search(directory, false))]);
             }
             Step::ApplyAttributes(directory) => {
                 self.nodes[node].edit().has_attributes[directory] |=
@@ -478,10 +481,10 @@ impl Pair {
     }
 }
 
-impl Pair {
+impl Cluster {
     fn asker(&self, id: usize) -> Option<Asker> {
         let (thread, request) = (id as u32, 0);
-        self.has_ids[self.threads[id].node].then_some(Asker { thread, request })
+        self.has_thread_ids[self.threads[id].node].then_some(Asker { thread, request })
     }
 
     fn step_machine(&mut self, node: usize, input: Input<'_>) {
@@ -492,21 +495,23 @@ impl Pair {
             .step(NOW, input, &mut outputs);
         for output in outputs {
             match output {
-                Output::DropAttributes(_) if self.sabotage == Some(Sabotage::ShowsEarly) => {}
+                Output::DropAttributes(_) if self.sabotage == Some(Sabotage::KeepsAttributes) => {}
                 Output::DropAttributes(directory) => self.drop_attributes(node, directory as usize),
                 Output::Check(directory) => {
-                    let (directory, helpers) = (directory as usize, &mut self.threads[2 * node..]);
-                    helpers[directory].then(&[Step::Take(Work::Check(directory))]);
+                    let (directory, checkers) = (directory as usize, &mut self.threads[2 * node..]);
+                    checkers[directory].then(&[Step::Dispatch(Work::Check(directory))]);
                 }
                 Output::Sweep(directory, names) => {
                     let names = names.iter().map(|name| Some(name[0]));
-                    let left = Vec::from_iter(names.chain([None]));
-                    self.nodes[node].edit().sweeps[directory as usize] = Some(left);
+                    let pending = Vec::from_iter(names.chain([None]));
+                    self.nodes[node].edit().sweeps[directory as usize] = Some(pending);
                 }
                 Output::Release(id, verdict) => {
                     let thread = &mut self.threads[id as usize];
                     match (thread.steps.pop(), verdict) {
-                        (Some(Step::Parked(work)), Verdict::Go) => thread.then(&[Step::Take(work)]),
+                        (Some(Step::Parked(work)), Verdict::Go) => {
+                            thread.then(&[Step::Dispatch(work)])
+                        }
                         (Some(Step::Parked(_)), Verdict::Fail) => thread.fail(),
                         _ => panic!("only a waiting request is released"),
                     }
@@ -619,11 +624,11 @@ impl Pair {
         }
     }
 
-    fn take(&mut self, id: usize, work: Work) -> Option<()> {
+    fn dispatch(&mut self, id: usize, work: Work) -> Option<()> {
         let node = self.threads[id].node;
         let taken = self.threads_of(node).filter(|it| it.has_thread).count();
-        only_if(id < HELPERS || self.threads[id].has_thread || taken < POOL)?;
-        self.threads[id].has_thread = id >= HELPERS;
+        only_if(id < CHECKERS || self.threads[id].has_thread || taken < POOL)?;
+        self.threads[id].has_thread = id >= CHECKERS;
         if let Some(asker) = self.asker(id) {
             self.step_machine(node, Input::Heard(asker.thread));
         }
@@ -642,7 +647,7 @@ impl Pair {
     fn advance(&mut self, masters: &Masters, id: usize) -> Option<()> {
         let node = self.threads[id].node;
         match self.threads[id].steps.pop()? {
-            Step::Take(work) => self.take(id, work)?,
+            Step::Dispatch(work) => self.dispatch(id, work)?,
             Step::Hold(directory, state) => {
                 only_if(!self.waits_for_first(id, directory))?;
                 self.locks[directory].hold(masters, node, id, state);
@@ -664,7 +669,7 @@ impl Pair {
     }
 
     /// Returns whether a thread's next step can join the previous one, because a delay between them shows nothing new.
-    fn goes_on_at_once(&self, id: usize) -> bool {
+    fn can_merge_step(&self, id: usize) -> bool {
         match self.threads[id].steps.last() {
             Some(Step::Decide(_) | Step::End) => true,
             Some(Step::Hold(directory, _)) => !self.waits_for_first(id, *directory),
@@ -685,16 +690,16 @@ impl Pair {
     fn sweep(&mut self, node: usize, directory: usize) {
         let is_unlocked = self.is_unlocked(node, directory);
         let sweep = &mut self.nodes[node].edit().sweeps[directory];
-        let left = sweep.as_mut().expect("the directory has a running sweep");
-        if left.is_empty() {
+        let pending = sweep.as_mut().expect("the directory has a running sweep");
+        if pending.is_empty() {
             *sweep = None;
             return self.step_machine(node, Input::Swept(directory as u64));
         } else if !is_unlocked {
             return self.step_machine(node, Input::Stuck(directory as u64));
         }
-        let name = left.remove(0);
-        if left.len() == 1 {
-            left.clear();
+        let name = pending.remove(0);
+        if pending.len() == 1 {
+            pending.clear();
         }
         match name.and_then(|name| self.nodes[node].find(name)) {
             Some(at) if self.sabotage == Some(Sabotage::OnlyExpires) => {
@@ -713,7 +718,7 @@ impl Pair {
     }
 
     /// Removes the dropped entries that no thread refers to, so that equivalent states compare equal.
-    fn tidy(&mut self, node: usize) {
+    fn normalize(&mut self, node: usize) {
         for at in (0..self.nodes[node].entries.len()).rev() {
             let is_used = |it: &Thread| it.entry == Some(at) || it.source == Some(at);
             if self.nodes[node].entries[at].is_listed || self.threads_of(node).any(is_used) {
@@ -728,7 +733,7 @@ impl Pair {
     }
 }
 
-impl World for Pair {
+impl World for Cluster {
     type Action = Action;
 
     fn candidates(&self) -> Vec<Action> {
@@ -736,16 +741,17 @@ impl World for Pair {
         let mut actions = Vec::from_iter(threads.map(Action::Thread));
         for (node, directory) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let lock = &self.locks[directory];
-            let (receives, invalidates) = (lock.has_news(node), lock.is_invalidating(node));
+            let (receives, invalidates) = (lock.has_message(node), lock.is_invalidating(node));
             let lingers = lock.waits_for_time(node);
             let sweeps = self.nodes[node].sweeps[directory].is_some();
-            actions.extend(receives.then_some(Action::Hear(node, directory)));
+            actions.extend(receives.then_some(Action::Deliver(node, directory)));
             actions.extend(invalidates.then_some(Action::Invalidate(node, directory)));
             actions.extend(lingers.then_some(Action::EndHoldTime(node, directory)));
             actions.extend(sweeps.then_some(Action::Sweep(node, directory)));
         }
-        let ticks =
-            |&node: &usize| self.has_ids[node] && self.sabotage != Some(Sabotage::NoLifetime);
+        let ticks = |&node: &usize| {
+            self.has_thread_ids[node] && self.sabotage != Some(Sabotage::NoLifetime)
+        };
         actions.extend((0..2).filter(ticks).map(Action::Clock));
         actions
     }
@@ -755,11 +761,11 @@ impl World for Pair {
             Action::Thread(id) => {
                 let begins = matches!(self.threads[id].steps.last(), Some(Step::Begin(_)));
                 (0..=usize::from(begins)).try_for_each(|_| self.advance(masters, id))?;
-                while self.goes_on_at_once(id) {
+                while self.can_merge_step(id) {
                     self.advance(masters, id)?;
                 }
             }
-            Action::Hear(node, directory) => self.locks[directory].hear(masters, node),
+            Action::Deliver(node, directory) => self.locks[directory].deliver(masters, node),
             Action::EndHoldTime(node, directory) => self.locks[directory].fire_timer(masters, node),
             Action::Invalidate(node, directory) => {
                 self.step_machine(node, Input::Revoked(directory as u64));
@@ -769,7 +775,7 @@ impl World for Pair {
             Action::Sweep(node, directory) => self.sweep(node, directory),
             Action::Clock(node) => self.tick(node),
         }
-        (0..2).for_each(|node| self.tidy(node));
+        (0..2).for_each(|node| self.normalize(node));
         Some(())
     }
 

@@ -94,7 +94,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         node.stored[usize::from(name)] = Some(number);
         node.step_machine(Input::Made(place(name), number), name);
     }
-    node.move_there();
+    node.remote_move();
     node.threads
         .iter_mut()
         .for_each(|it| it.is_retry = scene.has_no_retry);
@@ -129,7 +129,7 @@ struct Thread {
     step: Step,
     is_fetch: bool,
     /// Whether a fetch has got the parent's lock once.
-    has_arrived: bool,
+    has_probed: bool,
     /// The machine's count of *blind* renames before this thread's lookup. In those, the kernel may have moved a
     /// stand-in or a replaced directory instead of the real one. If the count changes during a fetch, it starts over.
     blind_renames: u64,
@@ -145,7 +145,7 @@ impl Thread {
             ops: Vec::from_iter(ops.iter().rev().copied()),
             step: Step::Search,
             is_fetch,
-            has_arrived: false,
+            has_probed: false,
             blind_renames: 0,
             is_retry: false,
             has_raced: false,
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// Makes the other node's next move.
-    fn move_there(&mut self) {
+    fn remote_move(&mut self) {
         if let Some((from, to)) = self.moves.pop() {
             self.rename(from, to);
         }
@@ -247,14 +247,14 @@ impl Node {
                 Step::Lock
             }
             // A fetch first probes the parent's lock, by looking up a name that no other thread uses.
-            Step::Lock if self.threads[id].is_fetch && !self.threads[id].has_arrived => {
+            Step::Lock if self.threads[id].is_fetch && !self.threads[id].has_probed => {
                 only_if(!self.is_exclusive(parent(name)))?;
-                self.threads[id].has_arrived = true;
+                self.threads[id].has_probed = true;
                 Step::Lock
             }
             Step::Lock => only_if(self.can_lock(op)).map(|()| Step::Ask(Probe::Untried))?,
             Step::Ask(probe) => self.look_up(id, name, probe),
-            Step::Probe(fetch) if self.threads[fetch].has_arrived => Step::Ask(Probe::Free),
+            Step::Probe(fetch) if self.threads[fetch].has_probed => Step::Ask(Probe::Free),
             Step::Probe(_) if self.sabotage == Some(Sabotage::NoStandIn) => Step::Ask(Probe::Free),
             Step::Probe(_) => {
                 only_if(self.is_exclusive(parent(name))).map(|()| Step::Ask(Probe::Taken))?
@@ -369,7 +369,7 @@ impl World for Node {
     fn act(&mut self, _: &Masters, action: Self::Action) -> Option<()> {
         match action {
             Some(id) => self.advance(id)?,
-            None => self.move_there(),
+            None => self.remote_move(),
         }
         let is_wrong = |(number, &real)| {
             self.machine

@@ -7,7 +7,7 @@ use fs_core::kernel_cache::Kind;
 use glock_core::State;
 
 use super::file::{CELLS, File, PAGES};
-use super::kernel::{Kernel, Sent, only_if};
+use super::kernel::{FuseRequest, Kernel, only_if};
 
 const DIRECT_WRITE: Kind = Kind::Write {
     cached: false,
@@ -44,10 +44,10 @@ pub enum Op {
 }
 
 /// The request that a step sends to the daemon.
-pub(super) enum Asks {
+pub(super) enum ToDaemon {
     Nothing,
-    Request(Sent),
-    Direct(Sent),
+    Request(FuseRequest),
+    Direct(FuseRequest),
     Size,
     Release,
     Forget,
@@ -112,31 +112,37 @@ impl Program {
         }
     }
 
-    /// Takes the next step, or returns `None` if it is blocked. `judge` checks the loaded values and records the stored
-    /// ones; without it, the step does neither.
-    pub(super) fn step(&mut self, kernel: &mut Kernel, judge: Option<&mut File>) -> Option<Asks> {
+    /// Takes the next step, or returns `None` if it is blocked. `checker` checks the loaded values and records the
+    /// stored ones; without it, the step does neither.
+    pub(super) fn step(
+        &mut self,
+        kernel: &mut Kernel,
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         match self.op()? {
-            Op::Open => Some(self.ask(Asks::Request(Sent::new(Kind::Open, 0..0)))),
-            Op::Stat => Some(self.ask(Asks::Size)),
+            Op::Open => Some(self.wait_for(ToDaemon::Request(FuseRequest::new(Kind::Open, 0..0)))),
+            Op::Stat => Some(self.wait_for(ToDaemon::Size)),
             Op::Close => {
                 let mut pages = kernel.pages.iter();
                 only_if(pages.all(|page| !page.is_dirty && !page.is_saving))?;
-                Some(self.finish(Asks::Release))
+                Some(self.finish(ToDaemon::Release))
             }
             Op::Evict => {
                 only_if(kernel.pages.iter().all(|page| !page.is_locked))?;
                 (0..PAGES).for_each(|page| kernel.drop_page(page));
-                Some(self.finish(Asks::Forget))
+                Some(self.finish(ToDaemon::Forget))
             }
             Op::Load(cell) | Op::LoadAhead(cell) | Op::Store(cell, _) | Op::Add(cell) => {
-                self.touch(cell, kernel, judge)
+                self.touch(cell, kernel, checker)
             }
-            Op::Write(from, to, value) => self.write(from..to, value, kernel, judge),
-            Op::WriteThrough(from, to, value) => self.write_through(from..to, value, kernel, judge),
+            Op::Write(from, to, value) => self.write(from..to, value, kernel, checker),
+            Op::WriteThrough(from, to, value) => {
+                self.write_through(from..to, value, kernel, checker)
+            }
             Op::WriteDirect(from, to, value, _) => {
-                self.write_direct(from..to, value, kernel, judge)
+                self.write_direct(from..to, value, kernel, checker)
             }
-            Op::ReadDirect(cell) => self.read_direct(cell, kernel, judge),
+            Op::ReadDirect(cell) => self.read_direct(cell, kernel, checker),
             Op::Append(len, value) => {
                 self.write(kernel.size..kernel.size + len, value, kernel, None)
             }
@@ -149,15 +155,15 @@ impl Program {
         &mut self,
         cell: usize,
         kernel: &mut Kernel,
-        judge: Option<&mut File>,
-    ) -> Option<Asks> {
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         let (op, page, old) = (self.op()?, kernel.pages[cell / 2], kernel.cells[cell]);
         if cell >= kernel.size {
-            return Some(self.finish(Asks::Nothing));
+            return Some(self.finish(ToDaemon::Nothing));
         }
         if !page.is_valid {
             kernel.read(cell / 2, usize::from(op == Op::LoadAhead(cell)))?;
-            return Some(Asks::Nothing);
+            return Some(ToDaemon::Nothing);
         }
         let new = match op {
             Op::Store(_, value) => Some(value),
@@ -168,7 +174,7 @@ impl Program {
         if let Some(new) = new {
             kernel.store(cell, new);
         }
-        if let Some(file) = judge.filter(|file| cell < file.size) {
+        if let Some(file) = checker.filter(|file| cell < file.size) {
             if !matches!(op, Op::Store(..)) {
                 file.loaded(cell, old);
             }
@@ -176,7 +182,7 @@ impl Program {
                 file.stored(cell, new);
             }
         }
-        Some(self.finish(Asks::Nothing))
+        Some(self.finish(ToDaemon::Nothing))
     }
 
     /// Takes a step of a buffered write: copies one page, or sends the pages copied so far.
@@ -185,10 +191,10 @@ impl Program {
         cells: Range<usize>,
         value: u8,
         kernel: &mut Kernel,
-        judge: Option<&mut File>,
-    ) -> Option<Asks> {
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         let rest = match self.stage {
-            Stage::Sends => return Some(self.ask(Asks::Request(kernel.send_write()?))),
+            Stage::Sends => return Some(self.wait_for(ToDaemon::Request(kernel.send_write()?))),
             Stage::Begins if kernel.is_inode_locked => return None,
             Stage::Begins => cells.clone(),
             _ => self.rest.clone(),
@@ -197,7 +203,7 @@ impl Program {
         let page = rest.start / 2;
         let end = rest.end.min(2 * page + 2);
         let is_locked = kernel.copy(Kind::Write { cached, append }, rest.start..end, value)?;
-        if let (Stage::Begins, Some(file)) = (self.stage, judge) {
+        if let (Stage::Begins, Some(file)) = (self.stage, checker) {
             cells.for_each(|cell| file.begin_write(cell, value));
         }
         kernel.is_inode_locked = true;
@@ -206,7 +212,7 @@ impl Program {
             true => Stage::Sends,
             false => Stage::Copies,
         };
-        Some(Asks::Nothing)
+        Some(ToDaemon::Nothing)
     }
 
     /// Takes a step of a synchronous direct write. The kernel drops the pages before and after the requests, and keeps
@@ -216,34 +222,34 @@ impl Program {
         cells: Range<usize>,
         value: u8,
         kernel: &mut Kernel,
-        judge: Option<&mut File>,
-    ) -> Option<Asks> {
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         match self.stage {
             Stage::Begins => {
                 only_if(!kernel.is_inode_locked)?;
                 (kernel.is_inode_locked, self.stage) = (true, Stage::Copies);
-                if let Some(file) = judge {
+                if let Some(file) = checker {
                     cells.for_each(|cell| file.begin_write(cell, value));
                 }
             }
             Stage::Sends => {
                 let part = self.rest.start..self.rest.end.min(self.rest.start / 2 * 2 + 2);
-                let mut sent = Sent::new(DIRECT_WRITE, part.clone());
+                let mut sent = FuseRequest::new(DIRECT_WRITE, part.clone());
                 self.rest.start = part.end;
                 sent.data[part].fill(value);
-                return Some(self.ask(Asks::Request(sent)));
+                return Some(self.wait_for(ToDaemon::Request(sent)));
             }
             _ if !kernel.launder(&cells)? => {}
             Stage::Copies => (self.rest, self.stage) = (cells, Stage::Sends),
             _ => {
                 kernel.is_inode_locked = false;
-                if let Some(file) = judge {
+                if let Some(file) = checker {
                     cells.for_each(|cell| file.end_write(cell));
                 }
-                return Some(self.finish(Asks::Nothing));
+                return Some(self.finish(ToDaemon::Nothing));
             }
         }
-        Some(Asks::Nothing)
+        Some(ToDaemon::Nothing)
     }
 
     /// Submits an asynchronous direct write without keeping the file locked, or completes it.
@@ -252,43 +258,46 @@ impl Program {
         cells: Range<usize>,
         value: u8,
         kernel: &mut Kernel,
-        judge: Option<&mut File>,
-    ) -> Option<Asks> {
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         if self.stage == Stage::Completes {
             kernel.end_direct_write(&cells);
-            if let Some(file) = judge {
+            if let Some(file) = checker {
                 cells.for_each(|cell| file.end_write(cell));
             }
-            return Some(self.finish(Asks::Nothing));
+            return Some(self.finish(ToDaemon::Nothing));
         }
         only_if(!kernel.is_inode_locked)?;
-        let mut sent = Sent::new(DIRECT_WRITE, cells.clone());
+        let mut sent = FuseRequest::new(DIRECT_WRITE, cells.clone());
         sent.data[cells.clone()].fill(value);
-        if let Some(file) = judge {
+        if let Some(file) = checker {
             cells.for_each(|cell| file.begin_write(cell, value));
         }
-        Some(self.ask(Asks::Direct(sent)))
+        Some(self.wait_for(ToDaemon::Direct(sent)))
     }
 
     fn read_direct(
         &mut self,
         cell: usize,
         kernel: &mut Kernel,
-        judge: Option<&mut File>,
-    ) -> Option<Asks> {
+        checker: Option<&mut File>,
+    ) -> Option<ToDaemon> {
         if !kernel.prepare_direct_read(cell / 2)? {
-            return Some(Asks::Nothing);
+            return Some(ToDaemon::Nothing);
         }
-        let Some(file) = judge else {
-            return Some(self.finish(Asks::Nothing));
+        let Some(file) = checker else {
+            return Some(self.finish(ToDaemon::Nothing));
         };
         file.begin_read(cell);
-        Some(self.ask(Asks::Direct(Sent::new(Kind::Read, cell..cell + 1))))
+        Some(self.wait_for(ToDaemon::Direct(FuseRequest::new(
+            Kind::Read,
+            cell..cell + 1,
+        ))))
     }
 
     /// Takes a step of a truncation. The kernel holds new write-backs back (`held`), waits for the running ones, and
     /// sends the request. After the answer it sends the held write-backs, and then drops the data beyond the size.
-    fn truncate(&mut self, size: usize, kernel: &mut Kernel) -> Option<Asks> {
+    fn truncate(&mut self, size: usize, kernel: &mut Kernel) -> Option<ToDaemon> {
         match (self.stage, &kernel.held) {
             (Stage::Begins, _) => {
                 only_if(!kernel.is_inode_locked)?;
@@ -297,7 +306,10 @@ impl Program {
             }
             (Stage::Sends, Some(held)) => {
                 only_if(kernel.pages.iter().filter(|page| page.is_saving).count() == held.len())?;
-                return Some(self.ask(Asks::Request(Sent::new(Kind::Resize, size..CELLS))));
+                return Some(self.wait_for(ToDaemon::Request(FuseRequest::new(
+                    Kind::Resize,
+                    size..CELLS,
+                ))));
             }
             (_, Some(_)) => {
                 for sent in kernel.held.take()? {
@@ -307,14 +319,19 @@ impl Program {
             (_, None) => {
                 kernel.truncate()?;
                 kernel.is_inode_locked = false;
-                return Some(self.finish(Asks::Nothing));
+                return Some(self.finish(ToDaemon::Nothing));
             }
         }
-        Some(Asks::Nothing)
+        Some(ToDaemon::Nothing)
     }
 
     /// Continues after the daemon's answer.
-    pub(super) fn answered(&mut self, is_ok: bool, kernel: &mut Kernel, judge: Option<&mut File>) {
+    pub(super) fn answered(
+        &mut self,
+        is_ok: bool,
+        kernel: &mut Kernel,
+        checker: Option<&mut File>,
+    ) {
         match self.op() {
             Some(Op::Truncate(size)) => {
                 kernel.size = if is_ok { size } else { kernel.size };
@@ -339,14 +356,14 @@ impl Program {
                     return;
                 }
                 kernel.is_inode_locked = false;
-                if let Some(file) = judge {
+                if let Some(file) = checker {
                     kernel.size = kernel.size.max(self.rest.end);
                     self.writing().for_each(|cell| file.end_write(cell));
                 }
             }
             _ => {}
         }
-        self.finish(Asks::Nothing);
+        self.finish(ToDaemon::Nothing);
         if !is_ok {
             self.kill();
         }
@@ -359,14 +376,14 @@ impl Program {
         }
     }
 
-    const fn ask(&mut self, asks: Asks) -> Asks {
+    const fn wait_for(&mut self, request: ToDaemon) -> ToDaemon {
         self.stage = Stage::Waits;
-        asks
+        request
     }
 
-    fn finish(&mut self, asks: Asks) -> Asks {
+    fn finish(&mut self, request: ToDaemon) -> ToDaemon {
         self.ops.pop();
         (self.stage, self.rest) = (Stage::Begins, 0..0);
-        asks
+        request
     }
 }

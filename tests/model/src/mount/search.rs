@@ -50,10 +50,10 @@ pub struct Scene {
     pub programs: Vec<(usize, Vec<Op>)>,
     pub linux: Linux,
     /// Whether a loan has a minimum duration (`Timing::hold`), and a recall waits between its passes
-    /// (`Timing::settle`). This has nothing to do with the pause of an outage.
-    pub pauses: bool,
+    /// (`Timing::settle`).
+    pub has_delays: bool,
     /// Whether replies and callbacks take time to reach the glock. A recall always takes time to reach the daemon.
-    pub is_remote: bool,
+    pub delays_messages: bool,
     /// Whether a repair or the rest of an append can take longer than the daemon waits for it.
     pub is_slow: bool,
     /// Whether a program's load from a mapping may see stale bytes while its node repairs a page.
@@ -89,18 +89,18 @@ pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
 /// Takes one random path through a scene that is too large for [`check`]. `below` draws a number below its argument.
 pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Counterexample> {
     let search = Search::new(scene);
-    let (mut pair, mut path) = (search.init_states().remove(0), Vec::new());
+    let (mut cluster, mut path) = (search.init_states().remove(0), Vec::new());
     // Each kind of action gets a random delay, so that a request or an invalidation can lag far behind.
     let (mut delays, mut actions) = (HashMap::new(), Vec::new());
     while path.len() < STEPS_MAX {
-        search.actions(&pair, &mut actions);
+        search.actions(&cluster, &mut actions);
         if search.found.get().is_some() {
             break;
         }
         actions.sort_by_cached_key(|&(node, action)| {
             let (step, least) = match action {
                 Action::Mount(step) => (Some(discriminant(&step)), 1),
-                Action::Hear | Action::Timer => (None, 1),
+                Action::Deliver | Action::Timer => (None, 1),
                 _ => (None, 8),
             };
             let kind = (node, discriminant(&action), step);
@@ -109,11 +109,11 @@ pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Coun
         });
         let mut steps = actions.drain(..);
         let Some((action, next)) =
-            steps.find_map(|one| Some((one, search.next_state(&pair, one)?)))
+            steps.find_map(|one| Some((one, search.next_state(&cluster, one)?)))
         else {
             return Ok(());
         };
-        pair = next;
+        cluster = next;
         path.push(action);
     }
     Err(search.counterexample(&path))
@@ -123,7 +123,7 @@ pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Coun
 enum Action {
     Mount(Step),
     /// The lock table's next message reaches the glock.
-    Hear,
+    Deliver,
     Timer,
     /// Ends node 0's session.
     Lose,
@@ -142,7 +142,7 @@ enum Action {
 
 /// A state of the model: the two nodes, the lock table (`master`) and the stored file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Pair {
+struct Cluster {
     mounts: [Shared<Mount>; 2],
     sites: [Shared<Site>; 2],
     master: Master,
@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
 
     fn mount(&self, file: &File) -> Mount {
         let scene = self.scene;
-        let pause = if scene.pauses { SHORT } else { 0 };
+        let pause = if scene.has_delays { SHORT } else { 0 };
         let patience = if scene.is_slow { SHORT } else { LONG };
         let timing = Timing {
             hold: pause,
@@ -201,65 +201,75 @@ impl<'a> Search<'a> {
     /// Steps a node's glock, and passes its grants and recalls to the mount and its messages to the lock table.
     fn at_glock(
         &self,
-        pair: &mut Pair,
+        cluster: &mut Cluster,
         node: usize,
         step: impl FnOnce(&mut Site, &mut Vec<HolderResult>),
     ) {
-        let (site, mut answers) = (pair.sites[node].edit(), Vec::new());
+        let (site, mut answers) = (cluster.sites[node].edit(), Vec::new());
         step(site, &mut answers);
         while site.syncing().or_else(|| site.invalidating()).is_some() {
             site.step(Input::HookDone, &mut answers);
         }
         for (holder, _) in answers {
-            pair.mounts[node].edit().wake(holder);
+            cluster.mounts[node].edit().wake(holder);
         }
         if site.glock.take_recall() {
-            pair.mounts[node].edit().recall();
+            cluster.mounts[node].edit().recall();
         }
         if let Some(invariant) = site.violation {
-            pair.file.require(false, Broken::Glock(invariant));
+            cluster.file.require(false, Broken::Glock(invariant));
         }
-        let up = std::mem::take(&mut site.up);
-        let is_heard = !pair.mounts[node].is_dead;
-        self.at_master(pair, node, up.into_iter().filter(|_| is_heard));
+        let to_master = std::mem::take(&mut site.to_master);
+        let is_alive = !cluster.mounts[node].is_dead;
+        self.at_master(cluster, node, to_master.into_iter().filter(|_| is_alive));
     }
 
     /// Passes a node's messages to the lock table, and queues the table's messages for the nodes that are still alive.
-    fn at_master(&self, pair: &mut Pair, node: usize, up: impl IntoIterator<Item = Message>) {
-        for message in up {
-            let (master, news) = self.masters.step(pair.master, node, message);
-            pair.master = master;
-            for (to, news) in news {
-                if !pair.sites[to].glock.is_lost() && !pair.mounts[to].is_dead {
-                    pair.sites[to].edit().down.push_back(news);
+    fn at_master(
+        &self,
+        cluster: &mut Cluster,
+        node: usize,
+        to_master: impl IntoIterator<Item = Message>,
+    ) {
+        for message in to_master {
+            let (master, outputs) = self.masters.step(cluster.master, node, message);
+            cluster.master = master;
+            for (to, output) in outputs {
+                if !cluster.sites[to].glock.is_lost() && !cluster.mounts[to].is_dead {
+                    cluster.sites[to].edit().from_master.push_back(output);
                 }
             }
         }
-        if !self.scene.is_remote
-            && let Some(to) = pair.sites.iter().position(|site| !site.down.is_empty())
+        if !self.scene.delays_messages
+            && let Some(to) = cluster
+                .sites
+                .iter()
+                .position(|site| !site.from_master.is_empty())
         {
-            self.at_glock(pair, to, Site::hear);
+            self.at_glock(cluster, to, Site::deliver);
         }
     }
 
     /// Takes the first action that is possible.
-    fn advance(&self, pair: &Pair, actions: &[(u8, Action)]) -> Option<Pair> {
-        actions.iter().find_map(|&one| self.next_state(pair, one))
+    fn advance(&self, cluster: &Cluster, actions: &[(u8, Action)]) -> Option<Cluster> {
+        actions
+            .iter()
+            .find_map(|&one| self.next_state(cluster, one))
     }
 
     fn trace(&self, path: &[(u8, Action)]) -> String {
-        let (mut pair, mut text) = (self.init_states().remove(0), String::new());
+        let (mut cluster, mut text) = (self.init_states().remove(0), String::new());
         for &(node, action) in path {
             let at = usize::from(node);
             let what = match action {
-                Action::Mount(step) => pair.mounts[at].describe(step),
-                Action::Hear => format!("hears {:?}", pair.sites[at].down[0]),
+                Action::Mount(step) => cluster.mounts[at].describe(step),
+                Action::Deliver => format!("hears {:?}", cluster.sites[at].from_master[0]),
                 _ => format!("{action:?}"),
             };
-            pair = self
-                .advance(&pair, &[(node, action)])
+            cluster = self
+                .advance(&cluster, &[(node, action)])
                 .expect("the search has taken this action");
-            let (mount, stored) = (&pair.mounts[at], pair.file.cells);
+            let (mount, stored) = (&cluster.mounts[at], cluster.file.cells);
             let (loan, cached) = (mount.loan(), mount.kernel.cells);
             let _ = writeln!(
                 text,
@@ -271,10 +281,10 @@ impl<'a> Search<'a> {
 }
 
 /// Lists the actions that may be possible, other than a loss.
-fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
+fn candidates(cluster: &Cluster) -> Vec<(u8, Action)> {
     let mut all = Vec::with_capacity(16);
-    for (node, (mount, site)) in (0..).zip(pair.mounts.iter().zip(&pair.sites)) {
-        all.extend((!site.down.is_empty()).then_some((node, Action::Hear)));
+    for (node, (mount, site)) in (0..).zip(cluster.mounts.iter().zip(&cluster.sites)) {
+        all.extend((!site.from_master.is_empty()).then_some((node, Action::Deliver)));
         all.extend(
             mount
                 .steps()
@@ -291,10 +301,14 @@ fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
 ///
 /// A node that was declared dead learns of it only once nothing else can happen (`is_stuck`). That is the worst case:
 /// the other node has then made all its changes to the file.
-fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> Vec<Action> {
-    let mount = &pair.mounts[0];
+fn outage_actions(
+    cluster: &Cluster,
+    is_stuck: impl FnOnce() -> bool,
+    file: &mut File,
+) -> Vec<Action> {
+    let mount = &cluster.mounts[0];
     if !mount.is_paused {
-        return Vec::from_iter((pair.outages > 0 && !mount.is_lost).then_some(Action::Pause));
+        return Vec::from_iter((cluster.outages > 0 && !mount.is_lost).then_some(Action::Pause));
     }
     let mut all = Vec::new();
     if mount.is_dead {
@@ -304,7 +318,7 @@ fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> V
         }));
     } else {
         all.push(Action::Resume);
-        let killable = mount.killable().filter(|_| pair.kills > 0);
+        let killable = mount.killable().filter(|_| cluster.kills > 0);
         all.extend(killable.map(Action::Kill));
     }
     if mount.is_settled(NOW, file) {
@@ -315,7 +329,7 @@ fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> V
 }
 
 /// Fires a mount's timer, and turns its clock back to zero.
-fn fire(mount: &mut Mount, file: &mut File) -> Option<()> {
+fn fire_timer(mount: &mut Mount, file: &mut File) -> Option<()> {
     let then = mount.timer?;
     if then.0 == LONG {
         let is_paused = mount.is_paused;
@@ -334,12 +348,12 @@ fn fire(mount: &mut Mount, file: &mut File) -> Option<()> {
 }
 
 impl Model for Search<'_> {
-    type State = Pair;
+    type State = Cluster;
     type Action = (u8, Action);
 
-    fn init_states(&self) -> Vec<Pair> {
+    fn init_states(&self) -> Vec<Cluster> {
         let file = File::new(self.scene.size);
-        let mut pair = Pair {
+        let mut cluster = Cluster {
             mounts: [(); 2].map(|()| Shared::new(self.mount(&file))),
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(1), false))),
             master: Master::NEW,
@@ -348,103 +362,107 @@ impl Model for Search<'_> {
             kills: self.scene.kills,
         };
         for (node, ops) in &self.scene.before {
-            pair.mounts[*node].edit().spawn(ops);
-            while pair.mounts[*node].running() > 0
-                && let Some(next) = self.advance(&pair, &candidates(&pair))
+            cluster.mounts[*node].edit().spawn(ops);
+            while cluster.mounts[*node].running() > 0
+                && let Some(next) = self.advance(&cluster, &candidates(&cluster))
             {
-                pair = next;
+                cluster = next;
             }
         }
         for (node, ops) in &self.scene.programs {
-            pair.mounts[*node].edit().spawn(ops);
+            cluster.mounts[*node].edit().spawn(ops);
         }
-        pair.mounts.iter_mut().for_each(Shared::seal);
-        vec![pair]
+        cluster.mounts.iter_mut().for_each(Shared::seal);
+        vec![cluster]
     }
 
-    fn actions(&self, pair: &Pair, actions: &mut Vec<Self::Action>) {
+    fn actions(&self, cluster: &Cluster, actions: &mut Vec<Self::Action>) {
         if self.found.get().is_some() {
             return;
         }
-        *actions = candidates(pair);
-        let mut file = pair.file.clone();
+        *actions = candidates(cluster);
+        let mut file = cluster.file.clone();
         let never_waits = |(_, action): &Self::Action| {
             matches!(
                 action,
-                Action::Hear | Action::Mount(Step::Work(_) | Step::Recall)
+                Action::Deliver | Action::Mount(Step::Work(_) | Step::Recall)
             )
         };
         // If no action is possible, this is a final state: all work must be done, and the stored values must be right.
-        let may_go_on = pair.mounts[0].is_paused || actions.iter().any(never_waits);
-        if !may_go_on && self.advance(pair, actions).is_none() {
-            for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
+        let may_go_on = cluster.mounts[0].is_paused || actions.iter().any(never_waits);
+        if !may_go_on && self.advance(cluster, actions).is_none() {
+            for (mount, site) in cluster.mounts.iter().zip(&cluster.sites) {
                 mount.check_end(&mut file);
                 file.require(site.glock.demand().is_none(), Broken::Deadlock);
             }
             file.check_stored();
         }
-        let outage = in_outage(pair, || self.advance(pair, actions).is_none(), &mut file);
+        let outage = outage_actions(
+            cluster,
+            || self.advance(cluster, actions).is_none(),
+            &mut file,
+        );
         actions.extend(outage.into_iter().map(|action| (0, action)));
         self.found.set(file.broken);
         if file.broken.is_some() {
             *actions = vec![(0, Action::Stay)];
-        } else if self.scene.loses && !pair.mounts[0].is_lost {
+        } else if self.scene.loses && !cluster.mounts[0].is_lost {
             actions.push((0, Action::Lose));
         }
     }
 
-    fn next_state(&self, pair: &Pair, (node, action): Self::Action) -> Option<Pair> {
-        let (mut pair, node) = (pair.clone(), usize::from(node));
-        let mount = pair.mounts[node].edit();
+    fn next_state(&self, cluster: &Cluster, (node, action): Self::Action) -> Option<Cluster> {
+        let (mut cluster, node) = (cluster.clone(), usize::from(node));
+        let mount = cluster.mounts[node].edit();
         match action {
-            Action::Mount(step) => mount.step(NOW, step, &mut pair.file)?,
-            Action::Timer => fire(mount, &mut pair.file)?,
-            Action::Hear => self.at_glock(&mut pair, node, Site::hear),
+            Action::Mount(step) => mount.step(NOW, step, &mut cluster.file)?,
+            Action::Timer => fire_timer(mount, &mut cluster.file)?,
+            Action::Deliver => self.at_glock(&mut cluster, node, Site::deliver),
             Action::Lose => {
-                mount.lose(&mut pair.file);
+                mount.lose(&mut cluster.file);
                 if mount.is_paused {
-                    mount.set_paused(NOW, false, &mut pair.file);
+                    mount.set_paused(NOW, false, &mut cluster.file);
                 }
-                self.at_glock(&mut pair, node, |site, answers| {
+                self.at_glock(&mut cluster, node, |site, answers| {
                     site.step(Input::SessionLost, answers);
-                    site.down.clear();
-                    site.up.extend([Message::Cancel, Message::Unlock]);
+                    site.from_master.clear();
+                    site.to_master.extend([Message::Cancel, Message::Unlock]);
                 });
             }
             Action::Pause => {
-                pair.outages -= 1;
-                mount.set_paused(NOW, true, &mut pair.file);
+                cluster.outages -= 1;
+                mount.set_paused(NOW, true, &mut cluster.file);
             }
             Action::Resume => {
                 mount.is_lost = false;
-                mount.set_paused(NOW, false, &mut pair.file);
+                mount.set_paused(NOW, false, &mut cluster.file);
             }
             Action::Kill(job) | Action::FailTruncation(job) => {
-                pair.kills -= u8::from(action == Action::Kill(job));
-                mount.abandon(NOW, job.into(), &mut pair.file);
+                cluster.kills -= u8::from(action == Action::Kill(job));
+                mount.abandon(NOW, job.into(), &mut cluster.file);
             }
             Action::DeclareDead => {
-                mount.lose(&mut pair.file);
+                mount.lose(&mut cluster.file);
                 mount.is_dead = true;
-                pair.sites[node].edit().down.clear();
-                self.at_master(&mut pair, node, [Message::Cancel, Message::Unlock]);
+                cluster.sites[node].edit().from_master.clear();
+                self.at_master(&mut cluster, node, [Message::Cancel, Message::Unlock]);
             }
             Action::Stay => {}
         }
-        while let Some(call) = pair.mounts[node].edit().take_call() {
-            self.at_glock(&mut pair, node, |site, answers| {
+        while let Some(call) = cluster.mounts[node].edit().take_call() {
+            self.at_glock(&mut cluster, node, |site, answers| {
                 let input = call.begin(&mut site.glock);
                 site.step(input, answers);
             });
         }
-        for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
-            mount.check(&site.glock, &mut pair.file);
+        for (mount, site) in cluster.mounts.iter().zip(&cluster.sites) {
+            mount.check(&site.glock, &mut cluster.file);
         }
-        let [one, other] = &pair.mounts;
+        let [one, other] = &cluster.mounts;
         let is_shared = one.is_lost || one.loan().mode().compatible(other.loan().mode());
-        pair.file.require(is_shared, Broken::ConflictingLoans);
-        pair.mounts.iter_mut().for_each(Shared::seal);
-        pair.sites.iter_mut().for_each(Shared::seal);
-        Some(pair)
+        cluster.file.require(is_shared, Broken::ConflictingLoans);
+        cluster.mounts.iter_mut().for_each(Shared::seal);
+        cluster.sites.iter_mut().for_each(Shared::seal);
+        Some(cluster)
     }
 }

@@ -6,7 +6,7 @@ use glockwork_model::setup::{Lock, Order, Setup, Work};
 use glockwork_model::world::World;
 
 /// Returns every direct read and write with a one-page buffer, for each pair of target and mapped file.
-pub(crate) fn single(files: Lock) -> Vec<Work> {
+pub(crate) fn one_page_ios(files: Lock) -> Vec<Work> {
     let mut works = Vec::new();
     for direction in [Direction::Read, Direction::Write] {
         for target in 0..files {
@@ -19,7 +19,7 @@ pub(crate) fn single(files: Lock) -> Vec<Work> {
 }
 
 /// Returns the reads of each of three files into pages of two files, in both orders.
-pub(crate) fn double() -> Vec<Work> {
+pub(crate) fn two_page_reads() -> Vec<Work> {
     let mut works = Vec::new();
     for target in 0..3 {
         for first in 0..3 {
@@ -33,12 +33,12 @@ pub(crate) fn double() -> Vec<Work> {
 }
 
 /// Returns every operation on two files.
-pub(crate) fn everything_with_two() -> Vec<Work> {
-    [short_with_two(), long_with_two()].concat()
+pub(crate) fn all_on_two_files() -> Vec<Work> {
+    [short_on_two_files(), long_on_two_files()].concat()
 }
 
 /// Returns the direct I/Os on two files whose buffer has two pages, or one page that is both read and written.
-pub(crate) fn long_with_two() -> Vec<Work> {
+pub(crate) fn long_on_two_files() -> Vec<Work> {
     let mut works = Vec::new();
     for direction in [Direction::Read, Direction::Write] {
         let access = direction.access();
@@ -56,8 +56,8 @@ pub(crate) fn long_with_two() -> Vec<Work> {
 
 /// Returns the other operations on two files: direct I/O with a one-page buffer, loads and stores, both kinds of
 /// rename, and buffered writes.
-pub(crate) fn short_with_two() -> Vec<Work> {
-    let mut works = single(2);
+pub(crate) fn short_on_two_files() -> Vec<Work> {
+    let mut works = one_page_ios(2);
     for lock in 0..2 {
         works.extend([Access::Read, Access::Write].map(|access| Work::Touch { lock, access }));
         works.push(Work::Write { lock });
@@ -80,18 +80,18 @@ fn direct(direction: Direction, target: Lock, buffer: &[(Lock, Access)]) -> Work
 }
 
 /// Calls `each` with a world for every combination of `count` operations, with the tasks spread over the nodes.
-pub(crate) fn choices(
+pub(crate) fn for_each_world(
     world: (Policy, u8, Lock),
     works: &[Work],
     count: usize,
     each: impl FnMut(&World),
 ) {
-    choices_beside(&[], world, works, count, each);
+    for_each_world_with(&[], world, works, count, each);
 }
 
-/// Works like `choices`, but adds tasks for `these` to every world.
-pub(crate) fn choices_beside(
-    these: &[Work],
+/// Works like `for_each_world`, but adds tasks for `fixed` to every world.
+pub(crate) fn for_each_world_with(
+    fixed: &[Work],
     (policy, nodes, files): (Policy, u8, Lock),
     works: &[Work],
     count: usize,
@@ -102,10 +102,10 @@ pub(crate) fn choices_beside(
     loop {
         let mut setup = Setup::new(policy, nodes, files);
         let others = chosen.iter().map(|&work| &works[work]);
-        for (task, work) in (0..).zip(these.iter().chain(others)) {
+        for (task, work) in (0..).zip(fixed.iter().chain(others)) {
             setup = setup.with(task % nodes, work.clone());
         }
-        each(&first.beside(setup));
+        each(&first.with_setup(setup));
         // Permuting the tasks only renames them, so generate only non-decreasing sequences.
         let Some(last) = chosen.iter().rposition(|&work| work + 1 < works.len()) else {
             return;

@@ -4,15 +4,15 @@
 //! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `sabotage` that the checker finds
 //! deliberate bugs. `families` generates their worlds.
 //!
-//! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
+//! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `indexes` moved directories.
 //! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail.
 
 mod families;
+mod indexes;
 mod mount;
 mod names;
 mod ordered;
 mod pause;
-mod places;
 mod policies;
 mod sabotage;
 mod simulated;
@@ -40,18 +40,18 @@ fn findings(setup: Setup) -> (World, Findings) {
 #[track_caller]
 fn assert_clean(world: &World) -> Findings {
     let findings = check(world).expect("the world fits the limit on states");
-    if let Some((name, way)) = findings.broken.first() {
+    if let Some((name, path)) = findings.broken.first() {
         panic!(
             "violated property: {name}\n{:#?}\n{}",
             world.setup,
-            trace::trace(world, way)
+            trace::trace(world, path)
         );
     }
-    if let Some(endless) = &findings.endless {
+    if let Some(livelock) = &findings.livelock {
         panic!(
             "an execution never ends\n{:#?}\n{}",
             world.setup,
-            trace::endless(world, endless)
+            trace::livelock(world, livelock)
         );
     }
     findings

@@ -16,13 +16,14 @@ use glockwork_model::mount::Op::{
 use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
-/// Runs `here` on node 0, which has page 0 cached, and `there` on node 1. Both have the file open for writing.
-pub(crate) fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
-    let here = here.iter().map(|ops| (0, ops.to_vec()));
+/// Makes a scene in which node 0 has page 0 cached and runs several programs, and node 1 runs one. The file has `size`
+/// cells, and both nodes have it open for writing.
+pub(crate) fn scene(size: usize, node_0: &[&[Op]], node_1: &[Op]) -> Scene {
+    let node_0 = node_0.iter().map(|ops| (0, ops.to_vec()));
     Scene {
         size,
         before: vec![(1, vec![Open]), (0, vec![Open, Load(0)])],
-        programs: here.chain([(1, there.to_vec())]).collect(),
+        programs: node_0.chain([(1, node_1.to_vec())]).collect(),
         ..Scene::default()
     }
 }
@@ -32,7 +33,7 @@ pub(crate) fn with(mut scene: Scene, change: impl FnOnce(&mut Scene)) -> Scene {
     scene
 }
 
-pub(crate) fn on(linux: Linux, scene: Scene) -> Scene {
+pub(crate) fn on_kernel(linux: Linux, scene: Scene) -> Scene {
     Scene { linux, ..scene }
 }
 
@@ -71,17 +72,17 @@ fn truncation() -> Scene {
 /// size that it knows, and so hides the append.
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
-    on(Linux::V6_17, scene)
+    on_kernel(Linux::V6_17, scene)
 }
 
 fn write_through() -> Scene {
-    let here: [&[Op]; 2] = [&[WriteThrough(1, 3, 7), Load(2)], &[Add(3), Add(0)]];
-    scene(4, &here, &[Load(1)])
+    let node_0: [&[Op]; 2] = [&[WriteThrough(1, 3, 7), Load(2)], &[Add(3), Add(0)]];
+    scene(4, &node_0, &[Load(1)])
 }
 
 fn direct_write() -> Scene {
-    let here: [&[Op]; 2] = [&[WriteDirect(1, 2, 7, Df), Load(1)], &[Add(0), Add(0)]];
-    scene(2, &here, &[ReadDirect(1)])
+    let node_0: [&[Op]; 2] = [&[WriteDirect(1, 2, 7, Df), Load(1)], &[Add(0), Add(0)]];
+    scene(2, &node_0, &[ReadDirect(1)])
 }
 
 fn direct_read() -> Scene {
@@ -97,7 +98,7 @@ pub(crate) fn assert_clean(scene: &Scene) {
     }
 }
 
-/// Checks a scene. A long run adds the old kernel, delays in a recall (`pauses`), and lock messages that take time.
+/// Checks a scene. A long run adds the old kernel, delays in a recall (`has_delays`), and lock messages that take time.
 #[track_caller]
 fn assert_always_clean(scene: &Scene) {
     assert_clean(scene);
@@ -105,8 +106,10 @@ fn assert_always_clean(scene: &Scene) {
         .into_iter()
         .filter(|_| is_long())
     {
-        let scene = on(linux, scene.clone());
-        assert_clean(&with(scene, |it| (it.pauses, it.is_remote) = (true, true)));
+        let scene = on_kernel(linux, scene.clone());
+        assert_clean(&with(scene, |it| {
+            (it.has_delays, it.delays_messages) = (true, true)
+        }));
     }
 }
 
@@ -123,7 +126,9 @@ pub(crate) fn assert_finds(scene: &Scene, broken: Broken) {
 fn no_atomic_addition_is_lost() {
     assert_always_clean(&counters());
     let small = scene(2, &[&[Add(0), Add(0)]], &[Add(0), Add(0)]);
-    assert_clean(&with(small, |it| (it.pauses, it.is_remote) = (true, true)));
+    assert_clean(&with(small, |it| {
+        (it.has_delays, it.delays_messages) = (true, true)
+    }));
 }
 
 #[test]
@@ -139,7 +144,7 @@ fn readers_become_writers_and_readers_again() {
 #[test]
 fn a_write_survives_stores_to_its_page() {
     assert_always_clean(&partial_write());
-    assert_clean(&on(Linux::V6_1, partial_write()));
+    assert_clean(&on_kernel(Linux::V6_1, partial_write()));
     assert_always_clean(&scene(
         2,
         &[&[Write(1, 2, 7), Write(1, 2, 0), Store(1, 7)], &[Add(0)]],
@@ -242,11 +247,11 @@ fn direct_io_agrees_with_the_pages_of_both_nodes() {
         scene(4, &[&[write, Load(1)], &[Stat]], &[other, Load(1)]),
     ] {
         assert_always_clean(&scene);
-        assert_clean(&on(Linux::V6_1, scene));
+        assert_clean(&on_kernel(Linux::V6_1, scene));
     }
     let resized = scene(2, &[&[write, Load(0)], &[Truncate(4)]], &[Add(1)]);
     assert_clean(&with(resized, |it| {
-        (it.pauses, it.is_remote) = (true, true)
+        (it.has_delays, it.delays_messages) = (true, true)
     }));
 }
 
@@ -270,7 +275,7 @@ fn every_sabotage_is_found() {
         (Sabotage::NoPass, counters(), Broken::PageWithoutLoan),
         (
             Sabotage::NoBarrier,
-            on(Linux::V6_1, counters()),
+            on_kernel(Linux::V6_1, counters()),
             Broken::DirtyWithoutEx,
         ),
         (Sabotage::NoRepair, partial_write(), Broken::StaleValue),
@@ -288,7 +293,7 @@ fn every_sabotage_is_found() {
         (Sabotage::ShortBypass, direct_write(), Broken::StaleValue),
         (
             Sabotage::HiddenBypass,
-            on(Linux::V6_1, direct_read()),
+            on_kernel(Linux::V6_1, direct_read()),
             Broken::StaleValue,
         ),
     ] {
@@ -308,5 +313,8 @@ fn the_known_anomalies_exist() {
     // A load sees the kernel's zeros until the repair.
     assert_finds(&zeroed_tail(), Broken::StaleValue);
     // On Linux 6.1, no invalidation waits for a write-back that a truncation holds back.
-    assert_finds(&on(Linux::V6_1, truncation()), Broken::DirtyWithoutEx);
+    assert_finds(
+        &on_kernel(Linux::V6_1, truncation()),
+        Broken::DirtyWithoutEx,
+    );
 }

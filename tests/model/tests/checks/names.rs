@@ -1,51 +1,66 @@
-//! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. A *scene* is the programs
-//! to check, and a *sabotage* is a deliberate bug in the daemon that the checker must find. Names are numbers: 0 to 2
-//! are in one directory, and 3 to 5 in another.
+//! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. A `Scene` lists the
+//! programs that run concurrently on each node, and `check` tries every interleaving of their system calls. Most tests
+//! check a scene twice: it must pass, and it must fail once a deliberate bug (`Sabotage`) is put into the FUSE daemon.
 //!
-//! The kernel caches a name for its *lifetime*, the FUSE entry timeout. Before it uses the name, it asks for the
-//! directory's attributes (a *search*). The daemon delays its answer while it drops the stale names (a *sweep*).
+//! The kernel caches a name for its *lifetime*, the FUSE entry timeout. If another node changes the directory, the
+//! daemon drops the directory's attributes from the kernel. The kernel's next permission check (a *search*) must then
+//! ask the daemon, which delays its answer until it has made the kernel drop the stale names (a *sweep*).
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
-use glockwork_model::mount::names::{Op, Sabotage, Scene, check};
+use glockwork_model::mount::names::{Name, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
 
-/// Makes a scene with names 0 and 1. Node 0 has cached name 0 and runs the programs `here`. Node 1 runs `there`.
-fn scene(here: &[&[Op]], there: &[Op]) -> Scene {
-    let here = here.iter().map(|ops| (0, ops.to_vec()));
+/// Names in the first directory. `A` and `B` exist at the start.
+const A: Name = 0;
+const B: Name = 1;
+const C: Name = 2;
+/// Names in the second directory, which starts empty.
+const X: Name = 3;
+const Y: Name = 4;
+
+/// Makes a scene in which node 0 has `A` cached and runs several programs, and node 1 runs one. A node caches names
+/// only if its FUSE requests carry thread IDs, so here only node 0 does.
+fn scene(node_0: &[&[Op]], node_1: &[Op]) -> Scene {
+    let node_0 = node_0.iter().map(|ops| (0, ops.to_vec()));
     Scene {
-        names: vec![0, 1],
-        before: vec![(0, vec![Stat(0)])],
-        programs: here.chain([(1, there.to_vec())]).collect(),
-        has_ids: [true, false],
+        names: vec![A, B],
+        before: vec![(0, vec![Stat(A)])],
+        programs: node_0.chain([(1, node_1.to_vec())]).collect(),
+        has_thread_ids: [true, false],
         ..Scene::default()
     }
 }
 
-fn readers() -> Scene {
-    scene(&[&[Stat(0)], &[Stat(0), Stat(0)]], &[Rename(1, 0)])
+/// Node 1 replaces `A` while two programs of node 0 look it up.
+fn replace_beside_lookups() -> Scene {
+    scene(&[&[Stat(A)], &[Stat(A), Stat(A)]], &[Rename(B, A)])
 }
 
-fn mounted() -> Scene {
-    scene(&[&[Mount(0), Stat(0), Stat(0)]], &[Unlink(1)])
+/// Node 0 mounts a filesystem on `A`. Dropping that dentry would detach the mount.
+fn mount_point() -> Scene {
+    scene(&[&[Mount(A), Stat(A), Stat(A)]], &[Unlink(B)])
 }
 
+/// Both nodes have both names cached, and each unlinks one.
 fn both_remove() -> Scene {
     Scene {
-        before: vec![(0, vec![Stat(0), Stat(1)]), (1, vec![Stat(0), Stat(1)])],
-        has_ids: [true; 2],
-        ..scene(&[&[Unlink(0)]], &[Unlink(1)])
+        before: vec![(0, vec![Stat(A), Stat(B)]), (1, vec![Stat(A), Stat(B)])],
+        has_thread_ids: [true; 2],
+        ..scene(&[&[Unlink(A)]], &[Unlink(B)])
     }
 }
 
-/// Makes a scene in which a search can come from the thread that has the directory locked.
+/// An unlink on node 0 searches the directory while it holds the directory's lock, which the sweep needs. The search
+/// can end only because the cached names expire. A long run adds a third program.
 fn search_under_lock() -> Scene {
-    let here: [&[Op]; 3] = [&[Unlink(1)], &[Stat(0)], &[Stat(0)]];
-    scene(&here[..2 + usize::from(is_long())], &[Unlink(0)])
+    let node_0: [&[Op]; 3] = [&[Unlink(B)], &[Stat(A)], &[Stat(A)]];
+    scene(&node_0[..2 + usize::from(is_long())], &[Unlink(A)])
 }
 
-fn renamed(to: u8) -> Scene {
-    scene(&[&[Rename(0, to), Stat(to)], &[Stat(0)]], &[Unlink(to)])
+/// Node 0 renames its cached `A`, and node 1 unlinks the new name.
+fn rename_then_unlink(to: Name) -> Scene {
+    scene(&[&[Rename(A, to), Stat(to)], &[Stat(A)]], &[Unlink(to)])
 }
 
 #[track_caller]
@@ -56,6 +71,7 @@ fn assert_clean(scene: &Scene) {
     }
 }
 
+/// Asserts that the checker finds `fault` once the daemon has the bug `sabotage`.
 #[track_caller]
 fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
     let sabotage = Some(sabotage);
@@ -66,21 +82,29 @@ fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
 
 #[test]
 fn no_name_outlives_another_nodes_change() {
-    assert_clean(&readers());
-    assert_found(readers(), Sabotage::OnlyExpires, Fault::StaleName);
-    assert_found(readers(), Sabotage::TrustsAnswers, Fault::StaleName);
+    assert_clean(&replace_beside_lookups());
+    assert_found(
+        replace_beside_lookups(),
+        Sabotage::OnlyExpires,
+        Fault::StaleName,
+    );
+    assert_found(
+        replace_beside_lookups(),
+        Sabotage::TrustsAnswers,
+        Fault::StaleName,
+    );
 }
 
 #[test]
 fn a_mount_point_stays_mounted_while_another_node_changes_its_directory() {
-    assert_clean(&mounted());
-    assert_found(mounted(), Sabotage::DropsAll, Fault::DetachedMount);
+    assert_clean(&mount_point());
+    assert_found(mount_point(), Sabotage::DropsAll, Fault::DetachedMount);
 }
 
 #[test]
 fn both_nodes_can_remove_at_once() {
     assert_clean(&Scene {
-        is_remote: true,
+        delays_messages: true,
         ..both_remove()
     });
 }
@@ -96,10 +120,10 @@ fn a_search_ends_although_its_thread_blocks_the_sweep() {
 /// answers with the real number.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
-    for (to, has_id) in [(2, false), (2, true), (3, false), (3, true)] {
+    for (to, caches_names) in [(C, false), (C, true), (X, false), (X, true)] {
         let scene = Scene {
-            has_ids: [has_id, false],
-            ..scene(&[&[Rename(0, to)], &[Stat(to)]], &[Rename(0, to)])
+            has_thread_ids: [caches_names, false],
+            ..scene(&[&[Rename(A, to)], &[Stat(to)]], &[Rename(A, to)])
         };
         assert_clean(&scene);
         assert_found(scene, Sabotage::NoStandIn, Fault::FalseRename);
@@ -108,23 +132,24 @@ fn a_rename_that_succeeds_has_moved_its_file() {
 
 #[test]
 fn both_nodes_pass_one_file_back_and_forth() {
-    let there_and_back = &[Rename(0, 2), Rename(2, 0)];
-    for has_id in [false, true] {
+    let there_and_back = &[Rename(A, C), Rename(C, A)];
+    for caches_names in [false, true] {
         assert_clean(&Scene {
-            has_ids: [has_id, false],
+            has_thread_ids: [caches_names, false],
             ..scene(&[there_and_back], there_and_back)
         });
     }
 }
 
+/// With `lingers`, a node keeps a directory's cluster lock for a while after each change, even if the other wants it.
 #[test]
 fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
-    let crossing = scene(&[&[Rename(0, 3)]], &[Rename(1, 4), Unlink(3)]);
-    let series = scene(&[&[Rename(1, 2), Unlink(2), Stat(0)]], &[Unlink(0)]);
-    for scene in [both_remove(), crossing, series] {
+    let between_directories = scene(&[&[Rename(A, X)]], &[Rename(B, Y), Unlink(X)]);
+    let series = scene(&[&[Rename(B, C), Unlink(C), Stat(A)]], &[Unlink(A)]);
+    for scene in [both_remove(), between_directories, series] {
         assert_clean(&Scene {
             lingers: true,
-            is_remote: is_long(),
+            delays_messages: is_long(),
             ..scene
         });
     }
@@ -132,26 +157,31 @@ fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
 
 #[test]
 fn a_cached_name_keeps_its_lifetime_through_a_rename() {
-    for to in [2, 3].into_iter().chain(is_long().then_some(1)) {
-        assert_clean(&renamed(to));
-        assert_found(renamed(to), Sabotage::HiddenRename, Fault::StaleName);
+    for to in [C, X].into_iter().chain(is_long().then_some(B)) {
+        assert_clean(&rename_then_unlink(to));
+        assert_found(
+            rename_then_unlink(to),
+            Sabotage::HiddenRename,
+            Fault::StaleName,
+        );
     }
 }
 
-/// While a lookup of name 0 is under way, this node renames 0 to 2, and the other node renames it back. If the daemon's
-/// answer had a lifetime, the kernel would give it to the dentry that the first rename has moved to the stale name 2.
+/// While a lookup of `A` is under way, node 0 renames `A` to `C`, and node 1 renames it back. If the daemon's
+/// answer had a lifetime, the kernel would give it to the dentry that the first rename has moved to the stale name `C`.
 #[test]
 fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
-    let scene = scene(&[&[Rename(0, 2), Stat(2)], &[Stat(0)]], &[Rename(2, 0)]);
+    let scene = scene(&[&[Rename(A, C), Stat(C)], &[Stat(A)]], &[Rename(C, A)]);
     assert_clean(&scene);
     assert_found(scene, Sabotage::CachesReturned, Fault::StaleName);
 }
 
+/// Once node 1 has seen node 0's change, no call that begins later on node 0 may find the old name.
 #[test]
 fn no_node_sees_a_change_while_its_own_kernel_shows_the_old_name() {
-    for change in [Unlink(0), Rename(1, 0), Rename(0, 3)] {
-        let scene = scene(&[&[change], &[Stat(0)]], &[Stat(0)]);
+    for change in [Unlink(A), Rename(B, A), Rename(A, X)] {
+        let scene = scene(&[&[change], &[Stat(A)]], &[Stat(A)]);
         assert_clean(&scene);
-        assert_found(scene, Sabotage::ShowsEarly, Fault::StaleName);
+        assert_found(scene, Sabotage::KeepsAttributes, Fault::StaleName);
     }
 }

@@ -1,7 +1,9 @@
 //! Model-checks `ordered`, Glockwork's locking policy for direct I/O whose buffer is mapped from other files: no task
 //! deadlocks, every I/O ends within its bound on retries, and no page outlives its lock. A *world* is one scenario.
-//! It is *clean* if no execution violates a property or runs for ever. `choices((policy, nodes, files), works, n, f)`
-//! calls `f` with a world for every combination of `n` operations from `works`.
+//! It is *clean* if no execution violates a property or runs for ever.
+//!
+//! `for_each_world((policy, nodes, files), works, n, f)` calls `f` with a world for every combination of `n` operations
+//! from `works`.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
@@ -10,7 +12,8 @@ use glockwork_model::world::World;
 use glockwork_testing::effort::{is_long, is_thorough, pick};
 
 use crate::families::{
-    choices, choices_beside, double, everything_with_two, long_with_two, short_with_two, single,
+    all_on_two_files, for_each_world, for_each_world_with, long_on_two_files, one_page_ios,
+    short_on_two_files, two_page_reads,
 };
 use crate::{assert_clean, findings, named};
 
@@ -38,7 +41,7 @@ fn assert_ends(world: &World) {
             let mut setup = world.setup.clone();
             // The first task's node. The renaming tasks come last.
             setup.impatient = Some(0);
-            assert_clean(&world.beside(setup));
+            assert_clean(&world.with_setup(setup));
         }
         _ => assert_eq!(findings(world.setup.clone()).1.broken, []),
     }
@@ -57,14 +60,14 @@ fn every_world_of_the_catalogue_is_clean() {
 #[test]
 fn any_two_tasks_on_two_files_end() {
     for nodes in [1, 2] {
-        choices((ORDERED, nodes, 2), &everything_with_two(), 2, assert_ends);
+        for_each_world((ORDERED, nodes, 2), &all_on_two_files(), 2, assert_ends);
     }
 }
 
 #[test]
 fn any_two_tasks_on_three_files_end() {
     for nodes in [1, 2] {
-        choices((ORDERED, nodes, 3), &double(), 2, assert_ends);
+        for_each_world((ORDERED, nodes, 3), &two_page_reads(), 2, assert_ends);
     }
 }
 
@@ -72,17 +75,17 @@ fn any_two_tasks_on_three_files_end() {
 /// ones produce a hundred times as many states.
 #[test]
 fn any_three_tasks_on_two_files_end() {
-    let mut works = short_with_two();
+    let mut works = short_on_two_files();
     works.retain(|work| match work {
         Work::Direct { direction, .. } => is_long() || *direction == Direction::Read,
         Work::Touch { access, .. } => is_long() || *access == Access::Write,
         Work::Rename { order, .. } => is_long() || *order == Order::Sorted,
         Work::Write { .. } => is_long(),
     });
-    choices((ORDERED, 2, 2), &works, 3, assert_ends);
+    for_each_world((ORDERED, 2, 2), &works, 3, assert_ends);
     if is_long() {
-        choices((ORDERED, 1, 2), &works, 3, assert_ends);
-        choices((ORDERED, 3, 2), &works, 3, assert_ends);
+        for_each_world((ORDERED, 1, 2), &works, 3, assert_ends);
+        for_each_world((ORDERED, 3, 2), &works, 3, assert_ends);
     }
 }
 
@@ -102,28 +105,28 @@ fn reads_crosswise(work: &Work) -> bool {
 /// `GLOCKWORK_LONG=1`, those two only read into pages of another file.
 #[test]
 fn a_long_buffer_beside_any_two_short_ones_ends() {
-    let mut works = single(2);
+    let mut works = one_page_ios(2);
     works.retain(|work| is_long() || reads_crosswise(work));
-    let mut long_ones = long_with_two();
+    let mut long_ones = long_on_two_files();
     if !is_long() {
         long_ones.truncate(2);
     }
     for one in long_ones {
-        choices_beside(&[one], (ORDERED, 2, 2), &works, 2, assert_ends);
+        for_each_world_with(&[one], (ORDERED, 2, 2), &works, 2, assert_ends);
     }
 }
 
 /// Without `GLOCKWORK_LONG=1`, covers only reads into pages of other files.
 #[test]
 fn any_three_tasks_on_three_files_end() {
-    let mut works = single(3);
+    let mut works = one_page_ios(3);
     works.retain(|work| is_long() || reads_crosswise(work));
-    choices((ORDERED, 1, 3), &works, 3, assert_ends);
+    for_each_world((ORDERED, 1, 3), &works, 3, assert_ends);
     if is_thorough() {
-        choices((ORDERED, 3, 3), &works, 3, assert_ends);
+        for_each_world((ORDERED, 3, 3), &works, 3, assert_ends);
     }
     if is_long() {
-        choices((ORDERED, 2, 3), &works, 3, assert_ends);
+        for_each_world((ORDERED, 2, 3), &works, 3, assert_ends);
     }
 }
 
@@ -141,15 +144,15 @@ fn io_that_pins_one_page_at_a_time_ends() {
 #[test]
 fn any_two_tasks_end_under_varied_conditions() {
     let works = if is_long() {
-        everything_with_two()
+        all_on_two_files()
     } else {
-        single(2)
+        one_page_ios(2)
     };
-    choices((ORDERED, 2, 2), &works, 2, |world| {
+    for_each_world((ORDERED, 2, 2), &works, 2, |world| {
         let clean = |change: &dyn Fn(&mut Setup)| {
             let mut setup = world.setup.clone();
             change(&mut setup);
-            assert_ends(&world.beside(setup));
+            assert_ends(&world.with_setup(setup));
         };
         clean(&|setup| setup.cached = vec![(0, 0, Access::Write), (1, 1, Access::Read)]);
         clean(&|setup| setup.cached = vec![(0, 1, Access::Write), (1, 0, Access::Write)]);
@@ -189,7 +192,7 @@ fn a_first_request_starves_until_it_joins_the_conversion_queue() {
         .with(1, rename.clone())
         .with(2, rename);
     let found = findings(setup.clone()).1;
-    assert!(found.endless.is_some());
+    assert!(found.livelock.is_some());
     setup.impatient = Some(0);
     assert_clean(&World::new(setup));
 }

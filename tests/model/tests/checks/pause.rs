@@ -3,7 +3,8 @@
 //! resumes. A *scene* is the programs to check, and a *sabotage* a deliberate bug. Offsets count *cells* (half pages).
 //!
 //! A node has a *loan* while it keeps the file's cluster lock for its kernel's cached pages. In a scene, `outages` is
-//! the number of pauses. The field `pauses` is unrelated: it turns on delays, such as a loan's minimum duration.
+//! the number of pauses. `Load(cell)`, `Store(cell, value)` and the increment `Add(cell)` go through a mapping, and
+//! the writes take `(from, to, value)`.
 
 use glock_core::State::Df;
 use glockwork_model::mount::Op::{
@@ -15,11 +16,11 @@ use glockwork_sim::Random;
 use glockwork_sim::report::{SEED, seeds};
 use glockwork_testing::effort::{is_long, is_thorough, pick};
 
-use crate::mount::{assert_clean, assert_finds, on, scene, with};
+use crate::mount::{assert_clean, assert_finds, on_kernel, scene, with};
 
-/// Makes a scene with one pause, in which node 0 runs the programs `here` and node 1 runs `there`.
-fn paused(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
-    with(scene(size, here, there), |it| it.outages = 1)
+/// Makes a scene on a file of `size` cells, in which node 0 can pause once.
+fn paused(size: usize, node_0: &[&[Op]], node_1: &[Op]) -> Scene {
+    with(scene(size, node_0, node_1), |it| it.outages = 1)
 }
 
 /// Lets node 0 run these operations before the search.
@@ -57,7 +58,7 @@ fn assert_all_clean(quick: &[Scene], thorough: &[Scene], long: &[Scene]) {
     let long = long.iter().filter(|_| is_long());
     for scene in quick.iter().chain(thorough).chain(long) {
         assert_clean(scene);
-        assert_clean(&on(Linux::V6_1, scene.clone()));
+        assert_clean(&on_kernel(Linux::V6_1, scene.clone()));
     }
 }
 
@@ -68,7 +69,9 @@ fn a_pause_loses_no_store_and_leaves_no_page_cached() {
     });
     let twice = with(paused(2, &[&[Add(0), Add(0)]], &[]), |it| it.outages = 2);
     let gives_up = with(counter(), |it| it.loses = true);
-    let remote = with(counter(), |it| (it.pauses, it.is_remote) = (true, true));
+    let remote = with(counter(), |it| {
+        (it.has_delays, it.delays_messages) = (true, true)
+    });
     let reopens = paused(2, &[&[Add(0), Close, Load(0), Open, Add(0)]], &[Load(0)]);
     let busy = paused(2, &[&[Add(0), Add(0)]], &[Add(0)]);
     assert_all_clean(
@@ -95,7 +98,10 @@ fn appended_records_stay_whole() {
     assert_all_clean(&[appends], &[], &[]);
     if is_thorough() {
         let zeroed = paused(1, &[&[Add(0), Stat, Add(0)]], &[Append(1, 7)]);
-        assert_clean(&on(Linux::V6_17, with(zeroed, |it| it.is_lenient = true)));
+        assert_clean(&on_kernel(
+            Linux::V6_17,
+            with(zeroed, |it| it.is_lenient = true),
+        ));
     }
 }
 
@@ -119,11 +125,11 @@ fn direct_io_sees_stores_that_were_made_around_a_pause() {
 fn a_killed_program_harms_no_other() {
     let resized = paused(2, &[&[Truncate(1)], &[Add(0)]], &[]);
     let writes = paused(4, &[&[Write(2, 3, 7)], &[Write(3, 4, 8), Load(3)]], &[]);
-    let here: [&[Op]; 3] = [&[Write(2, 3, 7)], &[Write(1, 2, 8)], &[Add(0)]];
+    let node_0: [&[Op]; 3] = [&[Write(2, 3, 7)], &[Write(1, 2, 8)], &[Add(0)]];
     assert_all_clean(
         &[killed_read()],
         &[killing(resized), killing(writes)],
-        &[killing(paused(4, &here, &[]))],
+        &[killing(paused(4, &node_0, &[]))],
     );
 }
 
@@ -159,8 +165,8 @@ fn random_programs_go_through_several_pauses() {
             size: CELLS,
             programs: programs.to_vec(),
             linux,
-            pauses: random.per_mille(500),
-            is_remote: random.per_mille(500),
+            has_delays: random.per_mille(500),
+            delays_messages: random.per_mille(500),
             is_lenient: true,
             outages: 6,
             kills: random.below(3) as u8,
@@ -178,7 +184,7 @@ fn random_programs_go_through_several_pauses() {
 #[test]
 fn every_sabotage_is_found() {
     for (sabotage, scene, broken) in [
-        (Sabotage::OpenDoor, counter(), Broken::WriteInPause),
+        (Sabotage::WritesInPause, counter(), Broken::WriteInPause),
         (Sabotage::NoSweep, counter(), Broken::PageInPause),
         (Sabotage::ResumesDead, counter(), Broken::ConflictingLoans),
         (Sabotage::HiddenPause, counter(), Broken::PageInPause),
@@ -187,8 +193,10 @@ fn every_sabotage_is_found() {
     ] {
         let scene = with(scene, |it| it.sabotage = Some(sabotage));
         assert_finds(&scene, broken);
-        assert_finds(&on(Linux::V6_1, scene), broken);
+        assert_finds(&on_kernel(Linux::V6_1, scene), broken);
     }
-    let scene = with(direct_read(), |it| it.sabotage = Some(Sabotage::ShortHold));
+    let scene = with(direct_read(), |it| {
+        it.sabotage = Some(Sabotage::EarlyResume)
+    });
     assert_finds(&scene, Broken::StaleValue);
 }

@@ -3,12 +3,12 @@
 //! retries after a failed trylock. A *world* is a scenario, and `src/catalogue.rs` describes the named ones.
 
 use fs_core::direct_io::{Access, Policy};
-use glockwork_model::properties::{ENDS, THROUGH};
+use glockwork_model::properties::{CAN_FINISH, NO_DEADLOCK};
 use glockwork_model::setup::Lock;
 use glockwork_model::trace;
 use glockwork_model::world::World;
 
-use crate::families::{choices, everything_with_two, single};
+use crate::families::{all_on_two_files, for_each_world, one_page_ios};
 use crate::{assert_clean, findings, named};
 
 /// Checks that `Block` deadlocks, and that the trace shows which tasks wait for each other. No other property may be
@@ -18,10 +18,10 @@ fn block_deadlocks() {
     for name in ["cross", "cross-write", "ring", "fan"] {
         for nodes in 1..=2 {
             let (world, findings) = findings(named(name, Policy::Block, nodes));
-            let way = findings.broken(ENDS).expect("the world deadlocks");
+            let path = findings.broken(NO_DEADLOCK).expect("the world deadlocks");
             assert_eq!(findings.broken.len(), 1, "{name}: {:?}", findings.broken);
-            assert_eq!(findings.endless, None);
-            let trace = trace::trace(&world, way);
+            assert_eq!(findings.livelock, None);
+            let trace = trace::trace(&world, path);
             let (_, end) = trace
                 .split_once("in the end:")
                 .expect("the trace has a final state");
@@ -45,15 +45,15 @@ fn try_cycle_and_nofault_terminate_with_their_bounds() {
         ] {
             assert_clean(&World::new(named(name, Policy::TryCycle, nodes)));
         }
-        choices(
+        for_each_world(
             (Policy::TryCycle, nodes, 2),
-            &everything_with_two(),
+            &all_on_two_files(),
             2,
             |world| {
                 assert_clean(world);
             },
         );
-        choices((Policy::Nofault, nodes, 2), &single(2), 2, |world| {
+        for_each_world((Policy::Nofault, nodes, 2), &one_page_ios(2), 2, |world| {
             assert_clean(world);
         });
     }
@@ -67,10 +67,10 @@ fn nofault_without_its_bounds_need_not_end() {
         let mut setup = named(name, Policy::Nofault, nodes);
         setup.rounds_max = None;
         let (_, findings) = findings(setup);
-        assert!(findings.endless.is_some(), "{name} on {nodes} nodes");
+        assert!(findings.livelock.is_some(), "{name} on {nodes} nodes");
         let mut broken = findings.broken.iter().map(|(name, _)| *name);
         // The single task can never complete.
-        assert!(broken.all(|broken| name == "own" && broken == THROUGH));
+        assert!(broken.all(|broken| name == "own" && broken == CAN_FINISH));
     }
 }
 
@@ -98,7 +98,7 @@ fn try_cycle_without_its_bound_need_not_end() {
         assert_clean(&World::new(unbounded(name, 1, &[])));
     }
     let (_, findings) = findings(unbounded("meet", 2, &[]));
-    assert!(findings.endless.is_some());
+    assert!(findings.livelock.is_some());
     assert!(findings.broken.is_empty(), "{:?}", findings.broken);
 }
 
@@ -114,6 +114,6 @@ fn stores_end_only_with_a_minimum_hold_time() {
         assert_clean(&World::new(setup.clone().holes_in(&[0])));
         setup.hold_time = false;
         let (_, findings) = findings(setup);
-        assert!(findings.endless.is_some(), "{nodes} nodes");
+        assert!(findings.livelock.is_some(), "{nodes} nodes");
     }
 }

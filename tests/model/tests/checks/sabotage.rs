@@ -1,8 +1,8 @@
 //! Injects deliberate bugs (*sabotages*) into scenarios (*worlds*) of direct-I/O locking. The model checker must then
-//! report `ENDS` (a deadlock), `PINS` or `PAGES` (a page that is pinned or cached without its lock).
+//! report a deadlock, or a page that is pinned or cached without its lock.
 
 use fs_core::direct_io::{Access, Direction, Policy};
-use glockwork_model::properties::{ENDS, PAGES, PINS};
+use glockwork_model::properties::{NO_DEADLOCK, NO_STALE_PAGE, PINS_UNDER_LOCKS};
 use glockwork_model::setup::{Sabotage, Setup, Work};
 use glockwork_model::world::World;
 
@@ -35,7 +35,7 @@ fn keeping_pins_while_locks_are_dropped_deadlocks() {
         two_nodes()
             .direct(0, Direction::Read, 1, &[2, 0])
             .direct(1, Direction::Read, 0, &[2]);
-    assert_found(setup, Sabotage::PinsKept, &[ENDS, PINS]);
+    assert_found(setup, Sabotage::PinsKept, &[NO_DEADLOCK, PINS_UNDER_LOCKS]);
 }
 
 /// Finds the same deadlock with a cached page that was pinned without holding its lock.
@@ -46,7 +46,11 @@ fn pinning_a_cached_page_without_its_lock_deadlocks() {
             .direct(0, Direction::Read, 0, &[2, 1])
             .direct(1, Direction::Read, 1, &[2]);
     setup.cached = vec![(0, 2, Access::Write)];
-    assert_found(setup, Sabotage::PinsUnheld, &[ENDS, PINS]);
+    assert_found(
+        setup,
+        Sabotage::PinsUnheld,
+        &[NO_DEADLOCK, PINS_UNDER_LOCKS],
+    );
 }
 
 /// Finds the deadlock of I/Os that read a page and then convert its lock to write it: two wait for each other's shared
@@ -54,7 +58,7 @@ fn pinning_a_cached_page_without_its_lock_deadlocks() {
 #[test]
 fn converting_a_held_lock_deadlocks() {
     let setup = named("weak", Policy::Ordered, 2);
-    assert_found(setup, Sabotage::Converts, &[ENDS]);
+    assert_found(setup, Sabotage::Converts, &[NO_DEADLOCK]);
 }
 
 /// Finds this deadlock: each node must flush before it releases a lock, and the flush waits for a transaction that
@@ -62,7 +66,7 @@ fn converting_a_held_lock_deadlocks() {
 #[test]
 fn waiting_for_a_lock_in_a_transaction_deadlocks() {
     let setup = named("appends", Policy::Ordered, 2);
-    assert_found(setup, Sabotage::TransactionWaits, &[ENDS]);
+    assert_found(setup, Sabotage::TransactionWaits, &[NO_DEADLOCK]);
 }
 
 /// Shows that the checker examines cached pages.
@@ -71,5 +75,5 @@ fn a_page_that_outlives_its_lock_is_found() {
     let (lock, access) = (0, Access::Write);
     let store = Work::Touch { lock, access };
     let setup = two_nodes().with(0, store.clone()).with(1, store);
-    assert_found(setup, Sabotage::PagesKept, &[PAGES]);
+    assert_found(setup, Sabotage::PagesKept, &[NO_STALE_PAGE]);
 }

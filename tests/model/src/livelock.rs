@@ -31,7 +31,7 @@ pub enum Fairness {
 
 /// An execution that never ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endless<A> {
+pub struct Livelock<A> {
     /// The actions that lead to the cycle.
     pub before: Vec<A>,
     /// The actions that repeat forever.
@@ -45,7 +45,7 @@ pub struct Search<A> {
     /// Whether a state can recur. If none can, every execution ends, however unfair the scheduler is.
     pub cyclic: bool,
     /// An execution that never ends though the scheduler is fair, if there is one.
-    pub endless: Option<Endless<A>>,
+    pub livelock: Option<Livelock<A>>,
 }
 
 /// Searches `model` for an infinite execution that satisfies `fairness`.
@@ -69,22 +69,25 @@ where
     // Start with the earliest component, so that the path to it is short.
     pending.reverse();
     while let Some(component) = pending.pop() {
-        let round = Round {
+        let candidate = Component {
             graph: &graph,
             inside: component.iter().copied().collect(),
             fairness: &fairness,
         };
-        let left = round.left_some_time();
-        if left.is_empty() {
-            let (before, cycle) = (graph.path_to(component[0]), round.walk(component[0]));
+        let exits = candidate.forced_exits();
+        if exits.is_empty() {
+            let (before, cycle) = (
+                graph.path_to(component[0]),
+                candidate.fair_cycle(component[0]),
+            );
             return Ok(Search {
                 states,
                 cyclic,
-                endless: Some(Endless { before, cycle }),
+                livelock: Some(Livelock { before, cycle }),
             });
         }
         let mut rest = vec![false; states];
-        for &state in component.iter().filter(|state| !left.contains(state)) {
+        for &state in component.iter().filter(|state| !exits.contains(state)) {
             rest[state as usize] = true;
         }
         pending.extend(graph.components(&rest));
@@ -92,22 +95,22 @@ where
     Ok(Search {
         states,
         cyclic,
-        endless: None,
+        livelock: None,
     })
 }
 
 /// A strongly connected component that may contain a fair cycle.
-struct Round<'a, A, F> {
+struct Component<'a, A, F> {
     graph: &'a Graph<A>,
     /// The component's states.
     inside: BTreeSet<u32>,
     fairness: &'a F,
 }
 
-impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
+impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Component<'_, A, F> {
     /// Returns the states with an enabled action that must eventually happen and always leaves the component. The set
     /// is empty if a fair scheduler can stay in the component.
-    fn left_some_time(&self) -> BTreeSet<u32> {
+    fn forced_exits(&self) -> BTreeSet<u32> {
         let mut possible: BTreeMap<A, usize> = BTreeMap::new();
         let mut stays = BTreeSet::new();
         for &state in &self.inside {
@@ -135,7 +138,7 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
 
     /// Removes from `owed` the obligations that taking `action` to state `to` meets: the action itself, and weakly fair
     /// actions that are disabled in `to`.
-    fn pay(&self, owed: &mut BTreeSet<A>, action: A, to: u32) {
+    fn discharge(&self, owed: &mut BTreeSet<A>, action: A, to: u32) {
         let there: BTreeSet<A> = self.graph.possible(to).collect();
         owed.retain(|one| {
             let paused = (self.fairness)(one) == Fairness::Weak && !there.contains(one);
@@ -145,7 +148,7 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
 
     /// Returns a fair cycle from `start` through the component. Each weakly fair action that is enabled at `start` is
     /// taken or becomes disabled. Each strongly fair action that is enabled anywhere in the component is taken.
-    fn walk(&self, start: u32) -> Vec<A> {
+    fn fair_cycle(&self, start: u32) -> Vec<A> {
         let is = |fairness| move |action: &A| (self.fairness)(action) == fairness;
         let at_start = self.graph.possible(start).filter(is(Fairness::Weak));
         let anywhere = self
@@ -155,29 +158,29 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
         let mut owed: BTreeSet<A> = at_start
             .chain(anywhere.filter(is(Fairness::Strong)))
             .collect();
-        let (mut way, mut at) = (Vec::new(), start);
+        let (mut path, mut at) = (Vec::new(), start);
         while !owed.is_empty() {
-            let pays = |action, to| {
+            let discharges = |action, to| {
                 let mut rest = owed.clone();
-                self.pay(&mut rest, action, to);
+                self.discharge(&mut rest, action, to);
                 rest.len() < owed.len()
             };
-            for (action, to) in self.way(at, pays) {
-                self.pay(&mut owed, action, to);
-                way.push(action);
+            for (action, to) in self.shortest_path(at, discharges) {
+                self.discharge(&mut owed, action, to);
+                path.push(action);
                 at = to;
             }
         }
-        if at != start || way.is_empty() {
-            let back = self.way(at, |_, to| to == start);
-            way.extend(back.into_iter().map(|(action, _)| action));
+        if at != start || path.is_empty() {
+            let back = self.shortest_path(at, |_, to| to == start);
+            path.extend(back.into_iter().map(|(action, _)| action));
         }
-        way
+        path
     }
 
     /// Returns the shortest path within the component from `from` to an edge that satisfies `ends`.
-    fn way(&self, from: u32, ends: impl Fn(A, u32) -> bool) -> Vec<(A, u32)> {
-        let mut came: HashMap<u32, (u32, A)> = HashMap::new();
+    fn shortest_path(&self, from: u32, ends: impl Fn(A, u32) -> bool) -> Vec<(A, u32)> {
+        let mut parents: HashMap<u32, (u32, A)> = HashMap::new();
         let mut pending = VecDeque::from([from]);
         while let Some(state) = pending.pop_front() {
             for &(action, to) in self.graph.edges_of(state) {
@@ -185,18 +188,18 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
                     continue;
                 }
                 if ends(action, to) {
-                    let mut way = vec![(action, to)];
+                    let mut path = vec![(action, to)];
                     let mut at = state;
                     while at != from {
-                        let (before, action) = came[&at];
-                        way.push((action, at));
+                        let (before, action) = parents[&at];
+                        path.push((action, at));
                         at = before;
                     }
-                    way.reverse();
-                    return way;
+                    path.reverse();
+                    return path;
                 }
-                if to != from && !came.contains_key(&to) {
-                    came.insert(to, (state, action));
+                if to != from && !parents.contains_key(&to) {
+                    parents.insert(to, (state, action));
                     pending.push_back(to);
                 }
             }
@@ -210,9 +213,9 @@ mod tests {
     use super::*;
 
     /// A graph given by its edges. The initial state is 0.
-    struct Drawn(&'static [(u32, char, u32)]);
+    struct EdgeList(&'static [(u32, char, u32)]);
 
-    impl Model for Drawn {
+    impl Model for EdgeList {
         type State = u32;
         type Action = char;
 
@@ -241,11 +244,11 @@ mod tests {
         }
     }
 
-    fn endless(edges: &'static [(u32, char, u32)]) -> Option<(String, String)> {
-        let search = search(&Drawn(edges), 100, fairness).expect("few states");
+    fn livelock(edges: &'static [(u32, char, u32)]) -> Option<(String, String)> {
+        let search = search(&EdgeList(edges), 100, fairness).expect("few states");
         let text = |actions: Vec<char>| actions.into_iter().collect::<String>();
         search
-            .endless
+            .livelock
             .map(|found| (text(found.before), text(found.cycle)))
     }
 
@@ -256,7 +259,7 @@ mod tests {
     #[test]
     fn a_graph_without_a_cycle_ends() {
         assert_eq!(
-            endless(&[(0, 'a', 1), (0, 'b', 2), (1, 'b', 3), (2, 'a', 3)]),
+            livelock(&[(0, 'a', 1), (0, 'b', 2), (1, 'b', 3), (2, 'a', 3)]),
             None
         );
     }
@@ -264,30 +267,30 @@ mod tests {
     #[test]
     fn a_cycle_is_found_with_the_path_to_it() {
         let edges = &[(0, 'a', 1), (1, 'b', 2), (2, 'c', 3), (3, 'd', 1)];
-        assert_eq!(endless(edges), some("a", "bcd"));
-        assert_eq!(endless(&[(0, 'a', 1), (1, 'b', 1)]), some("a", "b"));
+        assert_eq!(livelock(edges), some("a", "bcd"));
+        assert_eq!(livelock(&[(0, 'a', 1), (1, 'b', 1)]), some("a", "b"));
     }
 
     #[test]
     fn a_cycle_that_needs_an_unfair_scheduler_is_no_livelock() {
         // `c` is always enabled but never scheduled.
         let unfair = &[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2), (1, 'c', 2)];
-        assert_eq!(endless(unfair), None);
+        assert_eq!(livelock(unfair), None);
         // Here `c` is disabled once in each round.
         assert_eq!(
-            endless(&[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2)]),
+            livelock(&[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2)]),
             some("", "ab")
         );
-        let search = search(&Drawn(unfair), 100, fairness).expect("few states");
+        let search = search(&EdgeList(unfair), 100, fairness).expect("few states");
         assert!(search.cyclic);
         // And `x` need not happen.
         let edges = &[(0, 'a', 1), (1, 'b', 0), (0, 'x', 2), (1, 'x', 2)];
-        assert_eq!(endless(edges), some("", "ab"));
+        assert_eq!(livelock(edges), some("", "ab"));
     }
 
     #[test]
     fn a_strongly_fair_action_ends_a_cycle_that_sometimes_enables_it() {
-        assert_eq!(endless(&[(0, 'a', 1), (1, 'b', 0), (0, 's', 2)]), None);
+        assert_eq!(livelock(&[(0, 'a', 1), (1, 'b', 0), (0, 's', 2)]), None);
         // `s` does not end a cycle that avoids the state in which it is enabled.
         let edges = &[
             (0, 'a', 1),
@@ -296,9 +299,9 @@ mod tests {
             (1, 'c', 2),
             (2, 'd', 1),
         ];
-        assert_eq!(endless(edges), some("a", "cd"));
+        assert_eq!(livelock(edges), some("a", "cd"));
         // Nor does it end a cycle that it is part of.
-        assert_eq!(endless(&[(0, 's', 1), (1, 'b', 0)]), some("", "sb"));
+        assert_eq!(livelock(&[(0, 's', 1), (1, 'b', 0)]), some("", "sb"));
     }
 
     #[test]
@@ -311,7 +314,7 @@ mod tests {
             (1, 'c', 2),
             (2, 'd', 0),
         ];
-        let (before, cycle) = endless(edges).expect("the graph has a fair cycle");
+        let (before, cycle) = livelock(edges).expect("the graph has a fair cycle");
         assert_eq!(before, "");
         assert!(cycle.contains('c'), "{cycle}");
     }
@@ -319,6 +322,6 @@ mod tests {
     #[test]
     fn too_many_states_are_refused() {
         let edges = &[(0, 'a', 1), (1, 'a', 2), (2, 'a', 3)];
-        assert_eq!(search(&Drawn(edges), 2, fairness), Err(TooMany(2)));
+        assert_eq!(search(&EdgeList(edges), 2, fairness), Err(TooMany(2)));
     }
 }

@@ -1,5 +1,5 @@
-//! Computes a successor state in the model checker for direct I/O. A *turn* executes one step of one task, with its
-//! immediate consequences. A *site* is one node's side of one lock, and a *place* is the index of a site.
+//! Computes a successor state in the model checker for direct I/O. It executes one step of one task, with its
+//! immediate consequences. A *site* is one node's side of one lock.
 //!
 //! Steps that other tasks cannot observe run together with the preceding observable step, because interleaving them
 //! would only multiply the states. A step that other tasks can observe or affect runs separately: taking or releasing a
@@ -13,33 +13,33 @@ use crate::master::Master;
 use crate::setup::{Lock, Sabotage, Setup, Work, lock_of};
 use crate::shared::Shared;
 use crate::site::{HolderResult, Site};
-use crate::task::{Hold, Io, Step, Task, allocate, alone};
+use crate::task::{Hold, Io, Step, Task, allocate, locked_access};
 
 /// A state of the model: the lock manager, the nodes and the tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Cluster {
+pub struct ClusterState {
     /// The table of each lock.
     pub(crate) masters: Vec<Master>,
-    /// Each node's side of each lock: see [`Setup::place`].
+    /// Each node's side of each lock: see [`Setup::site_index`].
     pub(crate) sites: Vec<Shared<Site>>,
     pub(crate) tasks: Vec<Shared<Task>>,
 }
 
 /// A state under construction.
-pub(crate) struct Turn<'a> {
+pub(crate) struct Successor<'a> {
     pub(crate) setup: &'a Setup,
-    pub(crate) state: Cluster,
+    pub(crate) state: ClusterState,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> Successor<'a> {
     /// Begins with a copy of `state`.
-    pub(crate) fn new(setup: &'a Setup, state: &Cluster) -> Self {
+    pub(crate) fn new(setup: &'a Setup, state: &ClusterState) -> Self {
         let state = state.clone();
         Self { setup, state }
     }
 
     /// Hashes the changed parts, and returns the new state.
-    pub(crate) fn end(mut self) -> Cluster {
+    pub(crate) fn finish(mut self) -> ClusterState {
         for site in &mut self.state.sites {
             site.seal();
         }
@@ -54,14 +54,14 @@ impl<'a> Turn<'a> {
         self.state.tasks[task].edit()
     }
 
-    pub(crate) fn place(&self, task: usize, lock: Lock) -> usize {
-        self.setup.place(self.setup.tasks[task].node, lock)
+    pub(crate) fn site_index(&self, task: usize, lock: Lock) -> usize {
+        self.setup.site_index(self.setup.tasks[task].node, lock)
     }
 
     /// Returns the site of `lock` on the task's node, for modification.
     pub(crate) fn site(&mut self, task: usize, lock: Lock) -> &mut Site {
-        let place = self.place(task, lock);
-        self.state.sites[place].edit()
+        let index = self.site_index(task, lock);
+        self.state.sites[index].edit()
     }
 
     /// Runs the task's next step.
@@ -74,7 +74,7 @@ impl<'a> Turn<'a> {
             Step::Ask { lock } => self.ask(task, lock, State::Ex, HolderFlags::empty()),
             Step::Unlock { lock, release } => self.unlock(task, lock, release),
             Step::Access { lock, access, .. } => {
-                if !self.state.sites[self.place(task, lock)].is_mapped(access) {
+                if !self.state.sites[self.site_index(task, lock)].is_mapped(access) {
                     let again = true;
                     let retry = Step::Access {
                         lock,
@@ -83,13 +83,13 @@ impl<'a> Turn<'a> {
                     };
                     self.task(task).then(&[retry]);
                     self.task(task)
-                        .then(&alone(lock, access, HolderFlags::FAULT));
+                        .then(&locked_access(lock, access, HolderFlags::FAULT));
                     return self.step(task);
                 }
             }
             Step::Begin => self.task(task).in_transaction = true,
             Step::Do(Action::Lock(held)) => {
-                self.task(task).then(&[Step::Tell(Event::Granted)]);
+                self.task(task).then(&[Step::Notify(Event::Granted)]);
                 self.ask(task, lock_of(held.key), held.state, HolderFlags::empty());
             }
             Step::Do(Action::Try(held, trial)) => {
@@ -108,25 +108,25 @@ impl<'a> Turn<'a> {
                 };
                 self.unlock(task, lock_of(key), release);
             }
-            // A local step that `settle` could not run earlier.
-            other => self.own_step(task, other),
+            // A local step that `run_local_steps` could not run earlier.
+            other => self.local_step(task, other),
         }
-        self.settle(task);
+        self.run_local_steps(task);
     }
 
     /// Runs the task's steps until one is blocked or observable by other tasks.
-    pub(crate) fn settle(&mut self, task: usize) {
+    pub(crate) fn run_local_steps(&mut self, task: usize) {
         while let Some(&step) = self.state.tasks[task].steps.last() {
-            let seen = is_seen(self.setup, &self.state, task, step);
-            if seen || !can_step(self.setup, &self.state, task) {
+            let is_visible = is_observable(self.setup, &self.state, task, step);
+            if is_visible || !can_step(self.setup, &self.state, task) {
                 return;
             }
             self.task(task).steps.pop();
-            self.own_step(task, step);
+            self.local_step(task, step);
         }
     }
 
-    fn own_step(&mut self, task: usize, step: Step) {
+    fn local_step(&mut self, task: usize, step: Step) {
         match step {
             Step::Collect => {}
             Step::Page { lock, access } => {
@@ -149,17 +149,17 @@ impl<'a> Turn<'a> {
         access: Access,
         step: Step,
     ) -> bool {
-        let is_there = self.state.sites[self.place(task, lock)].is_mapped(access);
+        let is_mapped = self.state.sites[self.site_index(task, lock)].is_mapped(access);
         let Some(group) = self.setup.hole(lock) else {
             return false;
         };
-        if is_there || access == Access::Read {
+        if is_mapped || access == Access::Read {
             return false;
         }
-        let late = self.setup.sabotage == Some(Sabotage::TransactionWaits);
-        let it = self.task(task);
-        it.then(&[step]);
-        it.then(&allocate(lock, group, late));
+        let transaction_first = self.setup.sabotage == Some(Sabotage::TransactionWaits);
+        let current = self.task(task);
+        current.then(&[step]);
+        current.then(&allocate(lock, group, transaction_first));
         true
     }
 
@@ -177,7 +177,7 @@ impl<'a> Turn<'a> {
             flags,
             owner: Owner(task as u64 + 1),
         };
-        self.step_glock(self.place(task, lock), input);
+        self.step_glock(self.site_index(task, lock), input);
     }
 
     /// Requests a lock that the task already holds. Uses owner 0, because the glock would refuse a recursive request.
@@ -189,20 +189,23 @@ impl<'a> Turn<'a> {
             flags: HolderFlags::empty(),
             owner: Owner(0),
         };
-        self.step_glock(self.place(task, lock), input);
+        self.step_glock(self.site_index(task, lock), input);
     }
 
     fn unlock(&mut self, task: usize, lock: Lock, release: Release) {
         self.task(task).holds[usize::from(lock)] = Hold::Free;
         let holder = HolderId(task as u64);
-        self.step_glock(self.place(task, lock), Input::Dequeue { holder, release });
+        self.step_glock(
+            self.site_index(task, lock),
+            Input::Dequeue { holder, release },
+        );
     }
 
     /// Cancels the task's wait for a lock, which abandons its I/O.
     pub(crate) fn interrupt(&mut self, task: usize) {
         if let Some(lock) = self.state.tasks[task].asked() {
             let holder = HolderId(task as u64);
-            self.step_glock(self.place(task, lock), Input::CancelWait { holder });
+            self.step_glock(self.site_index(task, lock), Input::CancelWait { holder });
         }
     }
 
@@ -211,33 +214,37 @@ impl<'a> Turn<'a> {
         for &lock in locks {
             self.unlock(task, lock, Release::Normal);
         }
-        let it = self.task(task);
-        let collect = it.steps.pop();
+        let current = self.task(task);
+        let collect = current.steps.pop();
         debug_assert_eq!(collect, Some(Step::Collect));
-        it.early -= u8::from(early);
-        it.ask_for_all(locks);
+        current.early -= u8::from(early);
+        current.ask_for_all(locks);
     }
 
-    pub(crate) fn step_glock(&mut self, place: usize, input: Input) {
-        self.at(place, |site, answers| site.step(input, answers));
+    pub(crate) fn step_glock(&mut self, index: usize, input: Input) {
+        self.at_site(index, |site, answers| site.step(input, answers));
     }
 
     /// Applies `act` to a site, and resumes the tasks that get an answer.
-    pub(crate) fn at(&mut self, place: usize, act: impl FnOnce(&mut Site, &mut Vec<HolderResult>)) {
+    pub(crate) fn at_site(
+        &mut self,
+        index: usize,
+        act: impl FnOnce(&mut Site, &mut Vec<HolderResult>),
+    ) {
         let mut answers = Vec::new();
-        act(self.state.sites[place].edit(), &mut answers);
-        let lock = place % usize::from(self.setup.locks());
+        act(self.state.sites[index].edit(), &mut answers);
+        let lock = index % usize::from(self.setup.locks());
         for (HolderId(holder), answer) in answers {
             let task = holder as usize % self.setup.tasks.len();
             self.answer(task, lock, answer);
-            self.settle(task);
+            self.run_local_steps(task);
         }
     }
 
     fn answer(&mut self, task: usize, lock: usize, answer: Result<(), Failure>) {
         let task = self.task(task);
         let Hold::Asked(state) = task.holds[lock] else {
-            task.wrong = Some("a lock was granted that nobody waits for");
+            task.violation = Some("a lock was granted that nobody waits for");
             return;
         };
         task.holds[lock] = match answer {
@@ -251,7 +258,7 @@ impl<'a> Turn<'a> {
                 Hold::Free
             }
             Err(_) => {
-                task.wrong = Some("a wait for a lock failed");
+                task.violation = Some("a wait for a lock failed");
                 Hold::Free
             }
         };
@@ -259,7 +266,7 @@ impl<'a> Turn<'a> {
 }
 
 /// Returns whether another task can observe this step or affect its result.
-fn is_seen(setup: &Setup, state: &Cluster, task: usize, step: Step) -> bool {
+fn is_observable(setup: &Setup, state: &ClusterState, task: usize, step: Step) -> bool {
     match step {
         Step::Lock { .. }
         | Step::Ask { .. }
@@ -268,17 +275,17 @@ fn is_seen(setup: &Setup, state: &Cluster, task: usize, step: Step) -> bool {
         | Step::Begin
         | Step::Do(Action::Lock(_) | Action::Try(..) | Action::Unlock { .. }) => true,
         Step::Page { .. } => setup.slow,
-        Step::Walk => looks(setup, &state.tasks[task], task),
+        Step::Walk => depends_on_cache(setup, &state.tasks[task], task),
         _ => false,
     }
 }
 
 /// Returns whether the task can run its next step: neither a lock nor anything else blocks it.
-pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
-    let (it, plan) = (&state.tasks[task], &setup.tasks[task]);
-    let site = |lock| &state.sites[setup.place(plan.node, lock)];
-    let waits = it.waits();
-    match it.steps.last() {
+pub(crate) fn can_step(setup: &Setup, state: &ClusterState, task: usize) -> bool {
+    let (current, plan) = (&state.tasks[task], &setup.tasks[task]);
+    let site = |lock| &state.sites[setup.site_index(plan.node, lock)];
+    let waits = current.waits();
+    match current.steps.last() {
         None => false,
         Some(Step::Ask { .. }) => true,
         Some(_) if waits => false,
@@ -295,11 +302,12 @@ pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
 
 /// Returns whether the next step through the I/O's buffer depends on a page being cached, which other tasks can change.
 /// It does only under the policy `nofault`, and with the injected bug that pins a page without its lock.
-fn looks(setup: &Setup, task: &Task, number: usize) -> bool {
-    let looks = setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
+fn depends_on_cache(setup: &Setup, task: &Task, number: usize) -> bool {
+    let depends_on_cache =
+        setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
     let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
         return false;
     };
     let at_a_page = |io: &Io| usize::from(io.at) < buffer.len() && !io.is_bounced(io.at);
-    looks && task.io.as_deref().is_some_and(at_a_page)
+    depends_on_cache && task.io.as_deref().is_some_and(at_a_page)
 }
